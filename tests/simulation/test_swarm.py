@@ -234,3 +234,14 @@ def test_error_of_the_kit_is_a_failed_run(monkeypatch: pytest.MonkeyPatch) -> No
     assert not report.ok
     assert "the kit stumbled" in report.violation
     assert report.trace
+
+
+def test_every_run_has_a_session_on_any_member() -> None:
+    """If the clients of a seed use no sessions or only the leader, one more client makes up for that."""
+    plans = [draw_plan(seed) for seed in range(50)]
+    assert any(plan.late_workload for plan in plans)
+    for plan in plans:
+        workload = plan.late_workload or plan.workload
+        assert workload.any_member
+        assert workload.session_lifetime
+        assert workload.delay < plan.seconds

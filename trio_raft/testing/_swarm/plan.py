@@ -71,6 +71,8 @@ class Plan(FaultPlan):
     seconds: float
     """Virtual seconds with faults."""
     workload: Workload
+    late_workload: Workload | None = None
+    """The workload of one more client, which uses a session on any member.  None if the other clients do that."""
 
     def __str__(self) -> str:
         timeouts, limits = _differences(self.settings.timeouts), _differences(self.settings.limits)
@@ -157,7 +159,15 @@ def draw_plan(seed: int, overrides: Overrides = Overrides()) -> Plan:
         ),
         faults=plan.faults if overrides.faults is None else overrides.faults,
         damaged_disks=damaged_disks,
+        late_workload=_late_workload(plan.workload, overrides.seconds) if overrides.profile == "swarm" else None,
     )
+
+
+def _late_workload(workload: Workload, seconds: float) -> Workload | None:
+    """Every run tests sessions on all members.  This client begins at half time, to test clusters without them too."""
+    if workload.any_member and workload.session_lifetime:
+        return None
+    return attrs.evolve(workload, clients=1, pause=0.3, delay=seconds / 2, any_member=True, session_lifetime=3600)
 
 
 def _draw_freely(seed: int) -> Plan:
@@ -201,7 +211,7 @@ def _draw_freely(seed: int) -> Plan:
 
 
 def _draw_lifetime(seed: int) -> int:
-    """Half of the runs have sessions; in half of these, they expire now and then."""
+    """In half of the runs all clients have sessions; in half of these, they expire now and then."""
     return divide(seed, "sessions").choice((0, 0, 0, 0, 1, 3, 3600, 3600))
 
 

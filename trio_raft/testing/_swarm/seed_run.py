@@ -34,7 +34,7 @@ from trio_raft.testing._running_cluster import running_cluster
 from trio_raft.testing._swarm.counters import Counter
 from trio_raft.testing._swarm.leader_jobs import JobLog, JobRunner
 from trio_raft.testing._swarm.plan import Overrides, Plan, draw_plan
-from trio_raft.testing._swarm.workload import KeyedStore, LocalReader, SlowStore, WorkloadClient, run_clients
+from trio_raft.testing._swarm.workload import KeyedStore, LocalReader, SlowStore, Workload, WorkloadClient, run_clients
 from trio_raft.testing._world.determinism import divide, run
 from trio_raft.testing._world.disk import PowerCut
 from trio_raft.testing._world.errors import SimulationFailed
@@ -145,13 +145,11 @@ class _Run:
         numbers = itertools.count(1)
         write_now = trio.lowlevel.ParkingLot()
 
-        def make_client(name: str) -> WorkloadClient:
+        def make_client(name: str, workload: Workload = plan.workload) -> WorkloadClient:
             draws = divide(plan.seed, "worker", name)
             return WorkloadClient(
-                cluster.client(
-                    name, any_member=plan.workload.any_member, session_lifetime=plan.workload.session_lifetime
-                ),
-                plan.workload,
+                cluster.client(name, any_member=workload.any_member, session_lifetime=workload.session_lifetime),
+                workload,
                 clock=cluster.clock,
                 random=draws,
                 numbers=numbers,
@@ -160,6 +158,8 @@ class _Run:
             )
 
         clients = [make_client(f"c{number}") for number in range(1, plan.workload.clients + 1)]
+        if plan.late_workload is not None:
+            clients.append(make_client("late", plan.late_workload))
         local_readers = [self._make_local_reader(cluster, member) for member in cluster.ids if plan.workload.local]
         nemesis = Nemesis(
             cluster,

@@ -145,6 +145,8 @@ class Workload:
     """Number of clients.  Each makes one call at a time."""
     pause: float = 0.2
     """Average pause of a client between two calls, in seconds; 0: no pause."""
+    delay: float = 0.0
+    """Seconds before a client begins."""
     keys: int = 3
     read_share: float = 0.3
     padding: int = 0
@@ -203,6 +205,8 @@ class WorkloadClient:
     async def run(self) -> None:
         """Read and write until cancelled."""
         random, workload = self._random, self._workload
+        if workload.delay:
+            await self._clock.sleep(workload.delay)
         while True:
             called = await self._rest(random.expovariate(1 / workload.pause) if workload.pause else 0.0)
             key = random.choice(workload.names)
