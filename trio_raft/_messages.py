@@ -64,7 +64,9 @@ CLIENT = ServerId("client")
 
 Incarnation = NewType("Incarnation", str)
 """A random hexadecimal number that identifies a data directory; it is drawn when the directory is created.  A server
-that lost its directory comes back with the same id and another incarnation."""
+that lost its directory comes back with the same id and another incarnation.
+
+If ``data_directory`` is a relative path, a hyphen and a checksum of the working directory follow."""
 
 
 class Purpose(enum.Enum):
@@ -90,10 +92,13 @@ class Purpose(enum.Enum):
 
 
 class Feature(enum.IntFlag):
-    """What a server can read, and an earlier version could not.  The leader writes it only if all members can."""
+    """What a server can read, and an earlier version could not."""
 
     LOG_TIME = 1
-    """Entries with a time, and commands in sessions."""
+    """Entries with a time, and commands in sessions.  The leader writes them only if all members can read them."""
+
+    COMPACT_HEADERS = 2
+    """AppendEntries and its success reply with a header of fixed layout (``_transport/codec.py``)."""
 
 
 # ---------------------------------------------------------------------------------------------- handshake
@@ -401,6 +406,8 @@ class JoinRequest:
 
     address: str
     """``host:port`` at which the other members reach it."""
+    waited: float = 0.0
+    """Seconds since the server began to ask."""
 
 
 @attrs.frozen

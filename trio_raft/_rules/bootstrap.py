@@ -170,3 +170,14 @@ class Bootstrap:
     def trouble(self) -> str:
         """Why the exchange with the missing members fails, in words."""
         return "; ".join(f"{peer}: {problem}" for peer, problem in sorted(self.problems.items()))
+
+
+def incarnation_in(working_directory: bytes, number: str) -> Incarnation:
+    """The incarnation of a data directory with a relative path.  ``number`` is random."""
+    return Incarnation(f"{number}-{hashlib.sha256(working_directory).hexdigest()[:8]}")
+
+
+def working_directories_differ(old: Incarnation, new: Incarnation) -> bool:
+    """Were both data directories created under a relative path, each in another working directory?"""
+    before, now = old.partition("-")[2], new.partition("-")[2]
+    return bool(before and now) and before != now

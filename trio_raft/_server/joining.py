@@ -15,6 +15,9 @@ The leader admits a returning member without an operator, under two conditions: 
 election timeout, and the voters that are alive and have their data are a majority of all voters, the returning one
 included in the count.  So no entry that only the lost directory had can be missing.
 
+A relative ``data_directory`` is also empty if the program was started in another working directory.  Then the data is
+probably not lost, and readmission would make it useless.  So the leader first gives the operator time to notice.
+
 House rule: whatever a server says about itself was proved in the handshake, except its address, which is only a hint.
 """
 
@@ -33,6 +36,7 @@ from trio_raft._errors import (
 from trio_raft._events import WaitsForAdmission
 from trio_raft._messages import Incarnation, JoinReply, JoinRequest, Purpose, ServerId
 from trio_raft._rules import membership
+from trio_raft._rules.bootstrap import working_directories_differ
 from trio_raft._rules.state import Role
 from trio_raft._server.leadership import Leadership
 from trio_raft._server.peers import connected
@@ -44,6 +48,9 @@ NOBODY_TO_ASK = "the setting join names no other server. Add the address of a me
 
 PATIENCE = 5
 """Election timeouts after which a server that the cluster does not readmit tells its callers."""
+
+TIME_TO_NOTICE = 30
+"""Election timeouts for which a server must ask to return if it was started in another working directory."""
 
 
 # ---------------------------------------------------------------------------------------------- the server that asks
@@ -73,7 +80,7 @@ async def keep_membership(server: Server) -> None:
                 await server.membership_lot.park()
             began = clock.now()
             continue
-        problem = await _ask_leader(server)
+        problem = await _ask_leader(server, waited=clock.now() - began)
         if problem and problem != server.bootstrap.admission_problem and not server.bootstrap.removed:
             server.events.publish_problem(WaitsForAdmission(problem), host="other members")
         server.bootstrap.admission_problem = problem
@@ -123,13 +130,13 @@ async def _ask_whether_removed(server: Server) -> None:
                     pass
 
 
-async def _ask_leader(server: Server) -> str:
+async def _ask_leader(server: Server, *, waited: float = 0.0) -> str:
     """Ask all known servers until one is the leader.  Returns why this server is not a member yet; empty if it is."""
-    own = server.node_id
+    own, request = server.node_id, JoinRequest(server.config.own_address, waited)
     if server.leadership is not None:
         # Only its address may differ.  A leader that has removed itself does not come back.
-        is_member, address = server.state.is_member, server.config.own_address
-        return _admit(server, server.leadership, own, server.state.incarnation, address) if is_member else ""
+        state = server.state
+        return _admit(server, server.leadership, own, state.incarnation, request) if state.is_member else ""
     waiting = [*server.config.join, *(address for member, address in server.addresses if member != own)]
     asked: set[str] = set()
     problems: dict[str, str] = {}
@@ -139,7 +146,7 @@ async def _ask_leader(server: Server) -> str:
             continue
         asked.add(address)
         try:
-            answered_by, reply = await _ask(server, address)
+            answered_by, reply = await _ask(server, address, request)
         except (ChannelBroken, ProtocolError) as error:
             problems[address] = error.reason
             if isinstance(error, HandshakeRefused) and error.code == "unknown" and error.peer:
@@ -158,7 +165,7 @@ async def _ask_leader(server: Server) -> str:
     return "; ".join(f"{address}: {problem}" for address, problem in problems.items()) or NOBODY_TO_ASK
 
 
-async def _ask(server: Server, address: str) -> tuple[ServerId, JoinReply]:
+async def _ask(server: Server, address: str, request: JoinRequest) -> tuple[ServerId, JoinReply]:
     channel = await dial(
         server.transport,
         address,
@@ -171,7 +178,6 @@ async def _ask(server: Server, address: str) -> tuple[ServerId, JoinReply]:
     )
     server.addresses.learn_all({channel.peer: address})
     try:
-        request = JoinRequest(server.config.own_address)
         return channel.peer, await channel.request(request, JoinReply, within=server.config.timeouts.request_timeout)
     finally:
         await channel.drop()
@@ -194,16 +200,16 @@ async def serve_join(server: Server, channel: Channel) -> None:
     with server.environment.clock.move_on_after(server.config.timeouts.request_timeout):
         frame = await channel.receive()
         request = expect(frame.message, JoinRequest, channel.peer)
-        reply = answer_join(server, channel.peer, channel.peer_incarnation, request.address)
+        reply = answer_join(server, channel.peer, channel.peer_incarnation, request)
         server.apply_now()
         await channel.send(reply, request_id=frame.request_id)
 
 
 @trio.lowlevel.enable_ki_protection
-def answer_join(server: Server, peer: ServerId, incarnation: Incarnation, address: str) -> JoinReply:
+def answer_join(server: Server, peer: ServerId, incarnation: Incarnation, request: JoinRequest) -> JoinReply:
     """Admit the server if this one leads and its rules allow that.  Otherwise tell it who leads, or why not."""
     leadership = server.leadership
-    problem = "" if leadership is None else _admit(server, leadership, peer, incarnation, address)
+    problem = "" if leadership is None else _admit(server, leadership, peer, incarnation, request)
     configuration = server.configuration_with_addresses
     return JoinReply(
         incarnations=dict(server.bootstrap.incarnations) if server.ready else {},
@@ -213,16 +219,19 @@ def answer_join(server: Server, peer: ServerId, incarnation: Incarnation, addres
     )
 
 
-def _admit(server: Server, leadership: Leadership, peer: ServerId, incarnation: Incarnation, address: str) -> str:
+def _admit(
+    server: Server, leadership: Leadership, peer: ServerId, incarnation: Incarnation, request: JoinRequest
+) -> str:
     """Append the configuration that names this server as it is.  Returns why that is not possible, or not yet."""
-    configuration, config = server.configuration_with_addresses, server.config
+    configuration, config, address = server.configuration_with_addresses, server.config, request.address
     try:
         if configuration.names(peer, incarnation):
             # An address that is missing in the configuration is only known from the settings, which may be old.
             has_moved = server.state.configuration.addresses.get(peer, address) != address
             changed = membership.move(configuration, peer, address) if has_moved else configuration
         elif peer in configuration.members:
-            if problem := _why_not_readmitted(server, leadership, peer):
+            problem = _why_not_readmitted(server, leadership, peer) or _why_later(server, peer, incarnation, request)
+            if problem:
                 return problem
             changed = membership.readmit(configuration, peer, incarnation, address)
         elif config.admission == "automatic":
@@ -262,3 +271,15 @@ def _why_not_readmitted(server: Server, leadership: Leadership, peer: ServerId) 
             f"trio_raft recover --help"
         )
     return ""
+
+
+def _why_later(server: Server, peer: ServerId, incarnation: Incarnation, request: JoinRequest) -> str:
+    """Why the empty directory of a member is probably a mistake; empty if not, or if the member has waited enough."""
+    known = server.state.configuration.incarnations.get(peer, incarnation)
+    seconds = TIME_TO_NOTICE * server.config.timeouts.election_timeout
+    if request.waited >= seconds or not working_directories_differ(known, incarnation):
+        return ""
+    return (
+        f"{peer} has a relative data_directory, and was started in another working directory than before. Start it in "
+        f"the earlier one, where its data is. If it runs here for {seconds:g} s, it returns without that data"
+    )

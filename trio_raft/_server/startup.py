@@ -22,7 +22,7 @@ from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
 from trio_raft._event_hub import EventHub
 from trio_raft._events import DataLost, MembersDiffer, SnapshotIgnored, TornTailCut
 from trio_raft._messages import Incarnation, ServerId
-from trio_raft._rules.bootstrap import Bootstrap
+from trio_raft._rules.bootstrap import Bootstrap, incarnation_in
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import State
 from trio_raft._server.journal import Journal
@@ -92,7 +92,7 @@ async def recover(
 
     Cancelled, or after an error: the caller closes the stores.
     """
-    identity = StoreIdentity(config.cluster_id, config.node_id, Incarnation(random_id(environment.random)))
+    identity = StoreIdentity(config.cluster_id, config.node_id, _new_incarnation(config, stores, environment))
     run_blocking = environment.run_blocking
     found = await run_blocking(Worker.SNAPSHOT, stores.snapshots.open, identity)
     _check_restore(config, machine, found.newest)
@@ -160,6 +160,14 @@ async def recover(
         events.publish_finding(DataLost(None, server.directory))
     environment.observe(server)
     return server
+
+
+def _new_incarnation(config: Config, stores: Stores, environment: Environment) -> Incarnation:
+    """The incarnation that the data directory gets if this start creates it."""
+    number = random_id(environment.random)
+    if stores.directory is None or config.data_directory.is_absolute():
+        return Incarnation(number)
+    return incarnation_in(bytes(Path.cwd()), number)
 
 
 async def _newest_time(journal: Journal, recovered: Recovered, snapshot: StoredSnapshot | None) -> LogTime:

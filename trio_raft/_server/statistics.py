@@ -190,7 +190,8 @@ def why_no_leader(server: Server) -> str:
 def _why_no_leader(server: Server) -> str:
     state, journal = server.state, server.journal
     if server.bootstrap.admission_problem and not (server.ready and state.is_member):
-        return f"this server waits to be a member of the cluster: {server.bootstrap.admission_problem}"
+        problem = server.bootstrap.admission_problem
+        return f"this server waits to be a member of the cluster: {problem}. It uses {server.directory.rstrip(',')}"
     if not server.ready:
         missing = ", ".join(server.bootstrap.missing) or "the disk of this server"
         trouble = server.bootstrap.trouble
