@@ -213,19 +213,6 @@ def split_session_command(data: bytes) -> tuple[CommandId, bytes]:
     return CommandId._make(_COMMAND_ID.unpack_from(data)), data[COMMAND_ID_BYTES:]
 
 
-def follow(entries: Sequence[Entry], after: int, term: int) -> bool:
-    """Do these entries continue a log that ends at index ``after`` in ``term``?  No gaps, no falling terms.
-
-    Called for every batch, and nearly always true: so it works on all entries at once.
-    """
-    if not entries:
-        return True
-    terms = [entry.term for entry in entries]
-    if terms[0] < term or terms != sorted(terms):
-        return False
-    return [entry.index for entry in entries] == list(range(after + 1, after + 1 + len(entries)))
-
-
 # ------------------------------------------------------------------------------------------ records that were checked
 
 

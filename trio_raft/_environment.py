@@ -137,8 +137,9 @@ class RunWrites(Protocol):
 class TrioClock:
     """Trio's clock; in tests this may be a ``MockClock``."""
 
-    def now(self) -> float:
-        return trio.current_time()
+    # Without methods around them, because they are called for each message and for each applied entry.
+    now = staticmethod(trio.current_time)
+    stopwatch = staticmethod(time.perf_counter)
 
     def wall_time(self) -> float:
         return time.time()
@@ -163,9 +164,6 @@ class TrioClock:
 
     def set_deadline(self, scope: trio.CancelScope, deadline: float) -> None:
         scope.deadline = deadline
-
-    # Without a method around it, because it is called for each applied entry.
-    stopwatch = staticmethod(time.perf_counter)
 
 
 @attrs.frozen

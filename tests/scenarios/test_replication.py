@@ -4,6 +4,7 @@ import itertools
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random
+from typing import Any
 
 import pytest
 import trio
@@ -12,9 +13,10 @@ import trio_raft
 from tests.support.cluster import Journal, Member, running_cluster
 from tests.support.stores import copy_of
 from trio_raft import LeadershipLost, NoLeader, NotLeader, PeerLostData, ReplicationRestarted
-from trio_raft._messages import AppendEntries, Heartbeat, Message
+from trio_raft._messages import AppendEntries, Feature, Heartbeat, Message, ServerId
 from trio_raft._server import replication
 from trio_raft._transport import codec
+from trio_raft._transport.channel import Channel
 from trio_raft._transport.codec import EncodedMessage
 
 TIMEOUTS = trio_raft.Timeouts()
@@ -113,9 +115,9 @@ async def test_request_is_encoded_once(autojump_clock: object, monkeypatch: pyte
     """A request is encoded once for all followers that need the same entries."""
     encoded: list[AppendEntries] = []
 
-    def encode_message(message: AppendEntries) -> EncodedMessage:
+    def encode_message(message: AppendEntries, *, compact: bool) -> EncodedMessage:
         encoded.append(message)
-        return codec.encode_message(message)
+        return codec.encode_message(message, compact=compact)
 
     monkeypatch.setattr(replication, "encode_message", encode_message)
     async with running_cluster(5) as cluster:
@@ -422,3 +424,29 @@ async def test_restarted_follower_is_not_suspected(autojump_clock: object) -> No
 def peer_of(leader: Member, name: str) -> trio_raft.PeerStatistics:
     """The leader's present statistics of this follower."""
     return leader.statistics().peers[trio_raft.ServerId(name)]
+
+
+@pytest.mark.parametrize("earlier", ["n1", "n2", "n3"])
+async def test_compact_headers_only_for_members_that_read_them(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch, earlier: str
+) -> None:
+    """A member that does not announce compact headers gets none, as follower or as leader.  The others get them."""
+    types: dict[str, set[int]] = {"n1": set(), "n2": set(), "n3": set()}
+    send_soon, complete = Channel.send_soon, Channel.complete_handshake
+
+    def note_type(channel: Channel, frame: bytes) -> bool:
+        types[channel.peer].add(frame[5])
+        return send_soon(channel, frame)
+
+    def hide_feature(channel: Channel, *, peer: ServerId, features: int, **rest: Any) -> None:
+        complete(channel, peer=peer, features=Feature.LOG_TIME if peer == earlier else features, **rest)
+
+    monkeypatch.setattr(Channel, "send_soon", note_type)
+    monkeypatch.setattr(Channel, "complete_handshake", hide_feature)
+    async with running_cluster(3) as cluster:
+        leader = await cluster.elected()
+        for number in range(5):
+            await cluster.write(leader, b"%d" % number)
+        await cluster.converged()
+    compact = {codec.COMPACT_REQUEST, codec.COMPACT_SUCCESS}
+    assert [name for name, sent in types.items() if not sent & compact] == [earlier]

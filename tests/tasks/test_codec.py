@@ -11,6 +11,7 @@ import tracemalloc
 import zlib
 from typing import Any
 
+import attrs
 import hypothesis
 import hypothesis.strategies as st
 import msgpack
@@ -755,3 +756,65 @@ def test_piece_status_is_known() -> None:
     assert "it sent a malformed InstallSnapshotReply" in refusal(
         frame_of(InstallSnapshotReply, {"term": 3, "status": "probably", "offset": 0, "reason": ""})
     )
+
+
+# ------------------------------------------------------------------------------------------ compact headers
+
+
+def compact_header(*values: int) -> bytes:
+    return b"".join(value.to_bytes(8, "little", signed=True) for value in values)
+
+
+def test_compact_headers_have_the_documented_layout() -> None:
+    """The two compact headers never change, because earlier versions read them."""
+    request = AppendEntries(Term(3), ServerId("nö"), LogIndex(5), Term(2), LogIndex(4), [entry(6, 3)])
+    frames: list[tuple[Message, bytes]] = [
+        (request, raw_frame(25, compact_header(3, 5, 2, 4) + "nö".encode(), entry(6, 3).record)),
+        (AppendEntriesReply(Term(3), True, LogIndex(6)), raw_frame(26, compact_header(3, 6))),
+    ]
+    for message, data in frames:
+        assert encode_frame(message, request_id=1, compact=True) == data
+        assert decode_message(data) == message
+
+
+def test_compact_headers_know_every_field() -> None:
+    """If these messages get another field, ``encode_message`` must use the map when it is set."""
+    request, reply = (" ".join(attrs.fields_dict(each)) for each in (AppendEntries, AppendEntriesReply))
+    assert request == "term leader prev_log_index prev_log_term leader_commit entries"
+    assert reply == "term success match_index rejection conflict_index conflict_term"
+
+
+def test_rejection_has_no_compact_header() -> None:
+    """A rejection keeps its reason, also if it has a match index."""
+    reply = AppendEntriesReply(Term(3), False, LogIndex(6), Rejection.NOT_READY)
+    assert encode_frame(reply, request_id=1, compact=True) == encode_frame(reply, request_id=1)
+
+
+@pytest.mark.parametrize(
+    ("number", "header", "body", "reason"),
+    [
+        (25, compact_header(3, 5, 2), b"", "malformed AppendEntries"),
+        (25, compact_header(-1, 5, 2, 4), b"", "negative number"),
+        (25, compact_header(3, -1, 2, 4), b"", "negative number"),
+        (25, compact_header(3, 5, -1, 4), b"", "negative number"),
+        (25, compact_header(3, 5, 2, -1), b"", "negative number"),
+        (25, compact_header(3, 5, 2, 4) + b"\xff", b"", "UnicodeDecodeError"),
+        (25, compact_header(3, 5, 2, 4), entry(7, 3).record, "in the place of entry 6"),
+        (25, compact_header(3, 5, 2, 4), entry(6, 4).record, "above the leader's term"),
+        (25, compact_header(3, 5, 2, 4), entry(6, 3).record[:-1], "malformed entries"),
+        (26, compact_header(3, 5, 0), b"", "malformed AppendEntriesReply"),
+        (26, compact_header(-1, 5), b"", "negative number"),
+        (26, compact_header(3, -1), b"", "negative number"),
+        (26, compact_header(3, 5), b"x", "must not have one"),
+    ],
+)
+def test_compact_header_malformed(number: int, header: bytes, body: bytes, reason: str) -> None:
+    """A compact header is checked as strictly as a map."""
+    assert reason in refusal(raw_frame(number, header, body))
+
+
+def test_compact_header_cannot_forge_log_lines() -> None:
+    """Control characters in the leader's id are replaced."""
+    message = decode_message(raw_frame(25, compact_header(3, 5, 2, 4) + b"n1\nERROR"))
+    assert isinstance(message, AppendEntries)
+    assert message.leader == "n1?ERROR"

@@ -33,7 +33,7 @@ from collections.abc import Mapping, Sequence
 import attrs
 
 from trio_raft._configuration import Configuration, decode_configuration
-from trio_raft._entry import BadRecord, Entry, EntryKind, LogIndex, Term, follow
+from trio_raft._entry import BadRecord, Entry, EntryKind, LogIndex, Term
 from trio_raft._errors import Contradiction
 from trio_raft._messages import AppendEntries, AppendEntriesReply, Rejection, ServerId
 from trio_raft._rules.log import Log
@@ -106,7 +106,7 @@ def _check_own(log: Log, entries: Sequence[Entry]) -> None:
     if first > log.base_index and log.end_of_term_at(first) >= last:
         # All of one term, as almost always: this check is much faster than the loop below.
         term = log.term_at(first)
-        if entries[-1].term == term and follow(entries, first - 1, term):
+        if [entry.index for entry in entries if entry.term == term] == list(range(first, last + 1)):
             return
     for expected_index, entry in enumerate(entries, start=entries[0].index):
         if entry.index != expected_index or entry.term != log.term_at(entry.index):

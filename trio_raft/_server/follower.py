@@ -93,8 +93,9 @@ class HeartbeatSchedule:
 class EncodedRequest:
     """The newest AppendEntries of a leadership.  Followers that need the same entries are sent the same bytes."""
 
-    range: tuple[LogIndex, LogIndex, LogIndex] | None = None
-    """What the request depends on: its first index, and the last index and the commit index of the leader's log."""
+    key: tuple[LogIndex, LogIndex, LogIndex, bool] | None = None
+    """What the bytes depend on: the first index, the leader's last index and commit index, and whether the header is
+    compact."""
     request: AppendEntries | None = None
     encoded: EncodedMessage | None = None
 

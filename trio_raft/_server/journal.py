@@ -314,7 +314,8 @@ class Journal:
             if isinstance(item, Append) and item.new_durable_index > self.durable_index:
                 self.durable_index = item.new_durable_index
         self.durable_position += len(batch)
-        self._durable_lot.unpark_all()
+        if self._durable_lot:
+            self._durable_lot.unpark_all()
         owner.note_durable()
 
     def _update_statistics(self, batch: list[JournalItem], seconds: float) -> None:
@@ -330,8 +331,7 @@ class Journal:
     @trio.lowlevel.enable_ki_protection
     def _note_disk_answered(self, started: float) -> None:
         """A write or a read that started then has ended.  It may end a stall."""
-        now = self._environment.clock.now()
-        if self._stall_reported and not self.overdue(now):
+        if self._stall_reported and not self.overdue(now := self._environment.clock.now()):
             self._stall_reported = False
             self._events.publish(DiskRecovered(now - started))
 

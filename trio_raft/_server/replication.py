@@ -306,11 +306,11 @@ class _Replication:
 
     async def _send(self, channel: Channel, nursery: trio.Nursery) -> None:
         while await self._wait_for_work(channel):
-            made = await self._make_encoded()
+            made = await self._make_encoded(channel)
             while made is not None:
                 channel.send_soon(self._put_in_flight(channel, *made))
                 more = self._progress.mode is Mode.PIPELINE and self._has_work() and self._has_room()
-                made = await self._make_encoded() if more else None
+                made = await self._make_encoded(channel) if more else None
             await self._flush(channel)
         nursery.cancel_scope.cancel()
 
@@ -328,7 +328,7 @@ class _Replication:
             return False
         if not self._has_work():
             return True
-        made = None if self._needs_snapshot() else self._encode_from_memory()
+        made = None if self._needs_snapshot() else self._encode_from_memory(channel)
         return made is not None and channel.send_soon(self._put_in_flight(channel, *made)) and not self._has_work()
 
     def wake(self) -> None:
@@ -340,29 +340,30 @@ class _Replication:
         if channel.send_moved_at > self._sent_at:
             self._follower.log_window.sent_slowly(began=self._sent_at, now=channel.send_moved_at)
 
-    async def _make_encoded(self) -> tuple[AppendEntries, EncodedMessage] | None:
+    async def _make_encoded(self, channel: Channel) -> tuple[AppendEntries, EncodedMessage] | None:
         """The next request and its bytes.  None if the leadership ended, or if the follower needs a snapshot."""
-        made = None if self._needs_snapshot() else self._encode_from_memory()
+        made = None if self._needs_snapshot() else self._encode_from_memory(channel)
         if made is not None:
             return made
         request = await self._make_request(max_entries=self._limits.max_batch_entries)
-        return None if request is None else (request, encode_message(request))
+        return None if request is None else (request, encode_message(request, compact=channel.peer_reads_compact))
 
-    def _encode_from_memory(self) -> tuple[AppendEntries, EncodedMessage] | None:
+    def _encode_from_memory(self, channel: Channel) -> tuple[AppendEntries, EncodedMessage] | None:
         """The next request and its bytes; None if entries must be read back first.
 
         If another follower was just sent the same entries, reuse these bytes.
         """
-        newest = self._leadership.newest_request
-        is_current = newest.range == self._request_range()
+        newest, state = self._leadership.newest_request, self._server.state
+        key = self._progress.next_index, state.log.last_index, state.commit_index, channel.peer_reads_compact
+        is_current = newest.key == key
         if is_current and newest.request and newest.encoded and not self._is_too_large():
             return newest.request, newest.encoded
         request = self._make_from_memory(max_entries=self._limits.max_batch_entries)
         if isinstance(request, ReadFromStore):
             return None
-        encoded = encode_message(request)
+        encoded = encode_message(request, compact=channel.peer_reads_compact)
         if not is_current:  # Otherwise this is a smaller one, only for this follower.
-            newest.request, newest.encoded, newest.range = request, encoded, self._request_range()
+            newest.request, newest.encoded, newest.key = request, encoded, key
         return request, encoded
 
     def _is_too_large(self) -> bool:
@@ -370,10 +371,6 @@ class _Replication:
         newest = self._leadership.newest_request
         too_large = newest.encoded is not None and newest.encoded.body_length > self._batch_bytes()
         return too_large and newest.request is not None and len(newest.request.entries) > 1
-
-    def _request_range(self) -> tuple[LogIndex, LogIndex, LogIndex]:
-        state = self._server.state
-        return self._progress.next_index, state.log.last_index, state.commit_index
 
     def _put_in_flight(self, channel: Channel, request: AppendEntries, encoded: EncodedMessage) -> bytes:
         progress, follower = self._progress, self._follower

@@ -55,9 +55,10 @@ class ReplyQueue:
         while replies and replies[0].position <= durable:
             reply = replies.popleft()
             self.request_bytes -= reply.request_bytes
-            frames += encode_frame(reply.message, request_id=reply.request_id)
+            frames += encode_frame(reply.message, request_id=reply.request_id, compact=self._channel.peer_reads_compact)
         if frames:
-            self.room_lot.unpark_all()
+            if self.room_lot:
+                self.room_lot.unpark_all()
             try:
                 done = self._channel.send_soon(frames)
             except Exception as error:

@@ -448,7 +448,12 @@ def storage_errors(path: Path, operation: str, *, needed: int | None = None) -> 
     except OSError as error:
         if needed is not None and error.errno in _NO_ROOM:
             raise StorageFull(path, needed) from error
-        raise StorageError(path, operation, error.strerror or str(error), advice=advice_for(error)) from error
+        raise storage_error(path, operation, error) from error
+
+
+def storage_error(path: Path, operation: str, error: OSError) -> StorageError:
+    """The StorageError for an error of the system."""
+    return StorageError(path, operation, error.strerror or str(error), advice=advice_for(error))
 
 
 def advice_for(error: OSError) -> str:

@@ -104,25 +104,27 @@ class EntryMap:
 
         Raises ValueError, and changes nothing, if they leave a gap, reach below the base, or if terms fall.
         """
-        first = written.first_index
-        if not self.base.index < first <= self.last_index + 1:
+        first, last = written.first_index, self.last_index
+        if not self.base.index < first <= last + 1:
             raise ValueError(f"entry {first} does not continue a log that {self._extent}")
-        terms = [self._term_runs.term_at(first - 1), *(term for _, term in written.term_runs)]
-        if terms != sorted(terms):
-            raise ValueError(f"entry {first} or one after it has a lower term than the entry before it")
+        term_before = self._term_runs.term_at(first - 1)
+        for _, term in written.term_runs:
+            if term < term_before:
+                raise ValueError(f"entry {first} or one after it has a lower term than the entry before it")
+            term_before = term
         # Before any change: this refuses an older segment.
         offsets = self.locations.offsets_in(written.segment)
-        self._truncate_from(first)
+        if first <= last:
+            self._truncate_from(first)
         offsets.extend(written.offsets)
         for index, term in written.term_runs:
             self._term_runs.begin(index, term)
         self._configurations.extend(written.configurations)
 
     def _truncate_from(self, index: LogIndex) -> None:
-        if index <= self.last_index:
-            self.locations.truncate_from(index - self.base.index - 1)
-            self._term_runs.truncate_from(index)
-            del self._configurations[bisect_left(self._configurations, index) :]
+        self.locations.truncate_from(index - self.base.index - 1)
+        self._term_runs.truncate_from(index)
+        del self._configurations[bisect_left(self._configurations, index) :]
 
     def clear(self, base: LogPosition, *, configuration: LogIndex = LOG_START.index) -> None:
         """Remove all entries and begin again above ``base``.

@@ -14,7 +14,7 @@ import attrs
 
 from trio_raft._entry import Entry, LogIndex, Term
 from trio_raft._environment import DurableWrite
-from trio_raft._storage.files import aligned_copy, storage_errors
+from trio_raft._storage.files import aligned_copy, storage_error
 from trio_raft._storage.log_format import (
     BATCH_HEADER_BYTES,
     SegmentHeader,
@@ -137,10 +137,12 @@ def writes_of(plan: WritePlan) -> Generator[DurableWrite, None, None]:
         if len(batch) != plan.size:
             raise AssertionError(f"a batch was planned with {plan.size} bytes and has {len(batch)}")
         descriptor = plan.segment.descriptor
-        with storage_errors(plan.segment.path, "writing"):
+        try:
             if plan.first_batch:
                 yield DurableWrite(descriptor, aligned_copy(plan.first_batch), 0)
             yield DurableWrite(descriptor, aligned_copy(batch), plan.offset)
+        except OSError as error:
+            raise storage_error(plan.segment.path, "writing", error) from error
     plan.written = written
 
 

@@ -23,7 +23,7 @@ import trio
 from trio_raft._config import Timeouts
 from trio_raft._environment import Environment
 from trio_raft._errors import ConfigurationError, HandshakeRefused, OtherProtocol, ProtocolError, leaves, shown_id
-from trio_raft._messages import CLIENT, Hello, HelloReply, Incarnation, Message, Purpose, ServerId, Unsupported
+from trio_raft._messages import CLIENT, Feature, Hello, HelloReply, Incarnation, Message, Purpose, ServerId, Unsupported
 from trio_raft._transport.codec import (
     HANDSHAKE_HEADER_BYTES,
     MAX_HEADER_BYTES,
@@ -133,6 +133,8 @@ class Channel:
         self.peer_boot_id = ""
         self.peer_features = 0
         """Bits of ``Feature``."""
+        self.peer_reads_compact = False
+        """Has the peer announced ``Feature.COMPACT_HEADERS``?"""
         self.peer_address = ""
         """Where the dialling side says that it can be reached; empty on the dialling side itself."""
         self.peer_is_established = False
@@ -345,6 +347,7 @@ class Channel:
         self.peer_incarnation = incarnation
         self.peer_boot_id = boot_id
         self.peer_features = features
+        self.peer_reads_compact = bool(features & Feature.COMPACT_HEADERS.value)
         self.purpose = purpose
         self.max_frame_body = peer_max_body
         self._decoder.peer = peer

@@ -11,6 +11,14 @@ body.  AppendEntries carries its entries as the same records that are in the log
 InstallSnapshot carries a piece of the snapshot file; both have checksums of their own.  ForwardedCommands carries a
 msgpack array of byte strings, and the calls and replies of clients carry their data.
 
+Every write needs an AppendEntries and its success reply.  So these two also have a *compact* header, under a type of
+its own.  It is sent only to a peer that has announced ``Feature.COMPACT_HEADERS`` in the handshake::
+
+    type 25, AppendEntries   term i64 · prev_log_index i64 · prev_log_term i64 · leader_commit i64 · leader in UTF-8
+    type 26, success reply   term i64 · match_index i64
+
+A compact header never changes.  A message that needs another field must use the map.
+
 Evolution: unknown keys of a header are ignored, and missing keys take the field's default.  A frame of an unknown type
 is no error; it is answered by ``Unsupported``.  The version counts this framing.  Hello and HelloReply keep version 1
 for ever, so that servers of different versions can tell each other why they refuse.
@@ -19,14 +27,14 @@ House rules: wrong bytes from a peer raise ProtocolError and nothing else.  Memo
 says so: each length is first compared with its limit, and buffers grow only by bytes that have arrived.  Text in a
 message is cut here, and control characters are replaced, so that it may be logged everywhere.
 
-Reading order: ``encode_frame``, ``FrameDecoder``, the table of types, then the checks.
+Reading order: ``encode_frame``, ``FrameDecoder``, the table of types, the checks, then the compact headers.
 """
 
 import struct
 import zlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, NoReturn, cast
+from typing import Any, NewType, NoReturn, cast
 
 import attrs
 import msgpack
@@ -39,7 +47,6 @@ from trio_raft._entry import (
     BadRecord,
     EntryKind,
     decode_entries,
-    follow,
 )
 from trio_raft._errors import OtherProtocol, ProtocolError
 from trio_raft._messages import (
@@ -66,6 +73,7 @@ from trio_raft._messages import (
     Message,
     RequestVote,
     RequestVoteReply,
+    ServerId,
     TimeoutNow,
     TimeoutNowReply,
     Unsupported,
@@ -137,16 +145,21 @@ class EncodedMessage:
     body_length: int
 
 
-def encode_frame(message: Message, *, request_id: int) -> bytes:
-    """Return the bytes of one frame.  Raises ValueError as ``encode_message`` does."""
-    return frame_of(encode_message(message), request_id=request_id)
+def encode_frame(message: Message, *, request_id: int, compact: bool = False) -> bytes:
+    """Return the bytes of one frame.  See ``encode_message``."""
+    return frame_of(encode_message(message, compact=compact), request_id=request_id)
 
 
-def encode_message(message: Message) -> EncodedMessage:
-    """Encode a message for one or several frames.
+def encode_message(message: Message, *, compact: bool = False) -> EncodedMessage:
+    """Encode a message for one or several frames.  ``compact``: use the compact header if the message has one.
 
     Raises ValueError if the header is larger than ``MAX_HEADER_BYTES``, which no peer accepts.
     """
+    if compact and type(message) is AppendEntries:
+        records = [entry.record for entry in message.entries]
+        return EncodedMessage(COMPACT_REQUEST, _unstructure_request(message), records, sum(map(len, records)))
+    if compact and type(message) is AppendEntriesReply and message.success:
+        return EncodedMessage(COMPACT_SUCCESS, _unstructure_success(message), (), 0)
     message_type, unstructure = _ENCODERS[type(message)]
     header = msgpack.packb(unstructure(message))
     if len(header) > MAX_HEADER_BYTES:
@@ -156,7 +169,7 @@ def encode_message(message: Message) -> EncodedMessage:
     body: Sequence[bytes] = ()
     if type(message) is AppendEntries:
         body = [entry.record for entry in message.entries]
-    elif isinstance(message, InstallSnapshot | ClientCall | ClientReply):
+    elif isinstance(message, (InstallSnapshot, ClientCall, ClientReply)):
         body = (message.data,)
     elif type(message) is ForwardedCommands:
         body = (msgpack.packb(message.commands),)
@@ -267,7 +280,14 @@ class FrameDecoder:
     ) -> Frame | UnknownFrame:
         if message_type not in _DECODERS:
             return UnknownFrame(request_id, message_type, size)
-        return Frame(request_id, self._message(message_type, header, body), size)
+        message_class, structure = _DECODERS[message_type]
+        try:
+            return Frame(request_id, structure((header, body), message_class), size)
+        except BadRecord as error:
+            self._refuse(f"it sent {message_class.__name__} with malformed entries: {error}")
+        except Exception as error:
+            # msgpack and cattrs raise many different exceptions for wrong bytes.
+            self._refuse(f"it sent a malformed {message_class.__name__}: {type(error).__name__}: {error}")
 
     def _check_limits(self, fixed: tuple[Any, ...]) -> None:
         magic, version, _, flags, group, _, header_length, body_length, _ = fixed
@@ -281,18 +301,6 @@ class FrameDecoder:
             self._refuse(f"it sent a frame header of {header_length} bytes, but the limit is {self.max_header}")
         if body_length > self.max_body:
             self._refuse(f"it sent a frame body of {body_length} bytes, but the limit is {self.max_body}")
-
-    def _message(self, message_type: int, header: bytes, body: bytes) -> Message:
-        try:
-            fields = msgpack.unpackb(header, max_array_len=_MAX_ARRAY_ITEMS, max_map_len=_MAX_MAP_ITEMS)
-            require(fields, dict)
-            return _DECODERS[message_type](cast("dict[str, Any]", fields), body)
-        except BadRecord as error:
-            self._refuse(f"it sent {MESSAGE_TYPES[message_type].__name__} with malformed entries: {error}")
-        except Exception as error:
-            # msgpack and cattrs raise many different exceptions for wrong bytes.
-            name = MESSAGE_TYPES[message_type].__name__
-            self._refuse(f"it sent a malformed {name}: {type(error).__name__}: {error}")
 
     def _refuse(self, reason: str) -> NoReturn:
         raise ProtocolError(self.peer, reason)
@@ -366,6 +374,9 @@ MESSAGE_TYPES: Mapping[int, type[Message]] = {
 }
 """The type byte of a frame.  A released number is never reused for another message."""
 
+COMPACT_REQUEST = 25
+COMPACT_SUCCESS = 26
+"""The type bytes of the two compact headers."""
 
 # No number in a message is negative, and 2^63 - 1 is the largest signed integer of many languages.
 _CONVERTER = strict_converter(Numbers(lowest=0, highest=(1 << 63) - 1, finite=True), detailed=False)
@@ -391,25 +402,16 @@ def _check_entries(request: AppendEntries) -> None:
 
     There must be no gap and no falling term, and no term above the leader's.
     """
-    entries = request.entries
     expected, term = request.prev_log_index + 1, request.prev_log_term
-    if not follow(entries, request.prev_log_index, term):
-        for entry in entries:
-            if entry.index != expected:
-                raise ValueError(f"it has entry {entry.index} in the place of entry {expected}")
-            if entry.term < term:
-                raise ValueError(f"entry {entry.index} of term {entry.term} follows an entry of term {term}")
-            expected += 1
-            term = entry.term
-    # list.count compares without hashing; hashing enum members costs more than the rest of this function.
-    kinds = [entry.kind for entry in entries]
-    commands = kinds.count(EntryKind.COMMAND)
-    if commands < len(kinds) and commands + kinds.count(EntryKind.SESSION_COMMAND) < len(kinds):
-        for entry in entries:
-            if entry.kind not in ENTRY_KINDS:
-                raise ValueError(f"entry {entry.index} is a {entry.kind.name}, which is allowed in log files only")
-    if entries:
-        term = entries[-1].term
+    for entry in request.entries:
+        if entry.index != expected:
+            raise ValueError(f"it has entry {entry.index} in the place of entry {expected}")
+        if entry.term < term:
+            raise ValueError(f"entry {entry.index} of term {entry.term} follows an entry of term {term}")
+        if entry.kind not in ENTRY_KINDS:
+            raise ValueError(f"entry {entry.index} is a {entry.kind.name}, which is allowed in log files only")
+        expected += 1
+        term = entry.term
     if term > request.term:
         raise ValueError(f"it has or follows an entry of term {term}, above the leader's term {request.term}")
 
@@ -469,32 +471,89 @@ def _encoder(message_class: type[Message]) -> Callable[[Message], dict[str, Any]
     return make_dict_unstructure_fn(message_class, _CONVERTER, _cattrs_omit_if_default=True, **omitted)
 
 
-def _decoder(message_class: type[Message]) -> Callable[[dict[str, Any], bytes], Message]:
-    """Makes a message of the header's fields and the body."""
+_Parts = tuple[bytes, bytes]
+"""The header and the body of a frame."""
+
+
+def _decoder(message_class: type[Message]) -> Callable[[_Parts, object], Message]:
+    """Makes a message of a header that is a map, and the body."""
     body = _BODIES.get(message_class)
-    if body is None:
-        structure = _CONVERTER.get_structure_hook(message_class)
+    is_read: dict[str, Any] = {body.field: override(struct_hook=lambda value, _: value)} if body else {}
+    structure = make_dict_structure_fn(message_class, _CONVERTER, **is_read)
 
-        def decode_header(fields: dict[str, Any], data: bytes) -> Message:
-            if data:
-                raise ValueError(f"it has a body of {len(data)} bytes, but must not have one")
-            return cast("Message", structure(fields, message_class))
-
-        return decode_header
-    field, read, check = body.field, body.read, body.check
-    is_read: dict[str, Any] = {field: override(struct_hook=lambda value, _: value)}
-    structure_rest = make_dict_structure_fn(message_class, _CONVERTER, **is_read)
-
-    def decode(fields: dict[str, Any], data: bytes) -> Message:
+    def decode(parts: _Parts, _: object) -> Message:
+        header, data = parts
+        fields: Any = msgpack.unpackb(header, max_array_len=_MAX_ARRAY_ITEMS, max_map_len=_MAX_MAP_ITEMS)
+        require(fields, dict)
+        if body is None:
+            _require_no_body(data)
+            return structure(fields, message_class)
         # A peer may have put this field into the header, too.
-        fields[field] = read(data)
-        message = structure_rest(fields, message_class)
-        if check is not None:
-            check(message)
+        fields[body.field] = body.read(data)
+        message = structure(fields, message_class)
+        if body.check is not None:
+            body.check(message)
         return message
 
     return decode
 
 
+def _require_no_body(data: bytes) -> None:
+    if data:
+        raise ValueError(f"it has a body of {len(data)} bytes, but must not have one")
+
+
+# ------------------------------------------------------------------------------------------------- compact headers
+
+# The converter knows each compact layout as a type of its own.
+_CompactRequest = NewType("_CompactRequest", AppendEntries)
+_CompactSuccess = NewType("_CompactSuccess", AppendEntriesReply)
+
+_REQUEST = struct.Struct("<qqqq")
+_SUCCESS = struct.Struct("<qq")
+
+
+def _pack_request(request: AppendEntries) -> bytes:
+    numbers = _REQUEST.pack(request.term, request.prev_log_index, request.prev_log_term, request.leader_commit)
+    return numbers + request.leader.encode()
+
+
+def _unpack_request(parts: _Parts, _: object) -> AppendEntries:
+    header, body = parts
+    term, prev_log_index, prev_log_term, leader_commit = numbers = _REQUEST.unpack_from(header)
+    if term < 0 or prev_log_index < 0 or prev_log_term < 0 or leader_commit < 0:
+        raise ValueError(f"it has a negative number: {numbers}")
+    leader = ServerId(_text(header[_REQUEST.size :].decode(), str))
+    entries = decode_entries(body, most=MOST_ENTRIES)
+    request = AppendEntries(term, leader, prev_log_index, prev_log_term, leader_commit, entries)
+    _check_entries(request)
+    return request
+
+
+def _pack_success(reply: AppendEntriesReply) -> bytes:
+    return _SUCCESS.pack(reply.term, reply.match_index)
+
+
+def _unpack_success(parts: _Parts, _: object) -> AppendEntriesReply:
+    header, body = parts
+    term, match_index = numbers = _SUCCESS.unpack(header)
+    if term < 0 or match_index < 0:
+        raise ValueError(f"it has a negative number: {numbers}")
+    _require_no_body(body)
+    return AppendEntriesReply(term, True, match_index)
+
+
+_CONVERTER.register_unstructure_hook(_CompactRequest, _pack_request)
+_CONVERTER.register_structure_hook(_CompactRequest, _unpack_request)
+_CONVERTER.register_unstructure_hook(_CompactSuccess, _pack_success)
+_CONVERTER.register_structure_hook(_CompactSuccess, _unpack_success)
+
+# All hooks are looked up once, and not for each message.
+_unstructure_request = _CONVERTER.get_unstructure_hook(_CompactRequest)
+_unstructure_success = _CONVERTER.get_unstructure_hook(_CompactSuccess)
 _ENCODERS = {message_class: (number, _encoder(message_class)) for number, message_class in MESSAGE_TYPES.items()}
-_DECODERS = {number: _decoder(message_class) for number, message_class in MESSAGE_TYPES.items()}
+_DECODERS: Mapping[int, tuple[type[Message], Callable[[_Parts, Any], Message]]] = {
+    **{number: (message_class, _decoder(message_class)) for number, message_class in MESSAGE_TYPES.items()},
+    COMPACT_REQUEST: (AppendEntries, _CONVERTER.get_structure_hook(_CompactRequest)),
+    COMPACT_SUCCESS: (AppendEntriesReply, _CONVERTER.get_structure_hook(_CompactSuccess)),
+}
