@@ -85,6 +85,7 @@ async def run(arguments: argparse.Namespace, directory: Path) -> int:
                     f"--heartbeat-timeout={arguments.heartbeat_timeout}",
                     f"--snapshot-threshold={arguments.snapshot_threshold}",
                     f"--trailing={arguments.trailing}",
+                    *(["--thread"] if arguments.thread else []),
                 ],
                 timeout_seconds=arguments.patience,
                 tls=arguments.tls,

@@ -84,12 +84,13 @@ async def test_script_without_io_uring() -> None:
 
 
 async def test_script_transfer() -> None:
-    """A leader that hands over loses no write, and every write has an outcome (T1)."""
+    """A leader that hands over loses no write, and every write has an outcome (T1).  Also tests ``--thread``."""
     script = "write 300; transfer; write 300; transfer follower; write 300; verify"
-    ended = await run_program(CLUSTER, QUICK, "--json", "--script", script)
+    ended = await run_program(CLUSTER, QUICK, "--thread", "--json", "--script", script)
     found = ended.last_json
     assert ended.status == 0, ended
     assert (found["acknowledged"], found["unknown"], found["lost"], found["identical"]) == (900, 0, 0, True)
+    assert sum("writes its log in a thread" in event["text"] for event in found["events"]) == 3
     assert sum(" handed over to n" in event["text"] for event in found["events"]) == 2
     assert found["failover_ms"] == []
 
