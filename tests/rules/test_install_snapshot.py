@@ -25,8 +25,8 @@ from trio_raft._entry import LogIndex, Term
 from trio_raft._errors import Contradiction
 from trio_raft._messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, SnapshotStatus
 from trio_raft._rules import append_entries, install_snapshot
-from trio_raft._rules.append_entries import Outcome
-from trio_raft._rules.install_snapshot import BadReply, BadRequest, Installed
+from trio_raft._rules.append_entries import BadReply, BadRequest, Outcome
+from trio_raft._rules.install_snapshot import Installed
 from trio_raft._rules.progress import Mode, Progress
 from trio_raft._rules.state import State
 

@@ -282,7 +282,7 @@ async def test_return_without_a_majority(autojump_clock: object) -> None:
         await cluster.start()
         await cluster.settle(60)
         assert [node.leader for node in cluster.running()] == [None] * 3
-        with pytest.raises(trio_raft.IncarnationRefused):
+        with pytest.raises(trio_raft.IncarnationRefused, match="trio_raft recover"):
             await cluster.node("n2").wait_leader()
 
 

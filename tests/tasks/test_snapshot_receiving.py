@@ -32,7 +32,7 @@ from trio_raft._environment import Worker
 from trio_raft._errors import Contradiction, StorageError, StorageFull
 from trio_raft._events import SnapshotFailed, SnapshotInstalled, SnapshotReceiving
 from trio_raft._messages import InstallSnapshot, InstallSnapshotReply, Purpose, SnapshotStatus
-from trio_raft._rules.install_snapshot import BadRequest
+from trio_raft._rules.append_entries import BadRequest
 from trio_raft._rules.state import Role
 from trio_raft._server.apply import Applier
 from trio_raft._server.peers import CONNECTIONS_PER_PURPOSE

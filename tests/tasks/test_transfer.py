@@ -120,3 +120,16 @@ async def test_choose_successor(autojump_clock: MockClock) -> None:
     followers[N2].ready = True
     await trio.sleep(server.config.timeouts.heartbeat_timeout)
     assert choose_successor(server, leadership) is None
+
+
+# ------------------------------------------------------------------------------------------- the other voters
+
+
+async def test_no_promise_before_the_term_is_durable(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    """After a restart in the term before, a late successor of that term's leader would end the promise (Q2, Q5)."""
+    server = await make_follower()
+    heartbeat = Heartbeat(Term(4), N3, 0, needs_lease=True)
+    assert server.answer_heartbeat(heartbeat).lease_promise == 0
+    nursery.start_soon(server.journal.run, server)
+    await server.journal.wait_durable(server.vote_position)
+    assert server.answer_heartbeat(heartbeat).lease_promise == server.config.timeouts.heartbeat_timeout

@@ -30,6 +30,7 @@ from trio_raft._configuration import Configuration
 from trio_raft._entry import LogIndex, Term
 from trio_raft._errors import Contradiction
 from trio_raft._messages import InstallSnapshot, InstallSnapshotReply, SnapshotStatus
+from trio_raft._rules.append_entries import BadReply, BadRequest
 from trio_raft._rules.progress import Progress
 from trio_raft._rules.state import Role, State
 
@@ -38,10 +39,6 @@ from trio_raft._rules.state import Role, State
 
 HIGHEST_INDEX = LogIndex(1 << 62)
 """The end of a snapshot is not above this, so that indexes are left for later entries."""
-
-
-class BadRequest(ValueError):
-    """An invalid request, which no correct leader sends.  The caller closes the connection."""
 
 
 def is_needed(state: State, request: InstallSnapshot) -> bool:
@@ -137,10 +134,6 @@ def install(
 
 
 # ---------------------------------------------------------------------------------------------- handle the reply
-
-
-class BadReply(ValueError):
-    """An invalid reply, which no correct follower sends to this request.  The caller closes the connection."""
 
 
 def handle_reply(

@@ -52,7 +52,7 @@ def admit(
 ) -> Configuration:
     """Add a member as a learner, and plan to make it a voter if ``voter``.  Unchanged if it is that already."""
     _require_not_joint(configuration)
-    _require_own_address(configuration, member, address)
+    require_own_address(configuration, member, address)
     if member not in configuration.members:
         planned = _planned(configuration) | {member} if voter else set(configuration.planned_voters)
         admitted = attrs.evolve(
@@ -92,6 +92,24 @@ def remove(configuration: Configuration, member: ServerId) -> Configuration:
     )
 
 
+def replace(
+    configuration: Configuration, old: ServerId, new: ServerId, incarnation: Incarnation, address: str
+) -> Configuration:
+    """Plan to give ``new`` the role that ``old`` has, or was going to have.  Unchanged if that is done."""
+    if old not in configuration.members:
+        if new in configuration.members:
+            return configuration
+        raise MembershipRefused(f"{old} is no member, so it cannot be replaced. Use add_member to add {new}")
+    admitted = admit(configuration, new, incarnation, address, voter=False)
+    if new in configuration.voters:
+        raise MembershipRefused(f"{new} is a voter already. Name a new server, or use remove_member to remove {old}")
+    voters = _planned(admitted) - {old} | {new}
+    if old in configuration.voters:
+        return plan_voters(admitted, voters)
+    without = remove(admitted, old)
+    return plan_voters(without, voters) if old in configuration.planned_voters else without
+
+
 def plan_voters(configuration: Configuration, voters: Collection[ServerId]) -> Configuration:
     """Plan to have exactly these voters.  Unchanged if they are the voters already.  All must be members."""
     _require_not_joint(configuration)
@@ -107,7 +125,7 @@ def plan_voters(configuration: Configuration, voters: Collection[ServerId]) -> C
 def readmit(configuration: Configuration, member: ServerId, incarnation: Incarnation, address: str) -> Configuration:
     """A member lost its data directory and has another one now: it is no voter until it has caught up (M6)."""
     _require_not_joint(configuration)
-    _require_own_address(configuration, member, address)
+    require_own_address(configuration, member, address)
     if member in configuration.learners:
         return _with_member(configuration, member, incarnation, address)
     planned = _planned(configuration)
@@ -186,7 +204,8 @@ def _require_not_joint(configuration: Configuration) -> None:
         )
 
 
-def _require_own_address(configuration: Configuration, member: ServerId, address: str) -> None:
+def require_own_address(configuration: Configuration, member: ServerId, address: str) -> None:
+    """Raise MembershipRefused if this is no address, or that of another member."""
     check_address(member, address)
     for other, used in configuration.addresses.items():
         if used == address and other != member:

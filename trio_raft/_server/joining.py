@@ -42,6 +42,12 @@ from trio_raft._transport.channel import Channel, ChannelBroken, dial, expect
 NOBODY_TO_ASK = "the setting join names no other server. Add the address of a member"
 """Why a server waits that knows only its own address."""
 
+NO_LEADER = (
+    "If this lasts, start the voters that are down. If the data of a majority is lost for ever, see python -m "
+    "trio_raft recover --help"
+)
+"""What to do if members answer, but none of them knows a leader."""
+
 PATIENCE = 5
 """Election timeouts after which a server that the cluster does not readmit tells its callers."""
 
@@ -133,6 +139,7 @@ async def _ask_leader(server: Server) -> str:
     waiting = [*server.config.join, *(address for member, address in server.addresses if member != own)]
     asked: set[str] = set()
     problems: dict[str, str] = {}
+    leaders: set[ServerId] = set()
     while waiting:
         address = waiting.pop(0)
         if address in asked or address == server.config.own_address:
@@ -153,9 +160,12 @@ async def _ask_leader(server: Server) -> str:
                 _adopt(server, reply)
             return reply.problem
         problems[address] = f"{answered_by} " + (f"follows {reply.leader}" if reply.leader else "knows no leader")
+        if reply.incarnations:  # It has finished its first start.
+            leaders.add(reply.leader)
         if reply.leader in reply.members:
             waiting.insert(0, reply.members[reply.leader])
-    return "; ".join(f"{address}: {problem}" for address, problem in problems.items()) or NOBODY_TO_ASK
+    found = "; ".join(f"{address}: {problem}" for address, problem in problems.items()) or NOBODY_TO_ASK
+    return f"{found}. {NO_LEADER}" if leaders and not any(leaders) else found
 
 
 async def _ask(server: Server, address: str) -> tuple[ServerId, JoinReply]:

@@ -61,7 +61,7 @@ def start_followers(server: Server, leadership: Leadership, nursery: trio.Nurser
 async def manage_members(server: Server, leadership: Leadership, nursery: trio.Nursery) -> None:
     """Follow the configuration, and finish the change that it plans, until the leadership ends."""
     state, clock, interval = server.state, server.environment.clock, server.config.timeouts.heartbeat_interval
-    reported = dict[ServerId, int]()
+    reported = dict[Incarnation, int]()
     # An earlier leader may have removed members, itself perhaps, without telling them all.
     committed = (state.earlier_configurations or [server.committed_configuration])[0]
     while server.leadership is leadership:
@@ -78,7 +78,7 @@ async def manage_members(server: Server, leadership: Leadership, nursery: trio.N
             await server.membership_lot.park()
 
 
-def _take_next_step(server: Server, leadership: Leadership, reported: dict[ServerId, int]) -> None:
+def _take_next_step(server: Server, leadership: Leadership, reported: dict[Incarnation, int]) -> None:
     configuration, log, now = server.state.configuration, server.state.log, server.environment.clock.now()
     caught_up: set[ServerId] = set()
     for member in sorted({*configuration.planned_voters} & {*configuration.learners}):
@@ -86,8 +86,8 @@ def _take_next_step(server: Server, leadership: Leadership, reported: dict[Serve
         if follower.has_caught_up(log.last_index, now, within=server.config.timeouts.election_timeout):
             caught_up.add(member)
         percent = 100 * follower.progress.match_index // log.last_index
-        if percent >= reported.get(member, -PERCENT_BETWEEN_EVENTS) + PERCENT_BETWEEN_EVENTS:
-            reported[member] = percent
+        if percent >= reported.get(follower.incarnation, -PERCENT_BETWEEN_EVENTS) + PERCENT_BETWEEN_EVENTS:
+            reported[follower.incarnation] = percent
             server.events.publish(CatchingUp(member, percent))
     following = membership.next_step(configuration, caught_up)
     if following is not None:
@@ -157,21 +157,14 @@ async def replace_member(
         raise MembershipRefused(f"{old} cannot replace itself. Give the new server an id of its own")
     incarnation = await _meet(server, new, address)
 
-    def plan(configuration: Configuration) -> Configuration:
-        if old not in configuration.members:
-            if new in configuration.members:
-                return configuration
-            raise MembershipRefused(f"{old} is no member, so it cannot be replaced. Use add_member to add {new}")
-        admitted = membership.admit(configuration, new, incarnation, address, voter=False)
-        if old in configuration.learners:
-            return membership.admit(membership.remove(admitted, old), new, incarnation, address, voter=False)
-        voters = set(admitted.planned_voters or admitted.voters)
-        return membership.plan_voters(admitted, voters - {old} | {new})
+    def is_complete(configuration: Configuration) -> bool:
+        is_joining = new in configuration.learners and new in configuration.planned_voters
+        return old not in configuration.members and new in configuration.members and not is_joining
 
     await _change(
         server,
-        plan,
-        is_complete=lambda configuration: old not in configuration.members and new in configuration.members,
+        lambda configuration: membership.replace(configuration, old, new, incarnation, address),
+        is_complete=is_complete,
         expected=expected,
     )
 
@@ -188,19 +181,18 @@ async def change_members(server: Server, voters: Mapping[ServerId, str], *, expe
                 configuration = membership.admit(configuration, member, incarnations[member], address, voter=False)
         return membership.plan_voters(configuration, voters)
 
-    await _change(
-        server,
-        plan,
-        is_complete=lambda configuration: set(configuration.voters) == set(voters) and not configuration.is_joint,
-        expected=expected,
-    )
+    def is_complete(configuration: Configuration) -> bool:
+        # While an earlier plan is still the committed one, the next leader may carry it out.
+        return set(configuration.voters) == set(voters) and not (configuration.is_joint or configuration.planned_voters)
+
+    await _change(server, plan, is_complete=is_complete, expected=expected)
 
 
 async def _meet(server: Server, member: ServerId, address: str) -> Incarnation:
     """The incarnation of the server at this address.  Waits until it answers.
 
-    Raises MembershipRefused if something else answers, or a server of another cluster; ConfigurationError if
-    this server must not connect to the address.
+    Raises MembershipRefused if something else answers, or a server of another cluster, and if the address is that of
+    another member; ConfigurationError if this server must not connect to the address.
     """
     membership.check_address(member, address)
     backoff, reported = Backoff(server.config.timeouts), ""
@@ -232,6 +224,7 @@ async def _meet(server: Server, member: ServerId, address: str) -> Incarnation:
             if isinstance(error.__cause__, ConfigurationError):
                 # This server must not connect to this address.  Trying again would not help.
                 raise error.__cause__ from None
+            membership.require_own_address(server.configuration_with_addresses, member, address)
             if error.reason != reported:
                 reported = error.reason
                 server.events.publish_problem(MemberAwaited(member, address, error.reason), host=member)

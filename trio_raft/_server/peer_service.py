@@ -37,7 +37,7 @@ from trio_raft._messages import (
     RequestVote,
     TimeoutNow,
 )
-from trio_raft._rules import append_entries, install_snapshot
+from trio_raft._rules import append_entries
 from trio_raft._server.bootstrap import answer_statement
 from trio_raft._server.failure_detector import FailureDetector
 from trio_raft._server.joining import serve_join
@@ -145,7 +145,7 @@ class PeerService:
         except* Contradiction as group:
             problem = "; ".join(error.reason for error in leaves(group) if isinstance(error, Contradiction))
             self._report(channel, MemberContradicts(channel.peer, problem))
-        except* (ProtocolError, append_entries.BadRequest, install_snapshot.BadRequest) as group:
+        except* (ProtocolError, append_entries.BadRequest) as group:
             problem = "; ".join(str(getattr(error, "reason", error)) for error in leaves(group))
             self._report(channel, BadInput(channel.peer, problem))
         except* ChannelBroken:

@@ -37,7 +37,7 @@ from trio_raft._errors import (
 )
 from trio_raft._events import PeerLostData, ReplicationRestarted
 from trio_raft._messages import AppendEntries, AppendEntriesReply, Purpose
-from trio_raft._rules import append_entries, install_snapshot
+from trio_raft._rules import append_entries
 from trio_raft._rules.append_entries import BadReply, Outcome, ReadFromStore
 from trio_raft._rules.progress import InFlight, Mode, ReplyMismatch
 from trio_raft._server.data_loss import send_loss_notice
@@ -154,7 +154,7 @@ class _Replication:
                             # What was on its way is lost.  With smaller requests, less is lost the next time.
                             follower.log_window.shrink(self._clock.now())
                         self._progress.become_probe()
-            except* (ChannelBroken, ProtocolError, BadReply, install_snapshot.BadReply, ReplyMismatch) as group:
+            except* (ChannelBroken, ProtocolError, BadReply, ReplyMismatch) as group:
                 self._note_failure(leaves(group))
             if max(follower.advanced_at, follower.chunk_taken_at) > began:
                 backoff.reset()

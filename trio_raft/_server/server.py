@@ -586,6 +586,9 @@ class Server:
             self.heartbeats_from = request.leader, process
             self.save_commit_index()
             promise = self.election_timer.promise(request.term, wanted=request.needs_lease)
+            if self.vote_position > self.journal.durable_position:
+                # After a restart in an earlier term, a late message of that term could end the promise (Q2).
+                promise = 0.0
         ready = self.ready and not self.lost_data
         clock = self.environment.clock.wall_time()
         return HeartbeatReply(self.state.current_term, request.round, ready, promise, clock)
