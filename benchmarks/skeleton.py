@@ -2,9 +2,13 @@
 
 This is not Raft. The first member is always the leader. There are no terms, no elections and no recovery, and a broken
 connection ends the program. But each command costs what it must: it is encoded once, with a checksum, appended to a
-segment that was filled with zeros before, synced in a worker thread, and sent over TCP to each follower, which checks,
-appends and syncs it too. A majority commits it, every node applies it, and one direct reschedule wakes its caller.
-Entries are tuples. No library that does more can be faster.
+segment that was filled with zeros before, made durable, and sent over TCP to each follower, which checks it and makes
+it durable too. A majority commits it, every node applies it, and one direct reschedule wakes its caller. Entries are
+tuples.
+
+House rule: the skeleton gets every improvement of trio_raft's engine, so that it stays the bound. It uses the package's
+own code for files, io_uring, worker threads and sockets. Work that need not wait happens in the step that makes it
+possible. A separate task sends only when a socket is full.
 
 To read along: on the leader ``Leader.propose`` → ``_append`` (encode, send, sync) → ``_receive`` (a follower has it) →
 ``_advance`` (a majority has it: apply, wake the caller). On a follower ``follow``.
@@ -16,12 +20,19 @@ import socket
 import struct
 import sys
 import zlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import trio
 from node_program import KEY_BYTES, Answer, Request, RequestFailed, propose_in_loops, serve_requests
+
+from trio_raft._environment import DurableWrite, Worker
+from trio_raft._storage.files import SECTOR_BYTES, OsFiles, aligned_copy
+from trio_raft._storage.uring import Ring
+from trio_raft._threads import WorkerThreads
+from trio_raft._transport.tcp import TCPStream
 
 RECORD = struct.Struct("<QQBII")
 """Term, index, kind, length, checksum: a record of Raft's log needs the same fields."""
@@ -32,7 +43,6 @@ TERM, KIND = 1, 0
 
 BATCH_ENTRIES = 1024
 SEGMENT_BYTES = 16 << 20
-RECEIVE_BYTES = 256 << 10
 REDIAL_SECONDS = 0.02
 
 Entry = tuple[int, int, int, bytes]
@@ -44,34 +54,52 @@ class Segments:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self._files = OsFiles()
+        self._files.sync_directory(directory.parent)
+        self._threads = WorkerThreads()
+        self._ring: Ring | None = None
+        with suppress(OSError):
+            self._ring = Ring()
         self._ahead = ThreadPoolExecutor(max_workers=1)
         self._count = 0
         self._next = self._ahead.submit(self._prepare)
         self._file = -1
         self._end = SEGMENT_BYTES
 
-    def append(self, records: bytes) -> None:
-        """Write and sync. Call it in a worker thread."""
-        if self._end + len(records) > SEGMENT_BYTES:
-            if self._file >= 0:
-                os.close(self._file)
-            self._file, self._end = self._next.result(), 0
-            self._next = self._ahead.submit(self._prepare)
-        written = 0
-        while written < len(records):
-            written += os.pwrite(self._file, records[written:], self._end + written)
-        os.fdatasync(self._file)
-        self._end += len(records)
+    async def append(self, records: bytes) -> None:
+        """Return when the records are durable. Writes through io_uring, or in a thread where that is not permitted."""
+        data = aligned_copy(records + bytes(-len(records) % SECTOR_BYTES))
+        if self._end + len(data) > SEGMENT_BYTES:
+            await self._threads(Worker.JOURNAL, self._begin_segment)
+        if self._ring is not None:
+            await self._ring(self._writes(data))
+        else:
+            await self._threads(Worker.JOURNAL, lambda: self._files.write_durably(self._file, data, offset=self._end))
+        self._end += len(data)
 
     def close(self) -> None:
-        """Wait for the thread that prepares the next segment."""
+        """End the threads, and release the ring."""
         self._ahead.shutdown()
+        self._threads.close()
+        if self._ring is not None:
+            self._ring.close()
+
+    def _writes(self, data: memoryview) -> Generator[DurableWrite, None, None]:
+        yield DurableWrite(self._file, data, self._end)
+
+    def _begin_segment(self) -> None:
+        if self._file >= 0:
+            os.close(self._file)
+        self._file, self._end = self._next.result(), 0
+        self._next = self._ahead.submit(self._prepare)
 
     def _prepare(self) -> int:
-        file = os.open(self._directory / f"{self._count}", os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
+        file = os.open(self._directory / f"{self._count}", os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600)
         self._count += 1
         os.write(file, bytes(SEGMENT_BYTES))
         os.fsync(file)
+        self._files.sync_directory(self._directory)
+        self._files.bypass_cache(file)
         return file
 
 
@@ -104,10 +132,36 @@ def _never(_: object) -> trio.lowlevel.Abort:
     return trio.lowlevel.Abort.FAILED
 
 
+class Sender:
+    """Sends frames to one follower, in order, and never makes the leader wait."""
+
+    def __init__(self, stream: TCPStream) -> None:
+        self._stream = stream
+        self._unsent = bytearray()
+        self._slot = Slot()
+
+    def send(self, frame: bytes) -> None:
+        """Send what the socket takes now, and leave the rest to ``run``."""
+        sent = 0 if self._unsent else self._stream.send_nowait(frame)
+        if sent < len(frame):
+            self._unsent += memoryview(frame)[sent:]
+            self._slot.wake()
+
+    async def run(self) -> None:
+        """Send what a full socket did not take, until cancelled."""
+        while True:
+            if not self._unsent:
+                await self._slot.sleep()
+            await self._stream.wait_send_all_might_not_block()
+            with memoryview(self._unsent) as unsent:
+                sent = self._stream.send_nowait(unsent)
+            del self._unsent[:sent]
+
+
 class Leader:
     """The leader: it appends, sends, counts acknowledgements and applies."""
 
-    def __init__(self, segments: Segments, followers: list[trio.SocketStream]) -> None:
+    def __init__(self, segments: Segments, followers: list[TCPStream]) -> None:
         self.log: list[Entry] = []
         self.batches = 0
         self._segments = segments
@@ -119,9 +173,8 @@ class Leader:
         """The last durable index of each node; the leader's is the first."""
         self._commit = 0
         self._table: dict[bytes, bytes] = {}
-        self._outboxes: list[list[bytes]] = [[] for _ in followers]
         self._appender = Slot()
-        self._senders = [Slot() for _ in followers]
+        self._senders = [Sender(stream) for stream in followers]
 
     async def propose(self, command: bytes) -> None:
         """Replicate a command. Returns when it is durable on a majority and applied here."""
@@ -133,27 +186,26 @@ class Leader:
         """Run the leader's tasks until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._append)
-            for number in range(len(self._followers)):
-                nursery.start_soon(self._send, number)
+            for number, sender in enumerate(self._senders):
+                nursery.start_soon(sender.run)
                 nursery.start_soon(self._receive, number)
 
     async def _append(self) -> None:
         while True:
-            if not self._queue:
+            # Either way the task yields once, so that callers that were woken together can join the batch.
+            if self._queue:
+                await trio.lowlevel.checkpoint()
+            else:
                 await self._appender.sleep()
-            # Callers that were woken together propose again before this returns, and join the batch.
-            await trio.lowlevel.checkpoint()
             batch = self._queue[:BATCH_ENTRIES]
             del self._queue[:BATCH_ENTRIES]
             records = self._encode(batch)
             last = len(self.log)
             frame = FRAME.pack(len(records), last, self._commit) + records
-            for outbox, sender in zip(self._outboxes, self._senders, strict=True):
-                outbox.append(frame)
-                sender.wake()
+            for sender in self._senders:
+                sender.send(frame)
             self.batches += 1
-            # The senders run while the disk works.
-            await trio.to_thread.run_sync(self._segments.append, records)
+            await self._segments.append(records)
             self._match[0] = last
             self._advance()
 
@@ -169,19 +221,10 @@ class Leader:
             parts.append(command)
         return b"".join(parts)
 
-    async def _send(self, number: int) -> None:
-        stream, outbox, slot = self._followers[number], self._outboxes[number], self._senders[number]
-        while True:
-            if not outbox:
-                await slot.sleep()
-            frames = b"".join(outbox)
-            outbox.clear()
-            await stream.send_all(frames)
-
     async def _receive(self, number: int) -> None:
         stream = self._followers[number]
         unread = b""
-        while received := await stream.receive_some(RECEIVE_BYTES):
+        while received := await stream.receive_some():
             unread += received
             whole = len(unread) // ACKNOWLEDGEMENT.size * ACKNOWLEDGEMENT.size
             if whole:
@@ -205,14 +248,14 @@ class Leader:
         del self._waiting[:count]
 
 
-async def follow(segments: Segments, leader: trio.SocketStream) -> None:
+async def follow(segments: Segments, leader: TCPStream) -> None:
     """Run a follower until the leader ends."""
     log: list[Entry] = []
     table: dict[bytes, bytes] = {}
     applied = commit = last = 0
     unread = bytearray()
     try:
-        while received := await leader.receive_some(RECEIVE_BYTES):
+        while received := await leader.receive_some():
             unread += received
             position, records = 0, bytearray()
             while len(unread) >= position + FRAME.size:
@@ -226,7 +269,8 @@ async def follow(segments: Segments, leader: trio.SocketStream) -> None:
             if records:
                 whole = bytes(records)
                 decode_into(log, whole)
-                await trio.to_thread.run_sync(segments.append, whole)
+                await segments.append(whole)
+                # This yields only if the socket is full.
                 await leader.send_all(ACKNOWLEDGEMENT.pack(last))
             for _, _, _, command in log[applied:commit]:
                 table[command[:KEY_BYTES]] = command[KEY_BYTES:]
@@ -249,28 +293,33 @@ def decode_into(log: list[Entry], records: bytes) -> None:
         position += length
 
 
-async def connect(addresses: list[str]) -> list[trio.SocketStream]:
+async def connect(addresses: list[str]) -> list[TCPStream]:
     """Connect to each follower, as soon as it listens."""
     streams = []
     for address in addresses:
         host, port = address.rsplit(":", 1)
         while True:
             try:
-                streams.append(await trio.open_tcp_stream(host, int(port)))
+                streams.append(take_over(await trio.open_tcp_stream(host, int(port))))
                 break
             except OSError:
                 await trio.sleep(REDIAL_SECONDS)
     return streams
 
 
-async def accept(address: str) -> trio.SocketStream:
+async def accept(address: str) -> TCPStream:
     """Accept the leader's connection."""
     host, port = address.rsplit(":", 1)
     [listener] = await trio.open_tcp_listeners(int(port), host=host)
     async with listener:
-        stream = await listener.accept()
-    stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return stream
+        return take_over(await listener.accept())
+
+
+def take_over(stream: trio.SocketStream) -> TCPStream:
+    """Give the socket to the package's stream, which can send without yielding. Trio has set TCP_NODELAY."""
+    connected = socket.socket(fileno=stream.socket.detach())
+    connected.setblocking(False)
+    return TCPStream(connected)
 
 
 async def serve(name: str, members: dict[str, str], segments: Segments) -> None:
