@@ -19,9 +19,9 @@ from trio_raft._threads import WorkerThreads, real_environment
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, accept, dial
 from trio_raft._transport.tcp import ACCEPTED_AT_ONCE, TCPListener, TCPStream, TCPTransport
 
-LANES = WorkerThreads()
-LANES.close()
-ENVIRONMENT = real_environment(LANES)
+WORKERS = WorkerThreads()
+WORKERS.close()
+ENVIRONMENT = real_environment(WORKERS)
 TIMEOUTS = Timeouts()
 
 

@@ -1,4 +1,4 @@
-"""The file operations that storage needs.  Only this module touches files.
+"""The file operations that storage needs.  Only this module and ``uring.py`` touch files.
 
 All other modules use a ``Files``.  In tests that is a simulated disk, which loses exactly what a power cut may lose.
 
