@@ -20,7 +20,7 @@ help:
 	@echo 'make test             run the tests on all cores'
 	@echo 'make lint             run ruff check, ruff format --check, mypy and pyright'
 	@echo 'make format           sort imports and format the code'
-	@echo 'make bench            measure writes per second with 1, 64 and 1024 callers'
+	@echo 'make bench            measure writes per second, what forwarding and sessions cost, and reads'
 	@echo 'make bench-snapshots  measure starting, catching up and installing snapshots, beside their goals'
 	@echo 'make compare          measure writes beside the systems that benchmarks/peers/install.sh has installed'
 	@echo 'make coverage         run the tests and report the branches that they do not reach'
@@ -56,7 +56,8 @@ format: $(READY)
 
 bench: $(READY)
 	@$(RUN) benchmarks/throughput.py --callers 1,64,1024 --seconds 2
-	@$(RUN) benchmarks/throughput.py --forwarded --callers 64,1024 --seconds 5
+	@$(RUN) benchmarks/throughput.py --forwarded --sessions --callers 64,1024 --seconds 5
+	@$(RUN) benchmarks/reads.py --seconds 1
 
 bench-snapshots: $(READY)
 	@$(RUN) benchmarks/snapshots.py
