@@ -149,6 +149,8 @@ _POSITION = struct.Struct("<8xQQ8x")
 _TIME = struct.Struct("<24xQ")
 """The time, above the kind and the flags."""
 _COMMAND_ID = struct.Struct("<QQQQ")
+_KIND_AND_COMMAND_ID = struct.Struct("<24xB7x16sQQ")
+"""Kind, the session as one field, sequence, acknowledged_through."""
 _LENGTH_AT = 4
 """Offset of the length's lowest byte, which tells how many bytes of a record are padding."""
 _INDEX_AT = 8
@@ -208,6 +210,10 @@ def in_session(command_id: tuple[int, int, int, int], command: bytes) -> bytes:
     return _COMMAND_ID.pack(*command_id) + command
 
 
+encode_command_id: Callable[[int, int, int, int], bytes] = _COMMAND_ID.pack
+"""What ``in_session`` puts before the command.  It takes the fields of a ``CommandId``, and saves a call."""
+
+
 def split_session_command(data: bytes) -> tuple[CommandId, bytes]:
     """The two arguments of ``in_session``."""
     return CommandId._make(_COMMAND_ID.unpack_from(data)), data[COMMAND_ID_BYTES:]
@@ -262,6 +268,25 @@ def session_command_in(record: bytes) -> tuple[tuple[int, int, int, int], bytes]
         _COMMAND_ID.unpack_from(record, RECORD_HEADER_BYTES),
         record[RECORD_HEADER_BYTES + COMMAND_ID_BYTES : len(record) - (-record[_LENGTH_AT] & 7)],
     )
+
+
+def numbers_in_one_session(records: Sequence[bytes]) -> tuple[tuple[int, ...], tuple[int, ...]] | None:
+    """The ``sequence`` of each record, and the ``acknowledged_through`` of each.  None unless all have one session."""
+    try:
+        if _KIND_AND_COMMAND_ID.unpack_from(records[0])[:2] != _KIND_AND_COMMAND_ID.unpack_from(records[-1])[:2]:
+            return None  # With many sessions, this usually saves the rest.
+        kinds, sessions, sequences, acknowledged = zip(*map(_KIND_AND_COMMAND_ID.unpack_from, records), strict=True)
+    except struct.error:
+        return None  # A record is too short for a command in a session.
+    if kinds.count(_SESSION_COMMAND) == sessions.count(sessions[0]) == len(records):
+        return sequences, acknowledged
+    return None
+
+
+def session_commands_in(records: Sequence[bytes]) -> list[bytes]:
+    """The data of each record, without its id.  All of them must be commands in a session."""
+    start = RECORD_HEADER_BYTES + COMMAND_ID_BYTES
+    return [record[start : len(record) - (-record[_LENGTH_AT] & 7)] for record in records]
 
 
 def command_in(record: bytes) -> bytes:

@@ -11,7 +11,7 @@ becomes a TypeError that says so: a caller who took it for a refused command wou
 """
 
 import types
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import msgpack
 
@@ -39,6 +39,9 @@ class OutcomeCodec(Generic[ResultT]):
         self._usual = types.NoneType if kind is None else kind if kind in (int, types.NoneType) else None
         # Making a packer for each result would take most of the time.
         self._pack = msgpack.Packer().pack
+        none = self.encode(cast("ResultT", None))
+        self.of_none = none if is_result(none) else None
+        """The outcome of the result None, if the declared type permits this result."""
 
     def encode(self, result: ResultT) -> bytes:
         """The outcome of a command that was applied with this result."""

@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
-from trio_raft._entry import OPEN_SESSION, CommandId, EntryKind, in_session
+from trio_raft._entry import OPEN_SESSION, CommandId, EntryKind, encode_command_id, in_session
 from trio_raft._environment import Clock
 from trio_raft._errors import (
     IncarnationRefused,
@@ -102,7 +102,7 @@ class Session(Generic[CommandT, ResultT]):
         """
         data = self._encode(command)
         await trio.lowlevel.checkpoint_if_cancelled()
-        if not self.is_open:
+        if not self._id[0]:
             await self.open()
         while self._last_number - self._acknowledged_through >= MOST_IN_FLIGHT and not self._acknowledge():
             self._is_full = True
@@ -111,14 +111,16 @@ class Session(Generic[CommandT, ResultT]):
         self._in_flight.add(number)
         session = self._id
         try:
-            copy = in_session(CommandId(session[0], session[1], number, self._acknowledged_through), data)
+            copy = encode_command_id(session[0], session[1], number, self._acknowledged_through) + data
             ticket: Ticket[ResultT] | None = self._submit_now(copy, _KIND)
             if ticket is not None:
                 # As in ``Node.propose``: without another coroutine for each of many callers.
                 ticket.begin_wait()
                 await trio.lowlevel.wait_task_rescheduled(ticket.abandon)
-                if not ticket.failed:
+                try:
                     return ticket.outcome()
+                except Exception:
+                    pass  # ``_repeat`` gets the same error from the ticket.
             return await self._repeat(session, number, data, ticket)
         finally:
             self._in_flight.remove(number)
@@ -130,10 +132,9 @@ class Session(Generic[CommandT, ResultT]):
 
         Returns how many were found.
         """
-        before = through = self._acknowledged_through
-        while through < self._last_number and through + 1 not in self._in_flight:
-            through += 1
-        self._acknowledged_through = through
+        before, end = self._acknowledged_through, self._last_number + 1
+        oldest_in_flight = next(filter(self._in_flight.__contains__, range(before + 1, end)), end)
+        self._acknowledged_through = through = oldest_in_flight - 1
         self._room_lot.unpark(count=max(MOST_IN_FLIGHT - (self._last_number - through), 0))
         self._is_full = bool(self._room_lot)
         return through - before

@@ -16,7 +16,7 @@ A slow machine (``StateMachine.runs_in_thread``) is called in a thread, and only
 import inspect
 import math
 import weakref
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
 from itertools import repeat
@@ -252,10 +252,11 @@ class Applier(Generic[CommandT, ResultT]):
         index = applied_before = server.state.last_applied
         _check_positions(records, applied_before, term)
         indexes = cast("Sequence[LogIndex]", range(index + 1, index + 1 + len(records)))
-        apply, decode = self._apply, self._decode
-        sessions = server.sessions
-        parts = zip(indexes, records, commands_in(records), times_in(records), strict=True)
-        for index, record, data, time in parts:
+        sessions, decode = server.sessions, self._decode
+        series = sessions.series_in(records) if index >= self._stored_through else None
+        apply = self._apply if series is None else self._apply_and_collect(series.outcomes)
+        commands = commands_in(records) if series is None else series.commands
+        for index, record, data, time in zip(indexes, records, commands, times_in(records), strict=True):
             if time > sessions.time:  # Entries of an earlier version have none.
                 self._advance_log_time(index, term, time)
             if data is not None or is_in_session(record):
@@ -287,6 +288,8 @@ class Applier(Generic[CommandT, ResultT]):
             if now - began > shortest and self._is_slow(index, now - before, since_began=now - began):
                 break
             before = now
+        if series is not None:
+            sessions.keep_series(series)
         count = index - applied_before
         server.snapshots.note_applied(count, sum(map(len, records[:count])))
         server.note_applied(index)
@@ -390,15 +393,37 @@ class Applier(Generic[CommandT, ResultT]):
             except Rejected as error:
                 outcome = self._outcomes.encode_rejection(error)
             else:
-                outcome = self._outcomes.encode(result)
-                if is_result(outcome):
+                of_none = self._outcomes.of_none
+                outcome = of_none if result is None and of_none else self._outcomes.encode(result)
+                if outcome is of_none or is_result(outcome):
                     sessions.keep(command_id, data, outcome)
                     return result
             sessions.keep(command_id, data, outcome)
         else:
             sessions.note_not_applied(index)
-        if not wanted:
-            return None
+        return self._result_of(outcome) if wanted else None
+
+    def _apply_and_collect(self, outcomes: list[bytes]) -> Callable[[Committed[CommandT]], ResultT]:
+        """A function like ``_apply_in_session`` for the commands of a series.  It appends each outcome to the list."""
+        apply, codec, of_none = self._apply, self._outcomes, self._outcomes.of_none
+
+        def apply_one(entry: Committed[CommandT]) -> ResultT:
+            try:
+                result = apply(entry)
+            except Rejected as error:
+                outcomes.append(codec.encode_rejection(error))
+            else:
+                # At once, because the next command may change the result.
+                outcome = of_none if result is None and of_none else codec.encode(result)
+                outcomes.append(outcome)
+                if outcome is of_none or is_result(outcome):
+                    return result
+            return self._result_of(outcomes[-1])
+
+        return apply_one
+
+    def _result_of(self, outcome: bytes) -> ResultT:
+        """Raises _Refusal for an outcome that is an error."""
         try:
             return self._outcomes.decode(outcome)
         except Exception as error:

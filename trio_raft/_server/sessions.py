@@ -16,19 +16,36 @@ entry.  So it depends on the log alone (C2), and a snapshot contains it (N6).  I
 Whether a command is applied must not depend on the bytes of outcomes: they may differ between two versions of the
 program.  So an empty outcome still says that the command was applied.
 
+A batch of entries is often a *series*: new commands of one session, with consecutive numbers.  The table checks and
+keeps a series in one step.  Servers cut their batches differently, so this step must have the same effect as one
+command after the other.
+
 House rule: an unknown session is never treated as a new one.  The command may have been applied before the session was
 dropped.
 """
 
 import zlib
-from collections.abc import Iterator
-from itertools import chain
+from collections.abc import Iterator, Sequence
+from itertools import chain, repeat
+from operator import lt
 from typing import cast
 
 import attrs
 import msgpack
 
-from trio_raft._entry import NO_TIME, CommandId, LogIndex, LogPosition, LogTime, log_time
+from trio_raft._entry import (
+    NO_TIME,
+    CommandId,
+    LogIndex,
+    LogPosition,
+    LogTime,
+    is_in_session,
+    log_time,
+    numbers_in_one_session,
+    session_command_in,
+    session_commands_in,
+    time_in,
+)
 from trio_raft._errors import SessionExpired
 
 MOST_SESSIONS = 10_000
@@ -50,6 +67,9 @@ one, only the checksum is kept."""
 MOST_NOT_APPLIED = 10_000
 """Commands that were not applied, and whose indexes are remembered.  Only this number may differ between servers."""
 
+SHORTEST_SERIES = 8
+"""With fewer commands, one step for all of them is not faster."""
+
 NO_RESULT = b""
 """The outcome of a command that was certainly applied, but whose result is not known any more."""
 
@@ -70,6 +90,18 @@ class _Session:
     acknowledged_through: int = 0
     outcomes: dict[int, _Kept] = attrs.field(factory=dict[int, _Kept])
     """By sequence number."""
+
+
+@attrs.define(eq=False)
+class Series:
+    """New commands of one session.  Each sequence has one item for each command, in the order of the log."""
+
+    session: _Session
+    sequences: Sequence[int]
+    acknowledged_through: Sequence[int]
+    commands: Sequence[bytes]
+    outcomes: list[bytes] = attrs.field(factory=list[bytes])
+    """Of the commands that are applied so far."""
 
 
 def encode_lifetime(seconds: int) -> bytes:
@@ -174,11 +206,45 @@ class Sessions:
         session.acknowledged_through = through
         # A client may acknowledge any number.
         gone = range(first, through + 1) if through - first < len(outcomes) else [n for n in outcomes if n <= through]
-        for sequence in gone:
-            found = outcomes.pop(sequence, None)
-            if found is not None:
-                self._outcomes -= 1
-                self._outcome_bytes -= len(found[1])
+        sizes = [len(found[1]) for found in map(outcomes.pop, gone, repeat(None)) if found is not None]
+        self._outcomes -= len(sizes)
+        self._outcome_bytes -= sum(sizes)
+
+    # ------------------------------------------------------------------------------------------ series
+
+    def series_in(self, records: Sequence[bytes]) -> Series | None:
+        """These records as a series, if ``outcome`` would certainly find each of them new.  Changes nothing."""
+        if len(records) < SHORTEST_SERIES or not is_in_session(records[0]):
+            return None
+        if time_in(records[-1]) >= self.next_expiry or self._outcomes + len(records) > MOST_OUTCOMES:
+            return None  # A session may end between two of the commands.
+        (index, term, first, _), _ = session_command_in(records[0])
+        session, numbers = self._sessions.get(index), numbers_in_one_session(records)
+        if session is None or session.term != term or numbers is None:
+            return None
+        sequences, acknowledged = numbers
+        are_new = (
+            sequences == tuple(range(first, first + len(records)))
+            and first > session.acknowledged_through
+            and sequences[-1] <= session.acknowledged_through + MOST_IN_FLIGHT
+            and all(map(lt, acknowledged, sequences))
+            and session.outcomes.keys().isdisjoint(sequences)
+        )
+        return Series(session, sequences, acknowledged, session_commands_in(records)) if are_new else None
+
+    def keep_series(self, series: Series) -> None:
+        """The first commands of the series were applied: at least one, and as many as it has outcomes."""
+        session, outcomes = series.session, series.outcomes
+        firsts = [each if len(each) <= SHORT_COMMAND else zlib.crc32(each) for each in series.commands[: len(outcomes)]]
+        session.used = self.time
+        session.outcomes.update(zip(series.sequences, zip(firsts, outcomes, strict=True), strict=False))
+        self._outcomes += len(outcomes)
+        self._outcome_bytes += sum(map(len, outcomes))
+        through = max(series.acknowledged_through[: len(outcomes)])
+        if through > session.acknowledged_through:
+            self._acknowledge(session, through)
+        if self._outcome_bytes > MOST_OUTCOME_BYTES:
+            self._empty_outcomes()
 
     # ------------------------------------------------------------------------------------------ bounds
 
