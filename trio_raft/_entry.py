@@ -149,12 +149,13 @@ _POSITION = struct.Struct("<8xQQ8x")
 _TIME = struct.Struct("<24xQ")
 """The time, above the kind and the flags."""
 _COMMAND_ID = struct.Struct("<QQQQ")
-_KIND_AND_COMMAND_ID = struct.Struct("<24xB7x16sQQ")
-"""Kind, the session as one field, sequence, acknowledged_through."""
 _LENGTH_AT = 4
 """Offset of the length's lowest byte, which tells how many bytes of a record are padding."""
 _INDEX_AT = 8
 _KIND_AT = 24
+_KIND_AND_COMMAND_ID = slice(_KIND_AT, RECORD_HEADER_BYTES + _COMMAND_ID.size)
+_SESSION = slice(RECORD_HEADER_BYTES, RECORD_HEADER_BYTES + 16)
+"""The first two fields of the ``CommandId``."""
 _PADDING = tuple(bytes(-length % 8) for length in range(8))
 
 COMMAND_ID_BYTES = _COMMAND_ID.size
@@ -270,17 +271,20 @@ def session_command_in(record: bytes) -> tuple[tuple[int, int, int, int], bytes]
     )
 
 
-def numbers_in_one_session(records: Sequence[bytes]) -> tuple[tuple[int, ...], tuple[int, ...]] | None:
+def numbers_in_one_session(records: Sequence[bytes]) -> tuple[list[int], list[int]] | None:
     """The ``sequence`` of each record, and the ``acknowledged_through`` of each.  None unless all have one session."""
-    try:
-        if _KIND_AND_COMMAND_ID.unpack_from(records[0])[:2] != _KIND_AND_COMMAND_ID.unpack_from(records[-1])[:2]:
-            return None  # With many sessions, this usually saves the rest.
-        kinds, sessions, sequences, acknowledged = zip(*map(_KIND_AND_COMMAND_ID.unpack_from, records), strict=True)
-    except struct.error:
-        return None  # A record is too short for a command in a session.
-    if kinds.count(_SESSION_COMMAND) == sessions.count(sessions[0]) == len(records):
-        return sequences, acknowledged
-    return None
+    if records[0][_SESSION] != records[-1][_SESSION]:
+        return None  # With many sessions, this usually saves the rest.
+    # Five numbers of eight bytes from each record: the one that begins with the kind, and the fields of the id.
+    parts, several = b"".join([record[_KIND_AND_COMMAND_ID] for record in records]), len(records)
+    if len(parts) != 40 * several or parts[::40].count(_SESSION_COMMAND) != several:
+        return None
+    numbers = array("Q", parts)
+    if sys.byteorder == "big":
+        numbers.byteswap()
+    if numbers[1::5] != numbers[1:2] * several or numbers[2::5] != numbers[2:3] * several:
+        return None
+    return numbers[3::5].tolist(), numbers[4::5].tolist()
 
 
 def session_commands_in(records: Sequence[bytes]) -> list[bytes]:

@@ -67,7 +67,7 @@ one, only the checksum is kept."""
 MOST_NOT_APPLIED = 10_000
 """Commands that were not applied, and whose indexes are remembered.  Only this number may differ between servers."""
 
-SHORTEST_SERIES = 8
+SHORTEST_SERIES = 12
 """With fewer commands, one step for all of them is not faster."""
 
 NO_RESULT = b""
@@ -214,17 +214,19 @@ class Sessions:
 
     def series_in(self, records: Sequence[bytes]) -> Series | None:
         """These records as a series, if ``outcome`` would certainly find each of them new.  Changes nothing."""
-        if len(records) < SHORTEST_SERIES or not is_in_session(records[0]):
+        is_likely = len(records) >= SHORTEST_SERIES and is_in_session(records[0])
+        numbers = numbers_in_one_session(records) if is_likely else None
+        if numbers is None:
             return None
         if time_in(records[-1]) >= self.next_expiry or self._outcomes + len(records) > MOST_OUTCOMES:
             return None  # A session may end between two of the commands.
         (index, term, first, _), _ = session_command_in(records[0])
-        session, numbers = self._sessions.get(index), numbers_in_one_session(records)
-        if session is None or session.term != term or numbers is None:
+        session = self._sessions.get(index)
+        if session is None or session.term != term:
             return None
         sequences, acknowledged = numbers
         are_new = (
-            sequences == tuple(range(first, first + len(records)))
+            sequences == list(range(first, first + len(records)))
             and first > session.acknowledged_through
             and sequences[-1] <= session.acknowledged_through + MOST_IN_FLIGHT
             and all(map(lt, acknowledged, sequences))
