@@ -41,7 +41,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
     "storage": ("_storage", "_storage.*"),
     "transport": ("_transport", "_transport.*"),
     "server": ("_server", "_server.*"),
-    "node": ("_node", "_session", "_client", "_sync_client", ""),
+    "node": ("_node", "_command_key", "_session", "_client", "_sync_client", ""),
     "tools": ("_tools", "_tools.*", "recovery", "__main__"),
     "simulated world": ("testing._world", "testing._world.*"),
     "simulation checks": ("testing._checks", "testing._checks.*"),

@@ -136,6 +136,18 @@ async def test_client_example_runs(
     assert capsys.readouterr().out == "added 1: the counter is 1\nasked: 1\n"
 
 
+async def test_key_example_runs(autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The function with a key adds once, although it runs twice."""
+    async with _shown_program("## Repeat a command after your program restarts", monkeypatch) as (names, nodes):
+        await nodes[0].wait_leader()
+        saved: dict[str, str] = {}
+        for _ in range(2):
+            async with nodes[0].session() as session:
+                await cast(Callable[..., Awaitable[None]], names["add_despite_crashes"])(session, saved)
+        assert saved["result"] == "1"
+        assert await nodes[0].read(lambda counter: counter.value) == 1
+
+
 @asynccontextmanager
 async def _shown_program(
     title: str, monkeypatch: pytest.MonkeyPatch

@@ -67,6 +67,7 @@ To learn more:
 """
 
 from trio_raft._client import Client, open_client
+from trio_raft._command_key import CommandKey
 from trio_raft._config import TLS, Config, Limits, Snapshots, Timeouts
 from trio_raft._errors import (
     ConfigurationChangeInProgress,
@@ -191,6 +192,7 @@ __all__ = [
     "CertificateRenewed",
     "Changes",
     "Client",
+    "CommandKey",
     "Committed",
     "Config",
     "ConfigurationChangeInProgress",

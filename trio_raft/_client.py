@@ -23,6 +23,7 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 import attrs
 import trio
 
+from trio_raft._command_key import CommandKey
 from trio_raft._config import TLS, Config, Timeouts
 from trio_raft._configuration import Configuration
 from trio_raft._entry import LogIndex, Term
@@ -37,13 +38,13 @@ from trio_raft._errors import (
 )
 from trio_raft._event_hub import EventHub
 from trio_raft._messages import CLIENT, ClientAsks, ClientCall, ClientReply, Incarnation, Purpose, ServerId
-from trio_raft._node import SESSION_LIFETIME, own_transport
+from trio_raft._node import own_transport
 from trio_raft._server.client_service import MOST_CLIENT_CALLS, CallCodecs
 from trio_raft._server.leader_calls import decode_outcome
 from trio_raft._server.peers import Backoff
 from trio_raft._server.services import combined_error
 from trio_raft._server.tickets import Ticket
-from trio_raft._session import Session
+from trio_raft._session import SESSION_LIFETIME, Session
 from trio_raft._threads import WorkerThreads, real_environment
 from trio_raft._transport.channel import Channel, ChannelBroken, dial, unanswered
 from trio_raft._transport.codec import encode_frame
@@ -81,32 +82,55 @@ class Client(Generic[MachineT_co]):
             members.clock,
             lifetime=SESSION_LIFETIME,
             pause=members.timeouts.retry_backoff,
+            cluster_id=members.cluster_id,
         )
 
-    async def propose(self: "Client[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT:
+    async def propose(
+        self: "Client[StateMachine[CommandT, ResultT]]", command: CommandT, *, key: CommandKey | None = None
+    ) -> ResultT:
         """Replicate a command, and return the state machine's result for it, as ``Node.propose`` does.
 
         The command is applied exactly once, also if a member fails and it must be sent again (``Node.session``).
+        With a ``key``, this also holds for other calls with the same key, in any process: see ``CommandKey``.
 
         If the connection ends when the command has left, and no member can be reached, this waits for the outcome for
         up to an hour.  To wait less, use ``trio.fail_after``.
 
-        After these errors the command was not applied:
+        After these errors the command was not applied, except by another call with the same key:
 
         * NoLeader: no member could serve the call for ``timeouts.replication_stall_timeout``; the text says why.
         * TypeError, ValueError: the command cannot be encoded, is too large, or the cluster does not know it.  But if
           the text says that the command was applied, it was, and only its result cannot be shown.
+        * ValueError: the key belongs to another cluster.
         * Rejected: the state machine refused the command.
 
         After these it may have been:
 
-        * SessionExpired: the client had no connection to the cluster for the lifetime of its session, one hour.
+        * SessionExpired: the client had no connection to the cluster for the lifetime of its session, one hour.  Or the
+          key has expired, was released, was used for another command, or a later key was used.
         * StateMachineError: the state machine failed on this command.  Do not propose it again.
         * OutcomeUnknown: the client was closed, or there was no outcome within an hour.
 
         Cancelled: if the command has not left yet, it is not applied.  Otherwise it may be, once.
         """
-        return await self._members.until_served(partial(self._session.propose, command))
+        return await self._members.until_served(partial(self._session.propose, command, key=key))
+
+    async def new_key(self, *, lifetime: int = SESSION_LIFETIME) -> CommandKey:
+        """Return a key for a command that must be applied once even if this program restarts: see ``CommandKey``.
+
+        The key and its successors expire when none of them is used for ``lifetime`` seconds.  They outlive this client.
+
+        Raises the errors of ``propose``, and ValueError for a wrong lifetime.  You may repeat the call after any error.
+        Cancelled: the cluster may keep an unused key until it expires.
+        """
+        return await self._members.until_served(partial(self._session.new_key, lifetime=lifetime))
+
+    async def release_key(self, key: CommandKey) -> None:
+        """Let the cluster forget this key, and all others from the same ``new_key``, as ``Session.release_key`` does.
+
+        Raises the errors of ``propose``.  Cancelled: the key may be released; otherwise it expires.
+        """
+        await self._members.until_served(partial(self._session.release_key, key))
 
     async def query(self: "Client[Answers[QuestionT_contra, AnswerT_co]]", question: QuestionT_contra) -> AnswerT_co:
         """Return the answer of the state machine's ``query``.
@@ -285,6 +309,7 @@ class _Members:
 
     def __init__(self, config: Config, transport: Transport, environment: Environment, codecs: CallCodecs) -> None:
         self.clock, self.timeouts = environment.clock, config.timeouts
+        self.cluster_id = config.cluster_id
         self._config = config
         self._transport = transport
         self._environment = environment

@@ -61,7 +61,7 @@ from trio_raft._server.startup import MachineInfo, Stores, recover
 from trio_raft._server.statistics import Statistics, take_statistics
 from trio_raft._server.tickets import Ticket
 from trio_raft._server.transfer import step_down
-from trio_raft._session import Session
+from trio_raft._session import SESSION_LIFETIME, Session
 from trio_raft._storage.files import start_errors, storage_errors
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemorySnapshotStore
@@ -79,9 +79,6 @@ ResultT = TypeVar("ResultT")
 MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
 MachineT_co = TypeVar("MachineT_co", bound=StateMachine[Any, Any], covariant=True)
 ValueT = TypeVar("ValueT")
-
-SESSION_LIFETIME = 3600
-"""Seconds."""
 
 CALLS_BETWEEN_YIELDS = 64
 """``submit`` and lease reads let other tasks run at least once in so many calls."""
@@ -248,7 +245,8 @@ class Node(Generic[MachineT_co]):
     ) -> AsyncIterator[Session[CommandT, ResultT]]:
         """A session: ``async with node.session() as session: await session.propose(command)``.
 
-        Its commands are applied exactly once, also if the leader fails and they must be sent again.
+        Its commands are applied exactly once, also if the leader fails and they must be sent again.  To repeat a
+        command after a restart of your program, give it a ``CommandKey``.
 
         The block begins at once, also without a leader.  So one session can serve the whole program.
 
@@ -257,8 +255,6 @@ class Node(Generic[MachineT_co]):
 
         Cancelled: no effect.
         """
-        if not isinstance(cast("object", lifetime), int) or not 0 < lifetime < 1 << 32:
-            raise ValueError(f"lifetime must be a whole number of seconds from 1 to {(1 << 32) - 1}, not {lifetime}")
         pause = self._server.config.timeouts.retry_backoff
         session = Session[CommandT, ResultT](
             self._server.submit_if_possible,
@@ -267,6 +263,7 @@ class Node(Generic[MachineT_co]):
             self._clock,
             lifetime=lifetime,
             pause=pause,
+            cluster_id=self._server.config.cluster_id,
         )
         await trio.lowlevel.checkpoint()
         try:

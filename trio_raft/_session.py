@@ -4,14 +4,15 @@
 (``_server/sessions.py``).
 
 House rule: after an error that says that a command was not appended, it may be sent under another number or in another
-session.  After any other, it is only repeated under its own.
+session.  After any other, it is only repeated under its own.  So is a command with a key (``_command_key.py``).
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import trio
 
+from trio_raft._command_key import CommandKey
 from trio_raft._entry import OPEN_SESSION, CommandId, EntryKind, encode_command_id, in_session
 from trio_raft._environment import Clock
 from trio_raft._errors import (
@@ -37,6 +38,9 @@ SubmitNow = Callable[[bytes, EntryKind], Ticket[Any] | None]
 Submit = Callable[[bytes, EntryKind], Awaitable[Ticket[Any]]]
 """Appends a command to the log of the leader, as soon as possible.  Raises the errors of ``Node.submit``."""
 
+SESSION_LIFETIME = 3600
+"""Seconds."""
+
 ACKNOWLEDGED_AT_ONCE = 64
 """Commands after which the client looks again which outcomes it no longer needs."""
 
@@ -55,7 +59,10 @@ class Session(Generic[CommandT, ResultT]):
         *,
         lifetime: int,
         pause: float,
+        cluster_id: str,
     ) -> None:
+        _check_lifetime(lifetime)
+        self._cluster_id = cluster_id
         self._submit_now = submit_now
         self._submit = submit
         self._encode = encode
@@ -82,7 +89,7 @@ class Session(Generic[CommandT, ResultT]):
 
     # Protected: see ``Ticket.begin_wait``.
     @trio.lowlevel.enable_ki_protection
-    async def propose(self, command: CommandT) -> ResultT:
+    async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT:
         """Replicate a command, and return the state machine's result for it, as ``Node.propose`` does.
 
         The first command opens the session.
@@ -90,18 +97,25 @@ class Session(Generic[CommandT, ResultT]):
         If the leadership ends first, the command is sent again.  It is applied once, and every copy gets the result of
         the first, also if that is ``Rejected``.
 
+        With a ``key``, this also holds for other calls with the same key, in any process: see ``CommandKey``.  An error
+        that says that the command is not in the log is then only about this call.  Repeat it with the same key.
+
         Raises the errors of ``Node.propose``.  In addition:
 
         * OutcomeUnknown: only if no copy of the command had an outcome for the lifetime of the session, or if the node
           is closed.
         * SessionExpired: the cluster no longer knows the session, and an earlier copy of this command may have been
-          applied.  Or a member runs an earlier version of this package, which knows no sessions.
+          applied.  Or a member runs an earlier version of this package, which knows no sessions.  Or the key has
+          expired, was released, was used for another command, or a later key was used.
+        * ValueError: the key belongs to another cluster.
         * TypeError: the command was applied, but its result does not have the declared type.
 
         Cancelled: if the command is not in the log yet, it never will be.  Otherwise it may still be applied, once.
         """
         data = self._encode(command)
         await trio.lowlevel.checkpoint_if_cancelled()
+        if key is not None:
+            return await self._repeat(self._session_of(key), key.number, data, None, has_key=True)
         if not self._id[0]:
             await self.open()
         while self._last_number - self._acknowledged_through >= MOST_IN_FLIGHT and not self._acknowledge():
@@ -127,6 +141,40 @@ class Session(Generic[CommandT, ResultT]):
             if self._is_full or not number % ACKNOWLEDGED_AT_ONCE:
                 self._acknowledge()
 
+    async def new_key(self, *, lifetime: int = SESSION_LIFETIME) -> CommandKey:
+        """Return a key for a command that must be applied once even if this program restarts: see ``CommandKey``.
+
+        This writes one entry to the log.  The key stays valid after the end of this session.
+
+        ``lifetime``: the key and its successors expire when none of them is used for so many seconds of log time.
+        Choose more than the longest time for which your program may be idle or down.
+
+        Raises the errors of ``propose``, and ValueError for a wrong lifetime.  You may repeat the call after any error.
+        Cancelled: the cluster may keep an unused key until it expires.
+        """
+        _check_lifetime(lifetime)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        return CommandKey(self._cluster_id, await self._open(lifetime), 1)
+
+    async def release_key(self, key: CommandKey) -> None:
+        """Let the cluster forget this key, and all others from the same ``new_key``.  It refuses them from then on.
+
+        First store that the last command is done.  Releasing a key twice, or after its expiry, does no harm.
+
+        Raises the errors of ``propose``.  Cancelled: the key may be released; otherwise it expires.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        await self._repeat(self._session_of(key), 0, b"", None, has_key=True)
+
+    def _session_of(self, key: CommandKey) -> tuple[int, int]:
+        if not isinstance(cast("object", key), CommandKey):
+            raise TypeError(f"the key must be a CommandKey, from new_key or CommandKey.parse, not {key!r}")
+        if key.cluster_id != self._cluster_id:
+            raise ValueError(f"the key belongs to the cluster {key.cluster_id!r}, not to {self._cluster_id!r}")
+        if key.number < 1:
+            raise ValueError(f"the number of a key must be at least 1, not {key.number}")
+        return key.session
+
     def _acknowledge(self) -> int:
         """Find the outcomes that are no longer needed, and wake as many commands as there is room for.
 
@@ -140,7 +188,13 @@ class Session(Generic[CommandT, ResultT]):
         return through - before
 
     async def _repeat(
-        self, session: tuple[int, int], number: int, data: bytes, ticket: Ticket[ResultT] | None
+        self,
+        session: tuple[int, int],
+        number: int,
+        data: bytes,
+        ticket: Ticket[ResultT] | None,
+        *,
+        has_key: bool = False,
     ) -> ResultT:
         """Send a command until its outcome is known.  ``ticket``: that of the first copy, if it was sent."""
         gives_up = self._clock.now() + self._lifetime
@@ -148,7 +202,8 @@ class Session(Generic[CommandT, ResultT]):
         while True:
             try:
                 if ticket is None:
-                    copy = in_session(CommandId(session[0], session[1], number, self._acknowledged_through), data)
+                    acknowledged = max(number - 1, 0) if has_key else self._acknowledged_through
+                    copy = in_session(CommandId(session[0], session[1], number, acknowledged), data)
                     ticket = await self._submit(copy, _KIND)
                 return await ticket.wait_alone()
             except OutcomeUnknown as error:
@@ -156,7 +211,7 @@ class Session(Generic[CommandT, ResultT]):
                     raise
                 lost = error
             except SessionExpired:
-                if lost is not None:
+                if lost is not None or has_key:
                     raise
                 # No copy of this command was applied, so another session may have it.
                 await self.open(instead_of=session)
@@ -187,16 +242,16 @@ class Session(Generic[CommandT, ResultT]):
                 raise twin_of(self._not_opened)
             self._openings, self._not_opened = self._openings + 1, None
             try:
-                self._id = await self._open()
+                self._id = await self._open(self._lifetime)
             except RaftError as error:
                 self._not_opened = error
                 raise
 
-    async def _open(self) -> tuple[int, int]:
+    async def _open(self, lifetime: int) -> tuple[int, int]:
         gives_up = self._clock.now() + self._lifetime
         while True:
             try:
-                ticket = await self._submit(in_session(OPEN_SESSION, encode_lifetime(self._lifetime)), _KIND)
+                ticket = await self._submit(in_session(OPEN_SESSION, encode_lifetime(lifetime)), _KIND)
                 await ticket.wait_alone()
             except (OutcomeUnknown, ProposalDropped):
                 # If it was opened after all, nobody uses it, and it expires.
@@ -208,3 +263,8 @@ class Session(Generic[CommandT, ResultT]):
     def closing_command(self) -> bytes:
         """The data of the command that closes the session.  Without it, the session expires."""
         return in_session(CommandId(self._id[0], self._id[1], 0), b"")
+
+
+def _check_lifetime(lifetime: int) -> None:
+    if not isinstance(cast("object", lifetime), int) or not 0 < lifetime < 1 << 32:
+        raise ValueError(f"lifetime must be a whole number of seconds from 1 to {(1 << 32) - 1}, not {lifetime}")

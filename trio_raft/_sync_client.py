@@ -21,7 +21,9 @@ from typing import Any, Generic, TypeVar, cast
 import trio
 
 from trio_raft._client import Answers, Client, open_client
+from trio_raft._command_key import CommandKey
 from trio_raft._config import TLS, Timeouts
+from trio_raft._session import SESSION_LIFETIME
 from trio_raft.abc import StateMachine
 
 T = TypeVar("T")
@@ -116,9 +118,15 @@ class SyncClient(Generic[MachineT_co]):
         self.close()
 
     def propose(
-        self: "SyncClient[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: float | None = None
+        self: "SyncClient[StateMachine[CommandT, ResultT]]",
+        command: CommandT,
+        *,
+        key: CommandKey | None = None,
+        timeout: float | None = None,
     ) -> ResultT:
         """Replicate a command, and return the state machine's result for it.  It is applied exactly once.
+
+        With a ``key``, you may repeat the call after a timeout or a restart: see ``CommandKey``.
 
         Set a ``timeout``, in seconds: without one, this may wait for an hour if the whole cluster fails at that moment.
 
@@ -126,7 +134,23 @@ class SyncClient(Generic[MachineT_co]):
         that was forked after the first call, and inside a Trio program; ``trio.ClosedResourceError``; and TimeoutError
         after ``timeout`` seconds.  After that, and after Ctrl-C, the command may still be applied, once.
         """
-        return cast("ResultT", self._call(lambda client: client.propose(command), timeout))
+        return cast("ResultT", self._call(lambda client: client.propose(command, key=key), timeout))
+
+    def new_key(self, *, lifetime: int = SESSION_LIFETIME, timeout: float | None = None) -> CommandKey:
+        """Return a key for a command that must be applied once even if this program restarts: see ``CommandKey``.
+
+        The key and its successors expire when none of them is used for ``lifetime`` seconds.  They outlive this client.
+
+        Raises the errors of ``Client.new_key``, and those of every call: see ``propose``.
+        """
+        return self._call(lambda client: client.new_key(lifetime=lifetime), timeout)
+
+    def release_key(self, key: CommandKey, *, timeout: float | None = None) -> None:
+        """Let the cluster forget this key, and all others from the same ``new_key``, as ``Session.release_key`` does.
+
+        Raises the errors of ``Client.release_key``, and those of every call: see ``propose``.
+        """
+        self._call(lambda client: client.release_key(key), timeout)
 
     def query(
         self: "SyncClient[Answers[QuestionT_contra, AnswerT_co]]",

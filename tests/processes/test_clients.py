@@ -160,6 +160,8 @@ def use_in_threads(ports: list[int]) -> None:
         for thread in threads:
             thread.join()
         assert sorted(results) == list(range(6, 166))
+        key = client.new_key()
+        first = client.propose("with a key", key=key)
         with pytest.raises(trio_raft.Rejected, match="it is refused"):
             client.propose("refused")
         with pytest.raises(TimeoutError, match="has not answered within 0 s"):
@@ -167,6 +169,11 @@ def use_in_threads(ports: list[int]) -> None:
     with pytest.raises(trio.ClosedResourceError):
         client.propose("closed")
     client.close()
+    with trio_raft.SyncClient(members_at(ports), "served", Journal) as client:
+        assert client.propose("with a key", key=key) == first
+        client.release_key(key)
+        with pytest.raises(trio_raft.SessionExpired):
+            client.propose("with a key", key=key)
 
 
 def test_timeout_without_trio(ports: list[int]) -> None:

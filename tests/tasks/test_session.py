@@ -87,7 +87,13 @@ async def test_commands_of_a_session_are_applied_once(seed: int, autojump_clock:
     """Each command is applied once and gets its result, or its error says truly that this is unknown or not so (C1)."""
     cluster = UnreliableCluster(seed)
     session = Session[bytes, int](
-        cluster.submit_now, cluster.submit, lambda command: command, TrioClock(), lifetime=50, pause=0.5
+        cluster.submit_now,
+        cluster.submit,
+        lambda command: command,
+        TrioClock(),
+        lifetime=50,
+        pause=0.5,
+        cluster_id="test",
     )
 
     async def propose(number: int) -> None:
@@ -129,7 +135,9 @@ async def test_session_whose_commands_never_have_an_outcome(autojump_clock: Mock
         ticket.fail(LeadershipLost(1, "a test"))
         return ticket
 
-    session = Session[bytes, None](lambda *_: None, submit, bytes, TrioClock(), lifetime=50, pause=0.5)
+    session = Session[bytes, None](
+        lambda *_: None, submit, bytes, TrioClock(), lifetime=50, pause=0.5, cluster_id="test"
+    )
     with trio.fail_after(52), pytest.raises(LeadershipLost):
         await session.open()
     with trio.fail_after(52), pytest.raises(LeadershipLost):
@@ -166,7 +174,7 @@ async def test_many_commands_wait_for_room(autojump_clock: MockClock, monkeypatc
                 ticket.resolve(None)
             tickets.clear()
 
-    session = Session[bytes, None](submit_now, submit, bytes, TrioClock(), lifetime=50, pause=0.5)
+    session = Session[bytes, None](submit_now, submit, bytes, TrioClock(), lifetime=50, pause=0.5, cluster_id="test")
     switches = Switches()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(answer)
