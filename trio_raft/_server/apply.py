@@ -364,7 +364,7 @@ class Applier(Generic[CommandT, ResultT]):
             self._rest = min(seconds / 10, timeouts.heartbeat_interval / 4)
         return since_began > TURN_SECONDS
 
-    def _apply_in_session(self, index: LogIndex, term: Term, record: bytes, *, wanted: bool) -> ResultT | None:
+    def _apply_in_session(self, index: LogIndex, term: Term, record: bytes, *, wanted: bool) -> Any:
         """Apply a command of a session, unless that was done before (C1).  Return the first result if it is wanted.
 
         Raises _Refusal for an outcome that is an error, and what the machine raises.
@@ -389,7 +389,7 @@ class Applier(Generic[CommandT, ResultT]):
         if outcome is None:
             value: Any = data if self._decode is None else self._decode(data)
             try:
-                result = self._apply(Committed(index, term, value, self._seconds))
+                result: Any = self._apply(Committed(index, term, value, self._seconds))
             except Rejected as error:
                 outcome = self._outcomes.encode_rejection(error)
             else:
@@ -407,9 +407,9 @@ class Applier(Generic[CommandT, ResultT]):
         """A function like ``_apply_in_session`` for the commands of a series.  It appends each outcome to the list."""
         apply, codec, of_none = self._apply, self._outcomes, self._outcomes.of_none
 
-        def apply_one(entry: Committed[CommandT]) -> ResultT:
+        def apply_one(entry: Committed[CommandT]) -> Any:
             try:
-                result = apply(entry)
+                result: Any = apply(entry)
             except Rejected as error:
                 outcomes.append(codec.encode_rejection(error))
             else:

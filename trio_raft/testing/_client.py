@@ -139,6 +139,7 @@ class Client(Generic[MachineT_co]):
                 clock,
                 lifetime=session_lifetime,
                 pause=PAUSE_SECONDS,
+                cluster_id="",  # Only a CommandKey needs it.
             )
 
     async def propose(
