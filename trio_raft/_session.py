@@ -27,7 +27,7 @@ from trio_raft._errors import (
     twin_of,
 )
 from trio_raft._server.sessions import MOST_IN_FLIGHT, encode_lifetime
-from trio_raft._server.tickets import Ticket
+from trio_raft._server.tickets import ADMITTED_AT_ONCE, Ticket
 
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -72,11 +72,14 @@ class Session(Generic[CommandT, ResultT]):
         """Seconds between two attempts."""
         self._id: tuple[int, int] = (0, 0)
         """Index and term of the entry that opened it."""
-        self._opening = trio.Lock()
+        self._opening_lot: trio.lowlevel.ParkingLot | None = None
+        """While a task opens it: where the others wait."""
         self._openings = 0
         """How often a task has begun to open it."""
         self._not_opened: RaftError | None = None
-        """Why the last task that tried could not open it."""
+        """The error of the last opening that failed."""
+        self._failed_opening = 0
+        """The number of that opening."""
         self._last_number = 0
         self._in_flight: set[int] = set()
         """The numbers of the commands whose callers wait."""
@@ -231,21 +234,34 @@ class Session(Generic[CommandT, ResultT]):
         """Has a command opened the session?"""
         return self._id != (0, 0)
 
+    @trio.lowlevel.enable_ki_protection
     async def open(self, *, instead_of: tuple[int, int] = (0, 0)) -> None:
         """Open the session, or a new one if it has expired.  Raises the errors of ``Node.propose``."""
         begun_before = self._openings
-        async with self._opening:
-            if self._id != instead_of:
-                return  # Another task has done it.
-            if self._not_opened is not None and self._openings > begun_before:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        while self._id == instead_of:
+            if self._not_opened is not None and self._failed_opening > begun_before:
                 # Another task has tried for as long as this one would.  So the tasks do not wait one after the other.
                 raise twin_of(self._not_opened)
-            self._openings, self._not_opened = self._openings + 1, None
-            try:
-                self._id = await self._open(self._lifetime)
-            except RaftError as error:
-                self._not_opened = error
-                raise
+            lot = self._opening_lot
+            if lot is None:
+                await self._open_for_all()
+                return
+            await lot.park()
+            lot.unpark()  # So each group of tasks wakes the next group (X5).
+
+    async def _open_for_all(self) -> None:
+        # No lock: it would let one task pass in each turn of the loop, and their commands would share no writes.
+        lot = self._opening_lot = trio.lowlevel.ParkingLot()
+        self._openings += 1
+        try:
+            self._id = await self._open(self._lifetime)
+        except RaftError as error:
+            self._not_opened, self._failed_opening = error, self._openings
+            raise
+        finally:
+            self._opening_lot = None
+            lot.unpark(count=ADMITTED_AT_ONCE)
 
     async def _open(self, lifetime: int) -> tuple[int, int]:
         gives_up = self._clock.now() + self._lifetime

@@ -13,7 +13,7 @@ from trio_raft import _session as module
 from trio_raft._entry import EntryKind, LogIndex, LogPosition, Term, log_time, split_session_command
 from trio_raft._environment import TrioClock
 from trio_raft._server.sessions import Sessions
-from trio_raft._server.tickets import Ticket
+from trio_raft._server.tickets import ADMITTED_AT_ONCE, Ticket
 from trio_raft._session import Session
 
 
@@ -188,3 +188,36 @@ async def test_many_commands_wait_for_room(autojump_clock: MockClock, monkeypatc
         await session.propose(b"")
         nursery.cancel_scope.cancel()
     assert switches.count < 5000
+
+
+class Turns(trio.abc.Instrument):
+    """Counts the tasks that run in each turn of the event loop."""
+
+    def __init__(self) -> None:
+        self.steps = [0]
+
+    def before_io_wait(self, timeout: float) -> None:
+        self.steps.append(0)
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        self.steps[-1] += 1
+
+
+async def test_many_tasks_wait_for_the_opening(autojump_clock: MockClock) -> None:
+    """When the session is open, its tasks go on in bounded groups, and not one in each turn of the loop (X5)."""
+    turns = Turns()
+
+    async def submit(_data: bytes, _kind: EntryKind) -> Ticket[None]:
+        await trio.sleep(1)
+        trio.lowlevel.add_instrument(turns)
+        return Ticket(LogIndex(1), Term(1), settled=True)
+
+    session = Session[bytes, None](
+        lambda *_: None, submit, bytes, TrioClock(), lifetime=50, pause=0.5, cluster_id="test"
+    )
+    async with trio.open_nursery() as nursery:
+        for _ in range(3 * ADMITTED_AT_ONCE):
+            nursery.start_soon(session.open)
+    trio.lowlevel.remove_instrument(turns)
+    assert len(turns.steps) < 10
+    assert max(turns.steps) <= ADMITTED_AT_ONCE
