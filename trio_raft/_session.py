@@ -238,7 +238,7 @@ class Session(Generic[CommandT, ResultT]):
     async def open(self, *, instead_of: tuple[int, int] = (0, 0)) -> None:
         """Open the session, or a new one if it has expired.  Raises the errors of ``Node.propose``."""
         begun_before = self._openings
-        await trio.lowlevel.checkpoint_if_cancelled()
+        await trio.lowlevel.checkpoint()  # Tasks that begin in the same turn share one attempt.
         while self._id == instead_of:
             if self._not_opened is not None and self._failed_opening > begun_before:
                 # Another task has tried for as long as this one would.  So the tasks do not wait one after the other.

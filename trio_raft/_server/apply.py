@@ -364,7 +364,7 @@ class Applier(Generic[CommandT, ResultT]):
             self._rest = min(seconds / 10, timeouts.heartbeat_interval / 4)
         return since_began > TURN_SECONDS
 
-    def _apply_in_session(self, index: LogIndex, term: Term, record: bytes, *, wanted: bool) -> Any:
+    def _apply_in_session(self, index: LogIndex, term: Term, record: bytes, *, wanted: bool) -> ResultT | None:
         """Apply a command of a session, unless that was done before (C1).  Return the first result if it is wanted.
 
         Raises _Refusal for an outcome that is an error, and what the machine raises.
@@ -389,12 +389,12 @@ class Applier(Generic[CommandT, ResultT]):
         if outcome is None:
             value: Any = data if self._decode is None else self._decode(data)
             try:
-                result: Any = self._apply(Committed(index, term, value, self._seconds))
+                result = self._apply(Committed(index, term, value, self._seconds))
             except Rejected as error:
                 outcome = self._outcomes.encode_rejection(error)
             else:
                 of_none = self._outcomes.of_none
-                outcome = of_none if result is None and of_none else self._outcomes.encode(result)
+                outcome = of_none if of_none and result is None else self._outcomes.encode(result)
                 if outcome is of_none or is_result(outcome):
                     sessions.keep(command_id, data, outcome)
                     return result
@@ -409,12 +409,12 @@ class Applier(Generic[CommandT, ResultT]):
 
         def apply_one(entry: Committed[CommandT]) -> Any:
             try:
-                result: Any = apply(entry)
+                result = apply(entry)
             except Rejected as error:
                 outcomes.append(codec.encode_rejection(error))
             else:
                 # At once, because the next command may change the result.
-                outcome = of_none if result is None and of_none else codec.encode(result)
+                outcome = of_none if of_none and result is None else codec.encode(result)
                 outcomes.append(outcome)
                 if outcome is of_none or is_result(outcome):
                     return result
