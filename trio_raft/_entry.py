@@ -153,6 +153,9 @@ _LENGTH_AT = 4
 """Offset of the length's lowest byte, which tells how many bytes of a record are padding."""
 _INDEX_AT = 8
 _KIND_AT = 24
+_KIND_AND_COMMAND_ID = slice(_KIND_AT, RECORD_HEADER_BYTES + _COMMAND_ID.size)
+_SESSION = slice(RECORD_HEADER_BYTES, RECORD_HEADER_BYTES + 16)
+"""The first two fields of the ``CommandId``."""
 _PADDING = tuple(bytes(-length % 8) for length in range(8))
 
 COMMAND_ID_BYTES = _COMMAND_ID.size
@@ -208,6 +211,10 @@ def in_session(command_id: tuple[int, int, int, int], command: bytes) -> bytes:
     return _COMMAND_ID.pack(*command_id) + command
 
 
+encode_command_id: Callable[[int, int, int, int], bytes] = _COMMAND_ID.pack
+"""What ``in_session`` puts before the command.  It takes the fields of a ``CommandId``, and saves a call."""
+
+
 def split_session_command(data: bytes) -> tuple[CommandId, bytes]:
     """The two arguments of ``in_session``."""
     return CommandId._make(_COMMAND_ID.unpack_from(data)), data[COMMAND_ID_BYTES:]
@@ -249,6 +256,28 @@ def session_command_in(record: bytes) -> tuple[tuple[int, int, int, int], bytes]
         _COMMAND_ID.unpack_from(record, RECORD_HEADER_BYTES),
         record[RECORD_HEADER_BYTES + COMMAND_ID_BYTES : len(record) - (-record[_LENGTH_AT] & 7)],
     )
+
+
+def numbers_in_one_session(records: Sequence[bytes]) -> tuple[list[int], list[int]] | None:
+    """The ``sequence`` of each record, and the ``acknowledged_through`` of each.  None unless all have one session."""
+    if records[0][_SESSION] != records[-1][_SESSION]:
+        return None  # With many sessions, this usually saves the rest.
+    # Five numbers of eight bytes from each record: the one that begins with the kind, and the fields of the id.
+    parts, several = b"".join([record[_KIND_AND_COMMAND_ID] for record in records]), len(records)
+    if len(parts) != 40 * several or parts[::40].count(_SESSION_COMMAND) != several:
+        return None
+    numbers = array("Q", parts)
+    if sys.byteorder == "big":
+        numbers.byteswap()
+    if numbers[1::5] != numbers[1:2] * several or numbers[2::5] != numbers[2:3] * several:
+        return None
+    return numbers[3::5].tolist(), numbers[4::5].tolist()
+
+
+def session_commands_in(records: Sequence[bytes]) -> list[bytes]:
+    """The data of each record, without its id.  All of them must be commands in a session."""
+    start = RECORD_HEADER_BYTES + COMMAND_ID_BYTES
+    return [record[start : len(record) - (-record[_LENGTH_AT] & 7)] for record in records]
 
 
 def command_in(record: bytes) -> bytes:

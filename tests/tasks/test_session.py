@@ -13,7 +13,7 @@ from trio_raft import _session as module
 from trio_raft._entry import EntryKind, LogIndex, LogPosition, Term, log_time, split_session_command
 from trio_raft._environment import TrioClock
 from trio_raft._server.sessions import Sessions
-from trio_raft._server.tickets import Ticket
+from trio_raft._server.tickets import ADMITTED_AT_ONCE, Ticket
 from trio_raft._session import Session
 
 
@@ -87,7 +87,13 @@ async def test_commands_of_a_session_are_applied_once(seed: int, autojump_clock:
     """Each command is applied once and gets its result, or its error says truly that this is unknown or not so (C1)."""
     cluster = UnreliableCluster(seed)
     session = Session[bytes, int](
-        cluster.submit_now, cluster.submit, lambda command: command, TrioClock(), lifetime=50, pause=0.5
+        cluster.submit_now,
+        cluster.submit,
+        lambda command: command,
+        TrioClock(),
+        lifetime=50,
+        pause=0.5,
+        cluster_id="test",
     )
 
     async def propose(number: int) -> None:
@@ -129,7 +135,9 @@ async def test_session_whose_commands_never_have_an_outcome(autojump_clock: Mock
         ticket.fail(LeadershipLost(1, "a test"))
         return ticket
 
-    session = Session[bytes, None](lambda *_: None, submit, bytes, TrioClock(), lifetime=50, pause=0.5)
+    session = Session[bytes, None](
+        lambda *_: None, submit, bytes, TrioClock(), lifetime=50, pause=0.5, cluster_id="test"
+    )
     with trio.fail_after(52), pytest.raises(LeadershipLost):
         await session.open()
     with trio.fail_after(52), pytest.raises(LeadershipLost):
@@ -166,7 +174,7 @@ async def test_many_commands_wait_for_room(autojump_clock: MockClock, monkeypatc
                 ticket.resolve(None)
             tickets.clear()
 
-    session = Session[bytes, None](submit_now, submit, bytes, TrioClock(), lifetime=50, pause=0.5)
+    session = Session[bytes, None](submit_now, submit, bytes, TrioClock(), lifetime=50, pause=0.5, cluster_id="test")
     switches = Switches()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(answer)
@@ -180,3 +188,36 @@ async def test_many_commands_wait_for_room(autojump_clock: MockClock, monkeypatc
         await session.propose(b"")
         nursery.cancel_scope.cancel()
     assert switches.count < 5000
+
+
+class Turns(trio.abc.Instrument):
+    """Counts the tasks that run in each turn of the event loop."""
+
+    def __init__(self) -> None:
+        self.steps = [0]
+
+    def before_io_wait(self, timeout: float) -> None:
+        self.steps.append(0)
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        self.steps[-1] += 1
+
+
+async def test_many_tasks_wait_for_the_opening(autojump_clock: MockClock) -> None:
+    """When the session is open, its tasks go on in bounded groups, and not one in each turn of the loop (X5)."""
+    turns = Turns()
+
+    async def submit(_data: bytes, _kind: EntryKind) -> Ticket[None]:
+        await trio.sleep(1)
+        trio.lowlevel.add_instrument(turns)
+        return Ticket(LogIndex(1), Term(1), settled=True)
+
+    session = Session[bytes, None](
+        lambda *_: None, submit, bytes, TrioClock(), lifetime=50, pause=0.5, cluster_id="test"
+    )
+    async with trio.open_nursery() as nursery:
+        for _ in range(3 * ADMITTED_AT_ONCE):
+            nursery.start_soon(session.open)
+    trio.lowlevel.remove_instrument(turns)
+    assert len(turns.steps) < 10
+    assert max(turns.steps) <= ADMITTED_AT_ONCE
