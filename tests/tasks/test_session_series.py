@@ -77,13 +77,15 @@ async def effects_of(records: list[bytes], *, stored_through: int) -> tuple[list
     return [*tables, *machine.applied, *map(repr, tickets), sessions.not_applied], series
 
 
+@pytest.mark.parametrize("most_bytes", [module.MOST_OUTCOME_BYTES, 1000])
 @pytest.mark.parametrize("seed", range(10))
 async def test_series_equals_single_commands(
-    seed: int, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    seed: int, most_bytes: int, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The machine, the callers and the table of sessions see no difference, also at each bound (C1, C2)."""
     monkeypatch.setattr(module, "MOST_IN_FLIGHT", 60)
     monkeypatch.setattr(module, "MOST_OUTCOMES", 120)
+    monkeypatch.setattr(module, "MOST_OUTCOME_BYTES", most_bytes)
     records = random_log(random.Random(seed))
     actual, series = await effects_of(records, stored_through=5 * seed)
     assert series > 10

@@ -97,6 +97,9 @@ class Series:
     """New commands of one session.  Each sequence has one item for each command, in the order of the log."""
 
     session: _Session
+    time_before: LogTime
+    """The log time of the entry before the series."""
+    records: Sequence[bytes]
     sequences: Sequence[int]
     acknowledged_through: Sequence[int]
     commands: Sequence[bytes]
@@ -232,21 +235,34 @@ class Sessions:
             and all(map(lt, acknowledged, sequences))
             and session.outcomes.keys().isdisjoint(sequences)
         )
-        return Series(session, sequences, acknowledged, session_commands_in(records)) if are_new else None
+        if not are_new:
+            return None
+        return Series(session, self.time, records, sequences, acknowledged, session_commands_in(records))
 
     def keep_series(self, series: Series) -> None:
         """The first commands of the series were applied: at least one, and as many as it has outcomes."""
         session, outcomes = series.session, series.outcomes
+        size = sum(map(len, outcomes))
+        if self._outcome_bytes + size > MOST_OUTCOME_BYTES:
+            self._keep_one_by_one(series)
+            return
         firsts = [each if len(each) <= SHORT_COMMAND else zlib.crc32(each) for each in series.commands[: len(outcomes)]]
         session.used = self.time
         session.outcomes.update(zip(series.sequences, zip(firsts, outcomes, strict=True), strict=False))
         self._outcomes += len(outcomes)
-        self._outcome_bytes += sum(map(len, outcomes))
+        self._outcome_bytes += size
         through = max(series.acknowledged_through[: len(outcomes)])
         if through > session.acknowledged_through:
             self._acknowledge(session, through)
-        if self._outcome_bytes > MOST_OUTCOME_BYTES:
-            self._empty_outcomes()
+
+    def _keep_one_by_one(self, series: Series) -> None:
+        """Which outcomes are emptied depends on the command that exceeds the bound, and on its time."""
+        session, time = series.session, series.time_before
+        for record, through, outcome in zip(series.records, series.acknowledged_through, series.outcomes, strict=False):
+            session.used = time = max(time, time_in(record))
+            if through > session.acknowledged_through:
+                self._acknowledge(session, through)
+            self.keep(*session_command_in(record), outcome)
 
     # ------------------------------------------------------------------------------------------ bounds
 
