@@ -22,6 +22,7 @@ from trio_raft._errors import (
     OutcomeUnknown,
     ProposalDropped,
     RaftError,
+    Rejected,
     SessionExpired,
     StorageFull,
     twin_of,
@@ -45,6 +46,9 @@ ACKNOWLEDGED_AT_ONCE = 64
 """Commands after which the client looks again which outcomes it no longer needs."""
 
 _KIND = EntryKind.SESSION_COMMAND
+
+_NOT_APPENDED = (NoLeader, StorageFull, NotLeader, IncarnationRefused, trio.ClosedResourceError, ValueError)
+"""These errors say nothing about earlier copies.  ValueError comes from a member with other code or other limits."""
 
 
 class Session(Generic[CommandT, ResultT]):
@@ -105,8 +109,8 @@ class Session(Generic[CommandT, ResultT]):
 
         Raises the errors of ``Node.propose``.  In addition:
 
-        * OutcomeUnknown: only if no copy of the command had an outcome for the lifetime of the session, or if the node
-          is closed.
+        * OutcomeUnknown: only if no copy of the command had an outcome for the lifetime of the session, if the node
+          is closed, or if a member raised ValueError for a repeated copy.
         * SessionExpired: the cluster no longer knows the session, and an earlier copy of this command may have been
           applied.  Or a member runs an earlier version of this package, which knows no sessions.  Or the key has
           expired, was released, was used for another command, or a later key was used.
@@ -221,8 +225,8 @@ class Session(Generic[CommandT, ResultT]):
                 session = self._id
             except ProposalDropped:
                 await self._clock.sleep(self._pause)
-            except (NoLeader, StorageFull, NotLeader, IncarnationRefused, trio.ClosedResourceError) as error:
-                if lost is None:
+            except _NOT_APPENDED as error:
+                if lost is None or isinstance(error, Rejected):
                     raise
                 if self._clock.now() >= gives_up or not isinstance(error, NoLeader | StorageFull):
                     raise lost from error

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from trio_raft import LeadershipLost, NoLeader, ProposalDropped, RaftError, SessionExpired
+from trio_raft import LeadershipLost, NoLeader, ProposalDropped, RaftError, Rejected, SessionExpired
 from trio_raft import _session as module
 from trio_raft._entry import EntryKind, LogIndex, LogPosition, Term, log_time, split_session_command
 from trio_raft._environment import TrioClock
@@ -142,6 +142,38 @@ async def test_session_whose_commands_never_have_an_outcome(autojump_clock: Mock
         await session.open()
     with trio.fail_after(52), pytest.raises(LeadershipLost):
         await session.propose(b"")
+
+
+class BadAmount(Rejected, ValueError):
+    """An outcome of ``apply``, although it is a ValueError."""
+
+
+@pytest.mark.parametrize(
+    ("errors", "expected"),
+    [
+        ([LeadershipLost(1, "a test"), ValueError("unknown command")], LeadershipLost),
+        ([LeadershipLost(1, "a test"), BadAmount()], BadAmount),
+        ([ValueError("unknown command")], ValueError),
+    ],
+)
+async def test_copy_that_a_member_cannot_read(errors: list[Exception], expected: type[Exception]) -> None:
+    """A member with older code refuses a copy.  That does not prove that the first copy was not applied (C3)."""
+    remaining = iter(errors)
+
+    async def submit(data: bytes, _kind: EntryKind) -> Ticket[None]:
+        await trio.lowlevel.checkpoint()
+        ticket: Ticket[None] = Ticket(LogIndex(1), Term(1))
+        if split_session_command(data)[0].sequence:
+            ticket.fail(next(remaining))
+        else:
+            ticket.resolve(None)
+        return ticket
+
+    session = Session[bytes, None](
+        lambda *_: None, submit, bytes, TrioClock(), lifetime=50, pause=0.5, cluster_id="test"
+    )
+    with pytest.raises(expected):
+        await session.propose(b"a")
 
 
 class Switches(trio.abc.Instrument):
