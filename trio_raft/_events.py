@@ -464,11 +464,11 @@ class MemberAwaited(Event, subsystem="membership"):
 
 @attrs.frozen
 class CatchingUp(Event, subsystem="membership"):
-    """A new member receives the log.  It becomes a voter when it has nearly all of it."""
+    """A new member receives the log.  If it shall be a voter, it becomes one when it has nearly all of it."""
 
     member: ServerId
     percent: int
-    """How much of the leader's log it has."""
+    """How much of the committed log it has."""
 
     def __str__(self) -> str:
         return f"{self.member} has {self.percent} % of the log"

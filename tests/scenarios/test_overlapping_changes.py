@@ -13,6 +13,7 @@ from tests.support.cluster import Cluster, Member, running_cluster
 from trio_raft._environment import Worker
 from trio_raft._messages import TimeoutNow
 from trio_raft._server.transfer import answer_timeout_now
+from trio_raft._transport.handshake import Handshake
 from trio_raft.abc import SaveVote
 
 FOUR = [*THREE, "n4"]
@@ -72,6 +73,61 @@ async def test_replace_a_successor(autojump_clock: object) -> None:
         assert voters(leader) == list(leader.members) == sorted({*THREE, "n5"} - {old})
 
 
+async def start_stuck_replacement(cluster: Cluster) -> tuple[Member, str, str]:
+    """n4 crashes before it has replaced a voter.  Returns the leader, that voter, and the third one."""
+    leader = await start_three(cluster)
+    old, other = cluster.others(leader)[:2]
+    await join(cluster, "n4")
+    await begin(cluster, partial(leader.replace_member, old, "n4", "n4:1"), until=lambda: "n4" in leader.members)
+    await cluster.crash("n4")
+    await cluster.settle(1)
+    return leader, old, other
+
+
+async def test_one_successor_for_two_voters(autojump_clock: object) -> None:
+    """A server cannot replace a second voter while it catches up: the cluster would lose a voter."""
+    async with running_cluster(4, start=False) as cluster:
+        leader, _, other = await start_stuck_replacement(cluster)
+        with trio.fail_after(5), pytest.raises(trio_raft.MembershipRefused, match="n4 is becoming a voter already"):
+            await leader.replace_member(other, "n4", "n4:1")
+
+
+async def test_two_successors_for_one_voter(autojump_clock: object) -> None:
+    """A second successor is refused, with the next step: the call would wait for the first one, too."""
+    async with running_cluster(5, start=False) as cluster:
+        leader, old, _ = await start_stuck_replacement(cluster)
+        await join(cluster, "n5")
+        with trio.fail_after(5), pytest.raises(trio_raft.MembershipRefused, match="waits for n4"):
+            await leader.replace_member(old, "n5", "n5:1")
+
+
+async def test_return_during_a_stuck_replacement(autojump_clock: object) -> None:
+    """A voter that lost its disk votes again, although the successor of another voter is down (O1)."""
+    async with running_cluster(4, start=False) as cluster:
+        leader, old, other = await start_stuck_replacement(cluster)
+        await wipe(cluster, leader, other)
+        await cluster.until(lambda: voters(leader) == THREE, within=5)
+        cluster.expected_failures.append(old)
+        await join(cluster, "n4")
+        await ends_removed(cluster, old)
+        assert voters(leader) == sorted({*FOUR} - {old})
+
+
+async def test_replacement_during_a_stuck_return(autojump_clock: object) -> None:
+    """A successor votes early while the cluster lacks a voter.  The call may still be repeated (M5)."""
+    async with running_cluster(4, start=False) as cluster:
+        leader, old, other = await start_stuck_replacement(cluster)
+        await wipe(cluster, leader, other)
+        await cluster.crash(other)
+        await join(cluster, "n4")
+        await cluster.until(lambda: voters(leader) == sorted({*FOUR} - {other}), within=5)
+        cluster.expected_failures.append(old)
+        await join(cluster, other)
+        await leader.replace_member(old, "n4", "n4:1")
+        await ends_removed(cluster, old)
+        assert voters(leader) == sorted({*FOUR} - {old})
+
+
 async def test_replace_a_learner(autojump_clock: object) -> None:
     """The server that replaces a learner is a learner."""
     async with running_cluster(5, start=False) as cluster:
@@ -129,6 +185,17 @@ async def test_progress_of_each_return(autojump_clock: object) -> None:
             await cluster.converged()
             percents = [event.percent for event in cluster.seen(leader.node_id, trio_raft.CatchingUp)[before:]]
             assert percents == [0, 100]
+
+
+async def test_progress_of_a_learner(autojump_clock: object) -> None:
+    """A leader reports how a new learner catches up.  The next leader does not repeat that."""
+    async with running_cluster(4, start=False) as cluster:
+        leader = await start_with_learner(cluster)
+        await cluster.settle(2)
+        assert [event.percent for event in cluster.seen(leader.node_id, trio_raft.CatchingUp)] == [0, 100]
+        successor = await leader.transfer_leadership()
+        await cluster.settle(2)
+        assert not cluster.seen(successor, trio_raft.CatchingUp)
 
 
 async def test_each_configuration_is_reported(autojump_clock: object) -> None:
@@ -238,6 +305,27 @@ async def test_voter_that_missed_its_promotion(autojump_clock: object) -> None:
         await join(cluster, "n4")
         assert voters(cluster.node("n4")) == THREE
         await cluster.write(await cluster.elected(), b"three of four")
+
+
+@pytest.mark.parametrize("counts_by_id", [False, True])
+async def test_candidate_that_missed_a_readmission(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch, counts_by_id: bool
+) -> None:
+    """The vote of a new data directory does not count for the old one (M6).  Only the handshake prevents that."""
+    async with running_cluster() as cluster:
+        leader = await cluster.elected()
+        wiped, behind = cluster.others(leader)
+        await cluster.crash(wiped)
+        await cluster.settle(2)
+        cluster.partition([leader.node_id], [behind])
+        cluster.servers[wiped].store = trio_raft.MemoryLogStore()
+        await join(cluster, wiped)
+        await cluster.until(lambda: cluster.node(wiped)._server.bootstrap.done, within=1, step=0.0001)
+        await cluster.crash(leader.node_id)
+        if counts_by_id:
+            monkeypatch.setattr(Handshake, "_incarnation_objection", lambda *_: None)
+        await cluster.settle(10)
+        assert (len(cluster.leaders_by_term()) > 1) == counts_by_id
 
 
 async def test_promotion_in_a_snapshot(autojump_clock: object) -> None:

@@ -101,9 +101,19 @@ def replace(
             return configuration
         raise MembershipRefused(f"{old} is no member, so it cannot be replaced. Use add_member to add {new}")
     admitted = admit(configuration, new, incarnation, address, voter=False)
-    if new in configuration.voters:
-        raise MembershipRefused(f"{new} is a voter already. Name a new server, or use remove_member to remove {old}")
-    voters = _planned(admitted) - {old} | {new}
+    planned = _planned(configuration)
+    if old in configuration.voters and old not in planned:
+        if new in planned:
+            return configuration
+        awaited = ", ".join(sorted(planned - set(configuration.voters))) or "a majority"
+        raise MembershipRefused(
+            f"{old} is leaving already, and that change waits for {awaited}. If a successor has failed, replace the "
+            f"successor, or use change_members"
+        )
+    if new in configuration.voters or {old, new} <= planned:
+        role = "a voter" if new in configuration.voters else "becoming a voter"
+        raise MembershipRefused(f"{new} is {role} already. Name a new server, or use remove_member to remove {old}")
+    voters = planned - {old} | {new}
     if old in configuration.voters:
         return plan_voters(admitted, voters)
     without = remove(admitted, old)
@@ -155,8 +165,11 @@ def next_step(configuration: Configuration, caught_up: Container[ServerId]) -> C
         return _pruned(attrs.evolve(configuration, old_voters=()))
     voters, planned = set(configuration.voters), set(configuration.planned_voters)
     ready = {member for member in planned if member in voters or member in caught_up}
-    # A member that is replaced stays until its successor is ready.  If members are only added, each joins when it can.
-    if not planned or (ready != planned and not voters <= planned) or ready == voters:
+    if ready != planned:
+        # No voter leaves until all successors are ready.  Meanwhile learners fill only the places that are vacant.
+        vacant = max(len(planned) - len(voters), 0)
+        ready = voters | set(sorted(ready - voters)[:vacant])
+    if not planned or ready == voters:
         return None
     changed = voters ^ ready
     return _pruned(

@@ -61,7 +61,7 @@ def start_followers(server: Server, leadership: Leadership, nursery: trio.Nurser
 async def manage_members(server: Server, leadership: Leadership, nursery: trio.Nursery) -> None:
     """Follow the configuration, and finish the change that it plans, until the leadership ends."""
     state, clock, interval = server.state, server.environment.clock, server.config.timeouts.heartbeat_interval
-    reported = dict[Incarnation, int]()
+    reported, inherited = dict[Incarnation, int](), state.configuration
     # An earlier leader may have removed members, itself perhaps, without telling them all.
     committed = (state.earlier_configurations or [server.committed_configuration])[0]
     while server.leadership is leadership:
@@ -70,25 +70,42 @@ async def manage_members(server: Server, leadership: Leadership, nursery: trio.N
             for member in sorted({*committed.members} - {*server.committed_configuration.members, server.node_id}):
                 nursery.start_soon(_tell_removed, server, leadership, member, committed, name=f"removed[{member}]")
             committed = server.committed_configuration
+        is_catching_up = False
         if state.configuration is committed:
-            _take_next_step(server, leadership, reported)
+            is_catching_up = _report_progress(server, leadership, reported, inherited)
+            _take_next_step(server, leadership)
         # How far a learner is, and whether this leader may change anything yet (M1), wakes nobody.
-        is_unfinished = state.configuration.is_joint or state.configuration.planned_voters
+        is_unfinished = is_catching_up or state.configuration.is_joint or state.configuration.planned_voters
         with clock.move_on_after(interval if is_unfinished else math.inf):
             await server.membership_lot.park()
 
 
-def _take_next_step(server: Server, leadership: Leadership, reported: dict[Incarnation, int]) -> None:
+def _report_progress(
+    server: Server, leadership: Leadership, reported: dict[Incarnation, int], inherited: Configuration
+) -> bool:
+    """Publish how far the new learners are.  Returns True if one of them has not reached 100 % yet."""
+    configuration, is_catching_up = server.state.configuration, False
+    for member in configuration.learners:
+        follower = leadership.followers[member]
+        if inherited.names(member, follower.incarnation) and member not in configuration.planned_voters:
+            continue  # Otherwise each new leader would report all learners.
+        before = reported.get(follower.incarnation, -PERCENT_BETWEEN_EVENTS)
+        # Under load no member has the newest entries, so measure against the committed ones.
+        percent = min(100 * follower.progress.match_index // max(server.state.commit_index, 1), 100)
+        if before < 100 and percent >= min(before + PERCENT_BETWEEN_EVENTS, 100):
+            reported[follower.incarnation] = percent
+            server.events.publish(CatchingUp(member, percent))
+        is_catching_up |= max(before, percent) < 100
+    return is_catching_up
+
+
+def _take_next_step(server: Server, leadership: Leadership) -> None:
     configuration, log, now = server.state.configuration, server.state.log, server.environment.clock.now()
     caught_up: set[ServerId] = set()
     for member in sorted({*configuration.planned_voters} & {*configuration.learners}):
         follower = leadership.followers[member]
         if follower.has_caught_up(log.last_index, now, within=server.config.timeouts.election_timeout):
             caught_up.add(member)
-        percent = 100 * follower.progress.match_index // log.last_index
-        if percent >= reported.get(follower.incarnation, -PERCENT_BETWEEN_EVENTS) + PERCENT_BETWEEN_EVENTS:
-            reported[follower.incarnation] = percent
-            server.events.publish(CatchingUp(member, percent))
     following = membership.next_step(configuration, caught_up)
     if following is not None:
         try:
