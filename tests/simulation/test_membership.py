@@ -191,6 +191,13 @@ def test_membership_mutant_is_caught(name: str) -> None:
     assert any(MUTANTS[name].is_caught_by(report.check) for report in reports)
 
 
+def test_vote_counted_by_id_is_caught() -> None:
+    """This mutant shows only if a candidate reaches a returning member, and has missed its readmission (M6)."""
+    overrides = Overrides(size=5, seconds=12.0, damaged_disks=1, faults=("wiped disk", "bridge", "ring"))
+    reports = (run_seed(seed, mutant="vote-counted-by-id", overrides=overrides) for seed in range(2, 22))
+    assert any(MUTANTS["vote-counted-by-id"].is_caught_by(report.check) for report in reports)
+
+
 # ------------------------------------------------------------------------------------ the checks
 
 

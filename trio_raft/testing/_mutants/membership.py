@@ -239,6 +239,15 @@ MEMBERSHIP = (
         },
     ),
     mutant(
+        "vote-counted-by-id",
+        "M6",
+        "a candidate that missed a readmission counts the vote of the new data directory for the old one",
+        Handshake,
+        "_incarnation_objection",
+        replace_with(_any_incarnation),
+        also_caught_by={"E8": "its pre-vote counts, too"},
+    ),
+    mutant(
         "progress-of-the-old-directory",
         "M6",
         "a leader takes over the match index of a member's old data directory for its new one",
