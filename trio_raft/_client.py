@@ -109,7 +109,7 @@ class Client(Generic[MachineT_co]):
         * SessionExpired: the client had no connection to the cluster for the lifetime of its session, one hour.  Or the
           key has expired, was released, was used for another command, or a later key was used.
         * StateMachineError: the state machine failed on this command.  Do not propose it again.
-        * OutcomeUnknown: the client was closed, there was no outcome within an hour, or a member raised ValueError for
+        * OutcomeUnknown: the client was closed, there was no outcome within an hour, or a member or ``check`` refused
           a repeated copy.
 
         Cancelled: if the command has not left yet, it is not applied.  Otherwise it may be, once.

@@ -16,13 +16,10 @@ from trio_raft._command_key import CommandKey
 from trio_raft._entry import OPEN_SESSION, CommandId, EntryKind, encode_command_id, in_session
 from trio_raft._environment import Clock
 from trio_raft._errors import (
-    IncarnationRefused,
     NoLeader,
-    NotLeader,
     OutcomeUnknown,
     ProposalDropped,
     RaftError,
-    Rejected,
     SessionExpired,
     StorageFull,
     twin_of,
@@ -46,9 +43,6 @@ ACKNOWLEDGED_AT_ONCE = 64
 """Commands after which the client looks again which outcomes it no longer needs."""
 
 _KIND = EntryKind.SESSION_COMMAND
-
-_NOT_APPENDED = (NoLeader, StorageFull, NotLeader, IncarnationRefused, trio.ClosedResourceError, ValueError)
-"""These errors say nothing about earlier copies.  ValueError comes from a member with other code or other limits."""
 
 
 class Session(Generic[CommandT, ResultT]):
@@ -105,12 +99,13 @@ class Session(Generic[CommandT, ResultT]):
         the first, also if that is ``Rejected``.
 
         With a ``key``, this also holds for other calls with the same key, in any process: see ``CommandKey``.  An error
-        that says that the command is not in the log is then only about this call.  Repeat it with the same key.
+        that says that the command is not in the log is then only about this call.  Repeat it with the same key.  A
+        refusal by ``StateMachine.check`` is also only about this call; only a refusal by ``apply`` is final.
 
         Raises the errors of ``Node.propose``.  In addition:
 
         * OutcomeUnknown: only if no copy of the command had an outcome for the lifetime of the session, if the node
-          is closed, or if a member raised ValueError for a repeated copy.
+          is closed, or if a repeated copy was refused before it was in the log, for example by ``StateMachine.check``.
         * SessionExpired: the cluster no longer knows the session, and an earlier copy of this command may have been
           applied.  Or a member runs an earlier version of this package, which knows no sessions.  Or the key has
           expired, was released, was used for another command, or a later key was used.
@@ -225,9 +220,10 @@ class Session(Generic[CommandT, ResultT]):
                 session = self._id
             except ProposalDropped:
                 await self._clock.sleep(self._pause)
-            except _NOT_APPENDED as error:
-                if lost is None or isinstance(error, Rejected):
+            except Exception as error:
+                if lost is None or (ticket is not None and ticket.index):
                     raise
+                # This copy is not in the log, perhaps because ``check`` refused it.  The earlier one may still arrive.
                 if self._clock.now() >= gives_up or not isinstance(error, NoLeader | StorageFull):
                     raise lost from error
                 await self._clock.sleep(self._pause)

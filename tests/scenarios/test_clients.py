@@ -273,3 +273,22 @@ async def test_client_learns_the_voters(autojump_clock: object) -> None:
             assert sorted(client._members._link.members) == ["n1", "n2", "n3", "n4"]
             await cluster.crash("n1")
             assert await client.propose(b"b") == 2
+
+
+async def test_refusal_by_apply_survives_a_lost_answer(autojump_clock: object) -> None:
+    """A refusal that is in the log is final, so the repeated copy gets it, and not an unknown outcome (C1)."""
+    async with running_stores() as cluster, client_of(cluster) as client, trio.open_nursery() as nursery:
+        await client.propose(b"a")
+        leader = await cluster.converged()
+        before = leader.last_applied
+
+        async def heal_later() -> None:
+            await trio.sleep(trio_raft.Timeouts().request_timeout + 0.5)
+            cluster.network.heal()
+
+        for name in cluster.ids:
+            cluster.network.cut(name, "client")
+        nursery.start_soon(heal_later)
+        with pytest.raises(Refused):
+            await client.propose(b"refused")
+        assert leader.last_applied == before + 2

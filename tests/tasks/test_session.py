@@ -153,18 +153,23 @@ class BadAmount(Rejected, ValueError):
     [
         ([LeadershipLost(1, "a test"), ValueError("unknown command")], LeadershipLost),
         ([LeadershipLost(1, "a test"), BadAmount()], BadAmount),
+        ([LeadershipLost(1, "a test"), Rejected("by check")], LeadershipLost),
+        ([LeadershipLost(1, "a test"), KeyError("in check")], LeadershipLost),
+        ([Rejected("by check")], Rejected),
         ([ValueError("unknown command")], ValueError),
     ],
 )
-async def test_copy_that_a_member_cannot_read(errors: list[Exception], expected: type[Exception]) -> None:
-    """A member with older code refuses a copy.  That does not prove that the first copy was not applied (C3)."""
+async def test_copy_that_is_refused(errors: list[Exception], expected: type[Exception]) -> None:
+    """A refusal before the log, by ``check`` or by older code, says nothing about an earlier copy (C3)."""
     remaining = iter(errors)
 
     async def submit(data: bytes, _kind: EntryKind) -> Ticket[None]:
         await trio.lowlevel.checkpoint()
         ticket: Ticket[None] = Ticket(LogIndex(1), Term(1))
         if split_session_command(data)[0].sequence:
-            ticket.fail(next(remaining))
+            error = next(remaining)
+            ticket.index = LogIndex(1 if isinstance(error, BadAmount) else 0)
+            ticket.fail(error)
         else:
             ticket.resolve(None)
         return ticket

@@ -102,27 +102,26 @@ class ClientService:
         problem: Exception | None = None
         try:
             if call.asks is ClientAsks.COMMAND:
-                ticket = await self._carry_out(call.data)
+                ticket = await self._submit(call.data)
+                await ticket.wait_alone()
             elif call.asks is ClientAsks.QUESTION:
                 await wait_until_current(self._server)
         except Exception as error:
             problem = error
         async with load.replying:
-            reply = self._failure(problem) if problem is not None else await self._reply(call, ticket)
+            reply = self._failure(problem, ticket) if problem is not None else await self._reply(call, ticket)
             await channel.send(reply, request_id=request_id)
         load.calls -= 1
         load.size -= len(call.data)
 
-    async def _carry_out(self, data: bytes) -> Ticket[Any]:
-        """Replicate a command of a session, and return its ticket when it is applied."""
+    async def _submit(self, data: bytes) -> Ticket[Any]:
+        """Submit a command of a session, and return its ticket."""
         command_id, command = split_session_command(data)
         if len(command) > self._server.config.limits.max_command_bytes:
             raise ValueError(f"the command has {len(command)} bytes, more than limits.max_command_bytes")
         if command_id.sequence:
             self._codecs.commands.decode(command)  # Raises ValueError for what ``apply`` could not handle.
-        ticket = await submit(self._server, data, EntryKind.SESSION_COMMAND)
-        await ticket.wait_alone()
-        return ticket
+        return await submit(self._server, data, EntryKind.SESSION_COMMAND)
 
     async def _reply(self, call: ClientCall, ticket: Ticket[Any] | None) -> ClientReply:
         if call.asks is ClientAsks.MEMBERS:
@@ -147,13 +146,15 @@ class ClientService:
             reply = ClientReply(ticket.index, ticket.term, data=codec.encode(ticket.outcome()) if has_result else b"")
         if len(reply.data) > self._server.config.limits.max_frame_body:
             problem = f"{codec.subject} has {len(reply.data)} bytes, more than limits.max_frame_body"
-            return self._failure(TypeError(problem))
+            return self._failure(TypeError(problem), ticket)
         return reply
 
-    def _failure(self, error: Exception) -> ClientReply:
+    def _failure(self, error: Exception, ticket: Ticket[Any] | None = None) -> ClientReply:
+        """With the ticket's index, the client can tell an outcome in the log from a refusal before it."""
         if isinstance(error, _NOT_HERE):
-            error = NoLeader(0.0, error.why if isinstance(error, NoLeader) else error_text(error))
-        return ClientReply(failed=True, data=encode_error(error, longest=self._server.config.limits.max_frame_body))
+            error, ticket = NoLeader(0.0, error.why if isinstance(error, NoLeader) else error_text(error)), None
+        reply = ClientReply(failed=True, data=encode_error(error, longest=self._server.config.limits.max_frame_body))
+        return reply if ticket is None else attrs.evolve(reply, index=ticket.index, term=ticket.term)
 
 
 @attrs.define
