@@ -422,7 +422,7 @@ class BootstrapDone(Event, subsystem="bootstrap"):
     members: tuple[ServerId, ...]
 
     def __str__(self) -> str:
-        return f"the first start is done; the members are {', '.join(self.members)}"
+        return f"the first start is done; the cluster began with {', '.join(self.members)}"
 
 
 @attrs.frozen

@@ -249,6 +249,10 @@ async def test_return_with_an_empty_disk(autojump_clock: object, restarts: bool)
             await cluster.start()
         else:
             await cluster.start(lost)
+        returned = cluster.node(lost)
+        await returned.wait_leader()
+        await returned.wait_for(lambda _: lost in voters(returned))
+        assert returned.statistics().configuration_index > 20, "it must not take its lost directory for itself"
         await wait_until(cluster, lambda: all(voters(node) == THREE for node in cluster.running()))
         await cluster.write(await cluster.elected(), b"after")
         await cluster.converged()

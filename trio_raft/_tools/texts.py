@@ -205,6 +205,7 @@ def settings_lines(created: NewCluster) -> Iterator[str]:
     yield f'  data_directory = "{created.directory}"'
     yield f'  address = "{address}"'
     yield f'  join = ["{address}"]    # add the addresses of the servers that will join'
+    yield "If it loses its data after others have joined, start it with an empty directory. Do not repeat this command."
     yield "If other machines shall reach it, it also needs a certificate: see python -m trio_raft certificates --help"
 
 
