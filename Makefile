@@ -56,7 +56,7 @@ format: $(READY)
 
 bench: $(READY)
 	@$(RUN) benchmarks/throughput.py --callers 1,64,1024 --seconds 2
-	@$(RUN) benchmarks/throughput.py --forwarded --sessions --callers 64,1024 --seconds 5
+	@$(RUN) benchmarks/throughput.py --forwarded --sessions --callers 64,1024 --seconds 10
 	@$(RUN) benchmarks/reads.py --seconds 1
 
 bench-snapshots: $(READY)

@@ -39,8 +39,8 @@ from comparison.writes import measure_load
 
 NODES = 3
 
-ROUNDS = 5
-"""Turns of leader and follower with ``--forwarded``. Other programs disturb both alike."""
+ROUNDS = 20
+"""Turns with ``--forwarded`` and ``--sessions``. They are short, so that other programs disturb all of them alike."""
 
 IN_SESSION = "leader, in a session"
 

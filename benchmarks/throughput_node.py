@@ -69,6 +69,8 @@ async def handle(node: BenchmarkNode, request: Request) -> Answer:
             return {"entries": journal.entries, "batches": journal.batches, "term": node.term}
         case "propose" | "propose in session" as how:
             async with node.session() if how != "propose" else nullcontext(node) as proposer:
+                if isinstance(proposer, trio_raft.Session):
+                    await proposer.open()  # A program does this once, and not in each short turn.
                 return await propose_in_loops(
                     proposer.propose,
                     callers=request["callers"],
