@@ -103,8 +103,10 @@ def test_fault_alone(fault: str) -> None:
     raise AssertionError(f"{fault} was never injected")
 
 
-def test_crashes_tear_writes_and_come_again() -> None:
+def test_crashes_tear_writes_and_come_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Crashes hit long writes, and each recovery is tested by another crash (S3, S4)."""
+    # With the usual share, a run with few crashes may repeat none of them.
+    monkeypatch.setattr("trio_raft.testing._faults.nodes.AGAIN_SHARE", 0.95)
     for seed in range(1, 40):
         report = run_seed(seed, overrides=Overrides(seconds=10.0, size=3, faults=("crash",)), trace=True)
         assert report.violation == ""

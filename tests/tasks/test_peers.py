@@ -174,6 +174,7 @@ class StuffedChannel:
 
     peer = N2
     peer_boot_id = "boot of n2"
+    peer_reads_compact = False
 
     def __init__(self, frames: list[Frame]) -> None:
         self._frames = deque(frames)
