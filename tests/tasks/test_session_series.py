@@ -1,5 +1,6 @@
 """A series of commands in one session has the same effect as one command after the other."""
 
+import copy
 import random
 from typing import Any
 
@@ -73,7 +74,9 @@ async def effects_of(records: list[bytes], *, stored_through: int) -> tuple[list
     while batch := records[server.state.last_applied : server.state.last_applied + 12]:
         series += sessions.series_in(batch) is not None
         applier._apply_batch(batch, Term(1))
-        tables.append((b"".join(encode_sessions(sessions.capture())), sessions._outcomes, sessions._outcome_bytes))
+        # A copy, because looking at the outcomes changes how they are stored.
+        captured = copy.deepcopy(sessions, {id(sessions.not_applied): None}).capture()
+        tables.append((b"".join(encode_sessions(captured)), sessions._outcomes, sessions._outcome_bytes))
     return [*tables, *machine.applied, *map(repr, tickets), sessions.not_applied], series
 
 

@@ -88,8 +88,51 @@ class _Session:
     used: LogTime
     """When its last command was applied."""
     acknowledged_through: int = 0
-    outcomes: dict[int, _Kept] = attrs.field(factory=dict[int, _Kept])
-    """By sequence number."""
+    _outcomes: dict[int, _Kept] = attrs.field(factory=dict[int, _Kept])
+    # Nearly all outcomes are acknowledged before anybody looks at them.  So those of the newest series wait in two
+    # lists, which are cheap to extend and to cut.
+    _recent_commands: list[bytes | int] = attrs.field(factory=list[bytes | int])
+    _recent_outcomes: list[bytes] = attrs.field(factory=list[bytes])
+    _recent_end: int = 0
+    """The number after that of the last command in these lists."""
+
+    @property
+    def outcomes(self) -> dict[int, _Kept]:
+        """By sequence number.  The caller may change them."""
+        if self._recent_outcomes:
+            self._move_recent()
+        return self._outcomes
+
+    def _move_recent(self) -> None:
+        recent = zip(self._recent_commands, self._recent_outcomes, strict=True)
+        self._outcomes.update(enumerate(recent, start=self._recent_end - len(self._recent_outcomes)))
+        self._recent_commands, self._recent_outcomes = [], []
+
+    def has_none_of(self, sequences: Sequence[int]) -> bool:
+        """Is there no outcome under any of these ascending numbers?"""
+        outcomes = self._outcomes if sequences[0] >= self._recent_end else self.outcomes
+        return not outcomes or outcomes.keys().isdisjoint(sequences)
+
+    def extend(self, first: int, commands: Sequence[bytes | int], outcomes: Sequence[bytes]) -> None:
+        """Keep the outcomes of commands with consecutive numbers, from ``first`` on."""
+        if first != self._recent_end:
+            self._move_recent()
+        self._recent_commands += commands
+        self._recent_outcomes += outcomes
+        self._recent_end = first + len(outcomes)
+
+    def acknowledge(self, through: int) -> list[bytes]:
+        """Forget the outcomes up to this number, and return them."""
+        outcomes, first = self._outcomes, self.acknowledged_through + 1
+        self.acknowledged_through = through
+        # A client may acknowledge any number.
+        gone = range(first, through + 1) if through - first < len(outcomes) else [n for n in outcomes if n <= through]
+        forgotten = [found[1] for found in map(outcomes.pop, gone, repeat(None)) if found is not None]
+        recent = through + 1 - (self._recent_end - len(self._recent_outcomes))
+        if recent > 0:
+            forgotten += self._recent_outcomes[:recent]
+            del self._recent_commands[:recent], self._recent_outcomes[:recent]
+        return forgotten
 
 
 @attrs.define(eq=False)
@@ -205,13 +248,9 @@ class Sessions:
             self._empty_outcomes()
 
     def _acknowledge(self, session: _Session, through: int) -> None:
-        outcomes, first = session.outcomes, session.acknowledged_through + 1
-        session.acknowledged_through = through
-        # A client may acknowledge any number.
-        gone = range(first, through + 1) if through - first < len(outcomes) else [n for n in outcomes if n <= through]
-        sizes = [len(found[1]) for found in map(outcomes.pop, gone, repeat(None)) if found is not None]
-        self._outcomes -= len(sizes)
-        self._outcome_bytes -= sum(sizes)
+        forgotten = session.acknowledge(through)
+        self._outcomes -= len(forgotten)
+        self._outcome_bytes -= sum(map(len, forgotten))
 
     # ------------------------------------------------------------------------------------------ series
 
@@ -233,7 +272,7 @@ class Sessions:
             and first > session.acknowledged_through
             and sequences[-1] <= session.acknowledged_through + MOST_IN_FLIGHT
             and all(map(lt, acknowledged, sequences))
-            and session.outcomes.keys().isdisjoint(sequences)
+            and session.has_none_of(sequences)
         )
         if not are_new:
             return None
@@ -248,7 +287,7 @@ class Sessions:
             return
         firsts = [each if len(each) <= SHORT_COMMAND else zlib.crc32(each) for each in series.commands[: len(outcomes)]]
         session.used = self.time
-        session.outcomes.update(zip(series.sequences, zip(firsts, outcomes, strict=True), strict=False))
+        session.extend(series.sequences[0], firsts, outcomes)
         self._outcomes += len(outcomes)
         self._outcome_bytes += size
         through = max(series.acknowledged_through[: len(outcomes)])
