@@ -38,7 +38,7 @@ torture: $(READY)
 # Bytecode is kept, whatever the shell says: these start many processes, and each would compile the package again.
 demo torture test coverage: export PYTHONDONTWRITEBYTECODE =
 
-# One worker for each core; a free one takes the next file. The long ones come first as they are collected.
+# tests/conftest.py chooses the number of workers. A free one takes the next file. The long ones come first.
 test: $(READY)
 	$(RUN) -m pytest -n auto --dist loadgroup --no-loadscope-reorder
 
