@@ -38,6 +38,8 @@ class HangingFiles(OsFiles):
 
     def __init__(self) -> None:
         self.hangs = False
+        self.hangs_from: bytes | None = None
+        """Begin to hang at the write that contains these bytes."""
         self.hanging = threading.Event()
         self.go = threading.Event()
         self.returned = threading.Event()
@@ -46,6 +48,7 @@ class HangingFiles(OsFiles):
         self._hang(partial(super().sync, descriptor))
 
     def write_durably(self, descriptor: int, data: memoryview, *, offset: int) -> None:
+        self.hangs = self.hangs or (self.hangs_from is not None and self.hangs_from in bytes(data))
         self._hang(partial(super().write_durably, descriptor, data, offset=offset))
 
     def _hang(self, work: Callable[[], None]) -> None:
@@ -94,8 +97,9 @@ async def test_close_with_a_hung_sync(forced: bool, tmp_path: Path) -> None:
             async with open_node(config, Machine(), log_store=make_store(config, files)) as node:
                 await node.wait_leader()
                 assert await node.propose(b"a") == 1
-                files.hangs = True
-                node.submit_nowait(b"b")
+                # Not at once: the node also writes its commit index, and prepares segments.
+                files.hangs_from = b"the second"
+                node.submit_nowait(b"the second")
                 await trio.to_thread.run_sync(files.hanging.wait, PATIENCE)
                 began = trio.current_time()
                 if forced:
@@ -118,7 +122,7 @@ async def test_close_with_a_hung_sync(forced: bool, tmp_path: Path) -> None:
             await node.wait_leader()
             await node.barrier()
             # The outcome of this command was unknown; it did reach the disk.
-            assert machine.commands == [b"a", b"b"]
+            assert machine.commands == [b"a", b"the second"]
 
 
 async def test_close_waits_for_the_upkeep(tmp_path: Path) -> None:
