@@ -334,10 +334,10 @@ def members_of(server: Server) -> dict[ServerId, Member]:
     configuration, leadership, now = server.state.configuration, server.leadership, server.environment.clock.now()
     found: dict[ServerId, Member] = {}
     for member in configuration.members:
-        if member == server.node_id and not server.state.is_member:
-            continue  # This is the data directory that this server has lost.  The log has not reached its return yet.
+        # Until its log reaches its return, a server that lost its disk finds only its old data directory there.
+        returns = member == server.node_id and not server.state.is_member
         joins = member in configuration.planned_voters and not configuration.is_voter(member)
-        role = "joining" if joins else "voter" if configuration.is_voter(member) else "learner"
+        role = "joining" if joins or returns else "voter" if configuration.is_voter(member) else "learner"
         address = configuration.addresses.get(member) or server.addresses.of(member) or ""
         follower = leadership.followers.get(member) if leadership is not None else None
         if follower is not None:
