@@ -1,11 +1,14 @@
 """A program that runs a node and forks: the child keeps nothing of the node, and does the node no harm (S12)."""
 
 import os
+import socket
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from trio_raft import _forks
 
 PROGRAM = """
 import multiprocessing, os, signal, socket, sys
@@ -78,3 +81,20 @@ def test_forked_child_inherits_neither_lock_nor_files_nor_sockets(tmp_path: Path
     terms = {line.split()[-1] for line in lines[1::2]}
     assert [line.split()[1] for line in lines[1::2]] == ["2", "3", "4"]
     assert len(terms) == 1
+
+
+def test_close_all_closes_only_the_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The child closes its copy of a socket and skips a closed one, and the parent's connection still works (S12)."""
+    monkeypatch.setattr(_forks, "_owners", {})
+    parent, peer = socket.socketpair()
+    with parent, peer, parent.dup() as closed, parent.dup() as copy:
+        _forks.close_socket_in_children(closed)
+        _forks.close_socket_in_children(copy)
+        closed.close()
+        descriptor = copy.fileno()
+        _forks._close_all()
+        with pytest.raises(OSError, match="Bad file descriptor"):
+            os.fstat(descriptor)
+        assert (copy.fileno(), len(_forks._owners)) == (-1, 0)
+        parent.sendall(b"x")
+        assert peer.recv(1) == b"x"

@@ -1,6 +1,7 @@
 """Decoding many records at once: the fast path for records of one shape finds what decoding each would find."""
 
 import random
+import zlib
 from collections.abc import Sequence
 
 import pytest
@@ -132,3 +133,12 @@ def test_records_contain_the_entries() -> None:
         fields(each) for each in entries
     ]
     assert (commands_in([]), entries_of([])) == ([], [])
+
+
+def test_decode_entries_unknown_kind() -> None:
+    """A record of an unknown kind is refused although its checksum is right."""
+    record = bytearray(command(1).record)
+    record[24] = 200
+    record[:4] = zlib.crc32(record[4:]).to_bytes(4, "little")
+    with pytest.raises(BadRecord, match="does not know records of kind 200"):
+        decode_entries(bytes(record))

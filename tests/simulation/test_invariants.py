@@ -26,15 +26,17 @@ from trio_raft._messages import (
     HeartbeatReply,
     Hello,
     Incarnation,
+    LossNoticeReply,
     Message,
     RequestVote,
     RequestVoteReply,
     ServerId,
+    TimeoutNow,
 )
 from trio_raft._rules.progress import InFlight
 from trio_raft._rules.state import Role
 from trio_raft._server.server import Server
-from trio_raft.abc import Committed, SaveBootstrap, SaveVote, StateMachine
+from trio_raft.abc import Committed, LogPosition, SaveBootstrap, SaveVote, StateMachine
 from trio_raft.testing import InvariantViolation
 from trio_raft.testing._checks.ground_truth import Leadership
 from trio_raft.testing._checks.invariants import Invariants, count_tasks
@@ -983,3 +985,106 @@ async def test_limits_of_one() -> None:
     bench.settle_in()
     bench.invariants.sweep()
     assert bench.violation == ""
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+async def test_send_candidacy_with_an_entry_that_is_not_durable() -> None:
+    """A candidate that claims a longer log than its disk holds is found (E2)."""
+    bench = await make_bench()
+    bench.stand(N1, N2)
+    assert "a log that ends at 0:0" in await send(bench, N1, RequestVote(Term(1), N1, LogIndex(5), Term(1), False))
+
+
+async def test_send_vote_that_was_never_decided() -> None:
+    """A vote that answers no request is found (E1)."""
+    assert "durable (E1, E2)" in await send(await make_bench(term=1), N1, GRANTED)
+
+
+async def test_send_vote_after_a_loss_of_data() -> None:
+    """A vote of a server that knows that it lost entries is found (R6)."""
+    bench = await make_bench()
+    members = {name: incarnation(name) for name in (N1, N2, N3)}
+    bench[N1].answer_vote(RequestVote(Term(1), N2, LogIndex(0), Term(0), False))
+    bench.disks[N1].write(SaveBootstrap(members, done=True, lost_until=LogPosition(LogIndex(3), Term(1))))
+    bench.sync(N1)
+    assert "no note that it lost data" in await send(bench, N1, GRANTED)
+
+
+async def test_send_loss_noted_before_it_is_durable() -> None:
+    """A server that confirms a loss of data without a note on its disk is found (R6)."""
+    assert "a note that it lost data" in await send(await make_bench(), N1, LossNoticeReply(Term(0), noted=True))
+
+
+async def test_send_order_to_a_voter_that_is_behind() -> None:
+    """An order to take over is found if the successor lacks an entry (T2)."""
+    bench = await make_bench()
+    bench.settle_in()
+    bench.invariants.watch_send(N1, TimeoutNow(Term(1), N1), N2)
+    assert bench.violation == ""
+    bench.invariants.watch_send(N1, TimeoutNow(Term(1), N1), N3)
+    assert "Only a voter with the whole log is asked to take over" in bench.violation
+
+
+async def test_restart_with_other_terms() -> None:
+    """A restart with a log of the right length but another term is found."""
+    bench = await voted((1, 2))
+    await restart(bench, N1, terms=(2, 2), term=3, voted_for=N2)
+    assert "with these terms: [0, 2, 2]" in bench.violation
+
+
+async def test_restart_with_another_entry() -> None:
+    """A restart with a command in the place of a no-op is found."""
+    bench = await make_bench()
+    bench.settle_in()
+    await restart(bench, N2, terms=(1,), term=1, voted_for=N1)
+    assert "1:1 as it was created" in bench.violation
+
+
+async def test_restart_forgets_the_snapshot() -> None:
+    """A durable snapshot that is gone after a restart is found (S7)."""
+    bench = await make_bench()
+    bench.settle_in()
+    bench.disks[N3].snapshot = LogPosition(LogIndex(1), Term(1))
+    bench.sync(N3)
+    await restart(bench, N3)
+    assert "A durable snapshot survives a crash" in bench.violation
+
+
+async def test_restart_with_another_map() -> None:
+    """A restart with other first members than the disk holds is found (O1)."""
+    bench = await make_bench()
+    bench.disks[N1].write(SaveBootstrap({N1: incarnation(N1)}, done=False))
+    bench.sync(N1)
+    await restart(bench, N1)
+    assert "The map of members survives a restart" in bench.violation
+
+
+async def test_vote_during_a_promised_lease() -> None:
+    """A vote of a server that has promised a lease is found (Q2)."""
+    bench = await make_bench(prepare=grants_everything)
+    life = bench.invariants.observed(N1).life
+    assert life is not None
+    life.promised_until = float("inf")
+    bench[N1].answer_vote(RequestVote(Term(1), N2, LogIndex(0), Term(0), False))
+    assert "A voter that has promised a lease votes for no other server" in bench.violation
+
+
+@pytest.mark.parametrize(
+    ("term", "role", "rule"),
+    [(1, Role.FOLLOWER, "The term never decreases"), (2, Role.LEADER, "Only a candidate of the same term")],
+)
+async def test_transition_that_is_forbidden(term: int, role: Role, rule: str) -> None:
+    """A falling term is found, and so is a follower that becomes leader (paper Figure 4)."""
+
+    def obey_blindly(server: Server) -> None:
+        def transition(*_: object, **__: object) -> None:
+            server.state.current_term, server.state.role = Term(term), role
+
+        server.transition = transition  # type: ignore[method-assign]
+
+    bench = await make_bench(term=2, prepare=obey_blindly)
+    # It is asked to stay what it is, so the checks before a transition find nothing.
+    bench[N1].transition(Term(2), Role.FOLLOWER, "the test says so")
+    assert rule in bench.violation

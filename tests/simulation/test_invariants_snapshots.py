@@ -9,7 +9,8 @@ from tests.simulation.observed_servers import N1, N2, N3, Bench, make_bench
 from tests.tasks.parts import make_config
 from trio_raft._entry import LogIndex, Term
 from trio_raft._messages import InstallSnapshot, InstallSnapshotReply, SnapshotStatus
-from trio_raft.abc import Configuration, LogPosition, SavedState, SnapshotMeta, StoredSnapshot
+from trio_raft.abc import Configuration, LogPosition, SavedState, SaveSnapshot, SnapshotMeta, StoredSnapshot
+from trio_raft.testing._checks.durable_state import LogStartsAfter
 from trio_raft.testing._checks.snapshot_checks import INSTALLS_IN_A_ROW
 
 POINT = LogPosition(LogIndex(3), Term(1))
@@ -197,6 +198,33 @@ def installs_for_ever(bench: Bench) -> None:
         bench[N3].note_restored(LogIndex(index))
 
 
+def marker_of_what_is_not_committed(bench: Bench) -> None:
+    bench.disks[N3].write(SaveSnapshot(snapshot_up_to(9).position, keep=False))
+    bench.sync(N3)
+
+
+def marker_discards_a_matching_log(bench: Bench) -> None:
+    bench.disks[N2].write(SaveSnapshot(POINT, keep=False))
+    bench.sync(N2)
+
+
+def log_starts_after_the_committed(bench: Bench) -> None:
+    bench.disks[N3]._news.append(LogStartsAfter(9))
+    bench.sync(N3)
+
+
+def install_of_what_is_not_committed(bench: Bench) -> None:
+    bench[N3].snapshots.install(snapshot_up_to(9))
+
+
+def taken_in_another_term(bench: Bench) -> None:
+    bench[N1].snapshots.note_taken(snapshot_up_to(3, term=2), 0.1)
+
+
+def restore_of_what_is_not_committed(bench: Bench) -> None:
+    restore(bench, 9)
+
+
 DEEDS: list[tuple[Deed, str]] = [
     (cut_without_snapshot, "A snapshot is durable before the log is compacted (S7, N8)"),
     (segments_gone_without_snapshot, "A snapshot is durable before the log is compacted (S6, S7)"),
@@ -216,6 +244,12 @@ DEEDS: list[tuple[Deed, str]] = [
     (restore_skipped, "The state machine received every command up to the applied index"),
     (base_of_another_term, "The term before the first entry of the log is known (R9)"),
     (installs_for_ever, "After an install, a follower catches up from the log (N7)"),
+    (marker_of_what_is_not_committed, "A snapshot covers only committed entries"),
+    (marker_discards_a_matching_log, "a marker that discards the log"),
+    (log_starts_after_the_committed, "Only committed entries are compacted (S7)"),
+    (install_of_what_is_not_committed, "A snapshot covers only committed entries"),
+    (taken_in_another_term, "A snapshot covers only committed entries"),
+    (restore_of_what_is_not_committed, "A snapshot covers only committed entries"),
 ]
 
 

@@ -4,6 +4,7 @@ also found by the simulated cluster with its default settings.
 
 import subprocess
 import sys
+from array import array
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,7 @@ from tests.simulation.faulty_machines import (
     make_shop,
 )
 from trio_raft.testing import MachineCheckFailed, SimulationFailed, check_machine, run, running_cluster
+from trio_raft.testing._checks import value_comparison
 
 SCREEN = (24, 1200)
 """Lines and characters that fit on a screen."""
@@ -158,3 +160,21 @@ def test_machine_in_the_program_itself(tmp_path: Path, guard: str) -> None:
     assert ended.stdout == "runs\n"
     assert "Wrong, command 1 of 2, 'x': two processes differ" in ended.stderr
     assert "Warning" not in ended.stderr
+
+
+def test_parts_of_cycles_arrays_and_compound_keys() -> None:
+    """The description of a state ends at a cycle, and looks into arrays and compound keys."""
+    cycle: list[object] = []
+    cycle.append(cycle)
+    assert value_comparison.parts(cycle)["[0]"] == "an object that contains itself"
+    assert value_comparison.parts(array("i", [4, 5]))["[1]"] == "5"
+    assert value_comparison.parts({(1, "a"): 2})["[(1, 'a')]"] == "2"
+    # 0 and 8 collide, so these equal sets have different orders.
+    one, same, other = (value_comparison.parts({frozenset(key): 1}) for key in ([0, 8], [8, 0], [0, 9]))
+    assert one == same != other
+
+
+def test_parts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only the first parts of a large state are described."""
+    monkeypatch.setattr(value_comparison, "MOST_PARTS", 3)
+    assert value_comparison.parts(list(range(10))) == {"": "10 items", "[0]": "0", "[1]": "1"}

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import fcntl
 import os
 import resource
 import socket
@@ -42,7 +43,16 @@ from trio_raft._errors import (
     StorageError,
     StorageFull,
 )
-from trio_raft._storage.files import CAN_WRITE_DURABLY, OsFiles
+from trio_raft._storage import files as files_module
+from trio_raft._storage.files import (
+    CAN_WRITE_DURABLY,
+    NotAFile,
+    OsFiles,
+    aligned_copy,
+    directory_errors,
+    start_errors,
+    storage_errors,
+)
 from trio_raft._storage.log_segments import Preparation, as_segment, next_slice, run_slice, segment_path
 from trio_raft._storage.open_files import OpenFiles
 
@@ -619,3 +629,142 @@ def test_prepared_room_reads_as_zeros(can: str, tmp_path: Path, monkeypatch: pyt
         assert files.allocate(descriptor, size=length, offset=0) == (can == "yes")
         assert (tmp_path / "file").read_bytes() == bytes(length)
     open_files.close()
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+def failing(code: int) -> Callable[..., None]:
+    """A system call that fails with this code."""
+
+    def fail(*_: object) -> None:
+        raise OSError(code, os.strerror(code))
+
+    return fail
+
+
+@pytest.fixture
+def descriptor(tmp_path: Path) -> Iterator[int]:
+    opened = FILES.create(tmp_path / "file")
+    yield opened
+    FILES.close(opened)
+
+
+@pytest.fixture
+def durable_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    if not hasattr(os, "RWF_DSYNC"):
+        pytest.skip("this system has no call that writes and syncs")
+    monkeypatch.setattr(files_module, "CAN_WRITE_DURABLY", True)
+
+
+def test_sync_directory_on_a_broken_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A failed sync of a directory is an error of the disk, not of the configuration."""
+    monkeypatch.setattr(os, "fsync", failing(errno.EIO))
+    with pytest.raises(StorageError, match="Input/output error"), directory_errors(tmp_path, needed=1):
+        files_module._sync_directory(tmp_path)
+
+
+def test_lock_directory_where_only_files_have_locks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A directory is opened without a lock if its file system has none, but not after another error."""
+    monkeypatch.setattr(fcntl, "flock", failing(errno.ENOLCK))
+    opened = FILES.lock_directory(tmp_path)
+    assert FILES.is_at(opened, tmp_path)
+    FILES.close(opened)
+    monkeypatch.setattr(fcntl, "flock", failing(errno.EIO))
+    with pytest.raises(OSError, match="Input/output error"):
+        FILES.lock_directory(tmp_path)
+
+
+def test_make_directory_in_an_unreadable_parent(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A parent that cannot be synced is an error only for a directory that the node creates."""
+    monkeypatch.setattr(OsFiles, "sync_directory", failing(errno.EACCES))
+    directory.mkdir()
+    assert not FILES.make_directory(directory)
+    with pytest.raises(PermissionError):
+        FILES.make_directory(directory / "new")
+
+
+def test_start_errors_machine_without_descriptors(directory: Path) -> None:
+    """If the machine has too many open files, the advice names its limit and not that of the process."""
+    with (
+        pytest.raises(ConfigurationError, match="open files of this machine"),
+        start_errors(),
+        storage_errors(directory, "opening"),
+    ):
+        failing(errno.ENFILE)()
+
+
+def test_directory_errors_name_the_file(directory: Path) -> None:
+    """If one file in the directory is forbidden, the error names that file."""
+    with (
+        pytest.raises(ConfigurationError, match=r"data/lock cannot be used: permission denied\. Give the user"),
+        directory_errors(directory, needed=1),
+    ):
+        raise OSError(errno.EACCES, "Permission denied", str(directory / "lock"))
+
+
+@pytest.mark.usefixtures("durable_writes")
+def test_write_durably_in_parts(descriptor: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a short write, the rest is written at the right offset, and durably too (S1)."""
+    flags: list[int] = []
+
+    def write_one_sector(target: int, buffers: list[memoryview], offset: int, flag: int) -> int:
+        flags.append(flag)
+        return os.pwrite(target, buffers[0][:512], offset)
+
+    monkeypatch.setattr(os, "pwritev", write_one_sector)
+    data = b"a" * 512 + b"b" * 512
+    FILES.write_durably(descriptor, aligned_copy(data), offset=512)
+    assert FILES.read(descriptor, size=4096, offset=0) == bytes(512) + data
+    assert flags == [os.RWF_DSYNC] * 2
+
+
+@pytest.mark.usefixtures("durable_writes")
+def test_write_durably_repeats_only_a_refused_call(descriptor: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A write that failed is not repeated; one that a sandbox refused becomes a write and a sync (S1)."""
+    synced: list[int] = []
+    monkeypatch.setattr(OsFiles, "sync", staticmethod(synced.append))
+    monkeypatch.setattr(os, "pwritev", failing(errno.EIO))
+    with pytest.raises(OSError, match="Input/output error"):
+        FILES.write_durably(descriptor, aligned_copy(bytes(512)), offset=0)
+    assert (FILES.size(descriptor), synced) == (0, [])
+    monkeypatch.setattr(os, "pwritev", failing(errno.EPERM))
+    FILES.write_durably(descriptor, aligned_copy(bytes(512)), offset=0)
+    assert (FILES.size(descriptor), synced) == (512, [descriptor])
+
+
+@pytest.mark.usefixtures("durable_writes")
+def test_bypass_cache_with_large_sectors(descriptor: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A disk that cannot read 512 bytes directly keeps using the cache."""
+    monkeypatch.setattr(os, "preadv", failing(errno.EINVAL))
+    FILES.bypass_cache(descriptor)
+    assert not fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_DIRECT
+
+
+def test_allocate_on_a_full_disk(descriptor: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A full disk is not taken for one that cannot allocate."""
+    monkeypatch.setattr(files_module, "CAN_ALLOCATE", True)
+    monkeypatch.setattr(os, "posix_fallocate", failing(errno.ENOSPC), raising=False)
+    with pytest.raises(OSError, match="No space left"):
+        FILES.allocate(descriptor, size=512, offset=0)
+
+
+@pytest.mark.skipif(not hasattr(os, "posix_fadvise"), reason="needs posix_fadvise")
+@pytest.mark.parametrize("can", [False, True])
+def test_start_writing_is_only_a_hint(can: bool, descriptor: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The hint is given only where the system has it, and its failure is ignored."""
+    calls: list[str] = []
+    monkeypatch.setattr(files_module, "CAN_START_WRITING", can)
+    monkeypatch.setattr(os, "posix_fadvise", counted("hint", failing(errno.EINVAL), calls))
+    FILES.start_writing(descriptor, size=512, offset=0)
+    assert calls == (["hint"] if can else [])
+
+
+def test_remove_a_directory_or_a_forbidden_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A directory in the place of a file is told apart from a missing permission."""
+    with pytest.raises(NotAFile, match="is a directory, not a file"):
+        FILES.remove(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "unlink", failing(errno.EPERM))
+        with pytest.raises(PermissionError):
+            FILES.remove(tmp_path / "file")

@@ -4,9 +4,11 @@ A full pipe takes the place of a disk that hangs.
 """
 
 import contextlib
+import ctypes
 import errno
 import os
 import threading
+import types
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -266,3 +268,54 @@ def test_ring_leaves_no_descriptor() -> None:
     ring.close()
     ring.close()
     assert not [number for number, name in descriptors_now().items() if "io_uring" in name]
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+def test_ring_on_another_system(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Outside Linux, there is no ring."""
+    monkeypatch.setattr(uring, "sys", types.SimpleNamespace(platform="darwin"))
+    with pytest.raises(OSError, match="only Linux has io_uring"):
+        Ring()
+
+
+@pytest.mark.usefixtures("ring")
+def test_ring_of_an_old_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A ring that lacks a needed feature is refused, and its descriptor is closed."""
+    descriptor = os.open(os.devnull, os.O_RDONLY)
+    monkeypatch.setattr(Ring, "_set_up", staticmethod(lambda: (descriptor, (0,) * 30)))
+    with pytest.raises(OSError, match="too old"):
+        Ring()
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(descriptor)
+
+
+async def test_ring_submission_is_refused(ring: Ring, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A submission that the kernel refuses fails its write, and no later write takes its place."""
+
+    def refuse(*_: object) -> int:
+        ctypes.set_errno(errno.ENOMEM)
+        return -1
+
+    monkeypatch.setattr(ring, "_system_call", refuse)
+    with pytest.raises(OSError, match=os.strerror(errno.ENOMEM)):
+        await ring(writes_to(0, bytes(512)))
+    with pytest.raises(AssertionError, match="a write is still in the ring"):
+        await ring(writes_to(0, bytes(512)))
+
+
+async def test_ring_is_woken_too_early(ring: Ring, pipe: FullPipe, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A ring that is readable before the write has ended goes on waiting (S1)."""
+    wait_readable, waits = trio.lowlevel.wait_readable, list[int]()
+
+    async def wake_early_twice(descriptor: int) -> None:
+        waits.append(descriptor)
+        if len(waits) == 3:
+            pipe.drain()
+        if len(waits) >= 3:
+            await wait_readable(descriptor)
+
+    monkeypatch.setattr(trio.lowlevel, "wait_readable", wake_early_twice)
+    await ring(writes_to(pipe.writer, b"x" * 512))
+    assert os.read(pipe.reader, 4096) == b"x" * 512

@@ -341,3 +341,23 @@ async def test_client_with_a_certificate(port: int, tmp_path: Path) -> None:
         async with trio_raft.open_client(members, "demo", Total, timeouts=timeouts) as client:
             with pytest.raises(NoLeader, match="n1: "):
                 await client.propose(Add(2))
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+async def test_command_larger_than_a_frame(autojump_clock: MockClock) -> None:
+    """A client refuses a command that is too large for the member's frames, and its next command succeeds."""
+
+    class Lengths(trio_raft.StateMachine[bytes, int]):
+        def apply(self, entry: Committed[bytes]) -> int:
+            return len(entry.command)
+
+    network = MemoryNetwork()
+    opening = trio_raft.open_client(
+        MEMBERS, "demo", Lengths, transport=network.transport("client"), environment=make_environment(2)
+    )
+    async with single_node(network, Lengths()), opening as client:
+        with pytest.raises(ValueError, match="max_frame_body of n1 is 4000"):
+            await client.propose(bytes(5000))
+        assert await client.propose(b"abc") == 3

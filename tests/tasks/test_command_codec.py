@@ -588,3 +588,23 @@ def test_make_codec_says_what_to_change() -> None:
     with pytest.raises(TypeError) as caught:
         CommandCodec[Any](_Unannotated)
     assert str(caught.value) == "_Unannotated.amount needs a type annotation, for example amount: int"
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+def test_enum_of_floats() -> None:
+    """An enum with floats as values is refused as a type of commands."""
+
+    class Share(enum.Enum):
+        HALF = 0.5
+
+    with pytest.raises(TypeError, match="the values of an enum must be str, bytes or int"):
+        CommandCodec[Share](Share)
+
+
+def test_decode_tuple_of_another_length() -> None:
+    """Three items are not decoded as a pair."""
+    data = CommandCodec[tuple[int, ...]](tuple[int, ...]).encode((1, 2, 3))
+    with pytest.raises(ValueError, match=r"not a command of type tuple\[int, int\]"):
+        CommandCodec[tuple[int, int]](tuple[int, int]).decode(data)

@@ -484,3 +484,12 @@ def test_leader_lease_of_at_least_three_heartbeats() -> None:
     with pytest.raises(ConfigurationError, match=r"at least 3/10 of timeouts\.heartbeat_timeout") as caught:
         Timeouts(heartbeat_timeout=1.0, leader_lease_timeout=0.29)
     assert caught.value.key == "timeouts.leader_lease_timeout"
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+def test_limits_too_many_entries_in_a_batch() -> None:
+    """A batch cannot have more entries than a peer decodes."""
+    with pytest.raises(ConfigurationError, match="max_batch_entries: must be at most"):
+        Limits(max_batch_entries=1 << 30)

@@ -535,3 +535,35 @@ async def test_disconnect_during_a_write(autojump_clock: MockClock, nursery: tri
     channel = await connect(network, server, Purpose.SNAPSHOT, sender=N1)
     reply = await channel.request(MADE.message(), InstallSnapshotReply)
     assert (reply.status, reply.offset) == (WANTED, 30)
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+async def test_answer_term_ends_while_a_chunk_waits(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    """A chunk that waited for another write is not written if its term has ended meanwhile (R1)."""
+    setup = await set_up(nursery)
+    await setup.ask(MADE)
+
+    async def send_late() -> None:
+        assert await setup.send(MADE, 0, 10) == InstallSnapshotReply(Term(4), WANTED, 0)
+
+    async with trio.open_nursery() as senders, setup.service._write_lock:
+        senders.start_soon(send_late)
+        await settle()
+        setup.server.accept_leader(Term(4), N3)
+
+
+async def test_answer_last_chunk_twice_at_once(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    """If the last chunk arrives on two connections at once, both get FINISHING, and it is installed once (N5)."""
+    setup = await set_up(nursery)
+    await setup.ask(MADE)
+
+    async def send_last() -> None:
+        assert (await setup.send(MADE, 0, len(MADE.data))).status is FINISHING
+
+    async with trio.open_nursery() as senders:
+        senders.start_soon(send_last)
+        senders.start_soon(send_last)
+    await trio.sleep(1)
+    assert (len(setup.recorder.of(SnapshotInstalled)), setup.failures) == (1, [])

@@ -569,3 +569,67 @@ def test_is_progress_finishing_for_a_limited_time() -> None:
     seen = [offered.is_progress(reply(FINISHING, 40), now, timeout=10) for now in times]
     assert seen == [True, True, True, False, False]
     assert not offered.is_progress(reply(REFUSED), 500.0, timeout=10)
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+async def test_send_to_a_follower_that_is_finishing(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    """A follower that already has all bytes gets only questions until it has installed them (N3)."""
+    setup = await set_up(nursery)
+    script = await setup.asked()
+    await script.answer(FINISHING, setup.snapshot.size)
+    assert (await script.next()).data == b""
+    await script.answer(INSTALLED, setup.snapshot.size)
+    await until(lambda: setup.follower.progress.match_index == 20)
+    assert setup.recorder.of(SnapshotSending) == []
+
+
+async def test_send_chunk_is_not_taken(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    """If the reply to a chunk wants another offset, a new transfer begins without a timeout (N5)."""
+    setup = await set_up(nursery)
+    script = await setup.asked()
+    await script.answer(WANTED, 0)
+    await script.next()
+    await script.answer(WANTED, PIECE // 2)
+    with trio.fail_after(setup.server.config.timeouts.request_timeout / 2):
+        assert (await setup.asked()).last.transfer != script.last.transfer
+
+
+async def test_send_file_that_is_cut_short(autojump_clock: MockClock) -> None:
+    """A leader stops its node if its snapshot is shorter than it announced."""
+    with pytest.raises(BaseExceptionGroup) as caught:
+        async with trio.open_nursery() as nursery:
+            setup = await set_up(nursery)
+            kept = setup.store._stored[setup.snapshot.position]
+            setup.store._stored[setup.snapshot.position] = attrs.evolve(kept, data=kept.data[: PIECE // 2])
+            await (await setup.asked()).answer(WANTED, 0)
+    assert caught.group_contains(SnapshotCorrupt, match="the file ends")
+
+
+@pytest.mark.parametrize("status", [WANTED, FINISHING])
+async def test_send_nothing_after_the_leadership(
+    status: SnapshotStatus, autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
+    """A leader that steps down while it pauses sends neither another chunk nor another question (R1)."""
+    setup = await set_up(nursery, settings=attrs.evolve(SETTINGS, bytes_per_second=80))
+    script = await setup.asked()
+    await script.answer(status, 0 if status is WANTED else setup.snapshot.size)
+    await script.next()
+    if status is FINISHING:
+        await script.answer(status, setup.snapshot.size)
+    await trio.sleep(setup.server.config.timeouts.heartbeat_interval / 2)
+    setup.server.step_down("the test says so")
+    with pytest.raises(ChannelBroken):
+        await script.next()
+
+
+async def test_send_reply_after_the_leadership(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    """INSTALLED does not count if it arrives after the leader has stepped down (R1)."""
+    setup = await set_up(nursery)
+    script, progress = await setup.asked(), setup.follower.progress
+    setup.server.step_down("the test says so")
+    await script.answer(INSTALLED, setup.snapshot.size)
+    with pytest.raises(ChannelBroken):
+        await script.next()
+    assert progress.match_index == 0

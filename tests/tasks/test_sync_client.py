@@ -3,6 +3,7 @@
 The handlers raise exceptions of their own: Ctrl-C would end the test run if it came too late.
 """
 
+import os
 import signal
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -147,3 +148,30 @@ def test_client_that_fails(monkeypatch: pytest.MonkeyPatch) -> None:
         thread.soon(lambda: 1 // 0)
         thread.join()
         raise KeyError("mine")
+
+
+def test_client_of_another_process() -> None:
+    """A forked child cannot use its parent's client, and ``close`` leaves it alone (S12)."""
+    client = SyncClient({"n1": "127.0.0.1:1"}, "demo", Question)
+    client._process = os.getpid() + 1
+    with pytest.raises(RuntimeError, match="from which this one was forked"):
+        client.propose(1)
+    client.close()
+    assert not client._is_closed
+
+
+def test_client_that_cannot_be_opened(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each call tries to open the client again and raises the new error, until the client is closed."""
+    problems = iter(["first", "second"])
+
+    def fail() -> None:
+        raise OSError(next(problems))
+
+    client = SyncClient({"n1": "127.0.0.1:1"}, "demo", Question)
+    monkeypatch.setattr(client, "_open", fail)
+    for problem in ("first", "second"):
+        with pytest.raises(OSError, match=problem):
+            client.propose(1)
+    client.close()
+    with pytest.raises(trio.ClosedResourceError):
+        client.propose(1)

@@ -1,5 +1,6 @@
 """A follower that is ordered to take over, and a leader that looks for a successor."""
 
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -19,10 +20,11 @@ from tests.tasks.parts import (
 )
 from trio_raft._configuration import Configuration
 from trio_raft._entry import LogIndex, Term
+from trio_raft._errors import TransferFailed
 from trio_raft._messages import Heartbeat, Purpose, RequestVote, ServerId, TimeoutNow, TimeoutNowReply
 from trio_raft._rules.state import Role
 from trio_raft._server.server import Server
-from trio_raft._server.transfer import answer_timeout_now, choose_successor
+from trio_raft._server.transfer import _try_successors, answer_timeout_now, choose_successor, transfer_leadership
 from trio_raft.testing._world.network import MemoryNetwork
 
 ORDER = TimeoutNow(Term(3), N2)
@@ -133,3 +135,42 @@ async def test_no_promise_before_the_term_is_durable(autojump_clock: MockClock, 
     nursery.start_soon(server.journal.run, server)
     await server.journal.wait_durable(server.vote_position)
     assert server.answer_heartbeat(heartbeat).lease_promise == server.config.timeouts.heartbeat_timeout
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+async def test_transfer_leadership_elected_again(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    """A transfer fails if the old leader wins the next term."""
+    server = await make_server()
+    lead_term(server, 1)
+
+    async def win_again() -> None:
+        await trio.lowlevel.checkpoint()
+        server.step_down("the test says so")
+        lead_term(server, 2)
+
+    nursery.start_soon(win_again)
+    with pytest.raises(TransferFailed, match="it was elected again"):
+        await transfer_leadership(server, N2)
+
+
+async def test_order_is_answered_from_a_higher_term(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    """A leader adopts the higher term in its successor's refusal, and stops trying (paper 5.1)."""
+    network = MemoryNetwork()
+    server = await make_server(network=network)
+    successor = ScriptedPeer(make_config(N2), answers_heartbeats=False)
+    await successor.listen(network, nursery)
+    lead_term(server, 1)
+    leadership = server.require_leadership()
+    leadership.followers[N2].progress.match_index = server.state.log.last_index
+
+    async def refuse() -> None:
+        channel = await successor.channel(Purpose.CONTROL)
+        frame = await channel.receive()
+        await channel.send(TimeoutNowReply(Term(7), accepted=False), request_id=frame.request_id)
+
+    nursery.start_soon(refuse)
+    with trio.fail_after(10):
+        await _try_successors(server, leadership, server.begin_transfer(N2, within=1), server.environment.clock)
+    assert (server.state.role, server.state.current_term) == (Role.FOLLOWER, 7)

@@ -9,12 +9,26 @@ from typing import Any
 
 import pytest
 
-from tests.tools.support import add_snapshot, contents, flip, simple_directory, start_of, with_node
+from tests.storage.support import commands as entries
+from tests.tools.support import (
+    add_snapshot,
+    change,
+    contents,
+    flip,
+    make_directory,
+    position,
+    simple_directory,
+    start_of,
+    with_node,
+)
 from trio_raft.__main__ import main
+from trio_raft._errors import StorageError, StorageFull
 from trio_raft._storage.files import SECTOR_BYTES
 from trio_raft._storage.log_segments import segment_path
 from trio_raft._tools import commands
 from trio_raft._tools.console import Bar
+from trio_raft._tools.plain import error_line
+from trio_raft.abc import SaveSnapshot
 
 Captured = pytest.CaptureFixture[str]
 
@@ -370,3 +384,46 @@ def test_bar_is_for_a_terminal_alone(monkeypatch: pytest.MonkeyPatch) -> None:
         assert stream.getvalue().endswith("\r" if shown else "")
         covered = " " * len("copying [############            ]  50%")
         assert stream.getvalue().split("\r")[-2:] == ([covered, ""] if shown else [""])
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+def test_log_inspect_text_around_an_install(tmp_path: Path, capsys: Captured) -> None:
+    """``log inspect`` says that a snapshot replaces the log, with and without its marker."""
+    batches = start_of(2), [entries(1, 3, term=1)]
+    before = make_directory(tmp_path / "before", *batches)
+    after = make_directory(tmp_path / "after", *batches, [SaveSnapshot(position(7, 2), keep=False)])
+    for each in (before, after):
+        add_snapshot(each, 7, 2)
+    out, _ = run_text(capsys, "log", "inspect", before)
+    assert "none: the snapshot replaces the log; the log begins after 7 of term 2" in out
+    assert "no entry of the log" in out
+    out, _ = run_text(capsys, "log", "inspect", after)
+    assert "a snapshot up to 7 of term 2 replaced the log at byte" in out
+    assert "the entire log was discarded" in out
+
+
+def test_log_inspect_text_of_a_torn_write(tmp_path: Path, capsys: Captured) -> None:
+    """``log inspect`` names an interrupted write, and does not count its entry."""
+    torn = make_directory(tmp_path / "n1", start_of(1), [entries(1, 1, term=1, data=b"x" * 1000)])
+    change(segment_path(torn, 1), 2 * SECTOR_BYTES, bytes(SECTOR_BYTES))
+    out, _ = run_text(capsys, "log", "inspect", torn)
+    assert f"the last write was interrupted at byte 1024 of {segment_path(torn, 1).name}" in out
+    assert "entries      none; never compacted" in out
+    assert "  terms " not in out
+
+
+def test_recover_names_a_damaged_snapshot_that_is_not_needed(directory: Path, capsys: Captured) -> None:
+    """A directory with a whole log is a survivor, and its damaged snapshot is reported."""
+    snapshot = add_snapshot(directory, 8, 2, bytes(1000))
+    flip(Path(snapshot.name), snapshot.size // 2)
+    out, _ = run_text(capsys, "recover", directory)
+    assert f"DAMAGED: snapshot {snapshot.name} is damaged" in out
+    assert f"best survivor: {directory}, last entry 9 of term 2" in out
+
+
+def test_error_line_of_a_disk() -> None:
+    """The tools report a broken or full disk without the advice for a running node."""
+    assert error_line(StorageError(Path("/data"), "reading", "broken")) == "reading of /data failed: broken"
+    assert error_line(StorageFull(Path("/data"), 7)).endswith("for 7 more bytes; free some space, then try again")

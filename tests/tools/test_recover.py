@@ -48,6 +48,7 @@ from trio_raft._storage.files import SECTOR_BYTES
 from trio_raft._storage.log_format import BATCH_HEADER_BYTES
 from trio_raft._storage.log_segments import segment_path
 from trio_raft._storage.log_store import FileLogStore
+from trio_raft._tools import rebuild
 from trio_raft._tools.making import partial_path
 from trio_raft._tools.rebuild import Target, recover_to, restore_to
 from trio_raft._tools.texts import survey_lines
@@ -630,3 +631,39 @@ def test_restore_refuses_bad_input(place: Place, monkeypatch: pytest.MonkeyPatch
     with pytest.raises(ConfigurationError, match="does not exist"):
         restore_to(place.root / "missing", place.target(), files=FILES)
     place.check_nothing_made()
+
+
+# ------------------------------------------------------------------------------------ rare cases
+
+
+def test_recover_log_of_several_segments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A log that needs several writes and several new segments is copied completely."""
+    monkeypatch.setattr(rebuild, "COPY_BYTES", 3000)
+    monkeypatch.setattr(rebuild, "MAX_SEGMENT_HEADER_BYTES", 0)
+    data = b"x" * 2000
+    make_directory(tmp_path / "old", start_of(1), *([commands(index, index, term=1, data=data)] for index in (1, 2, 3)))
+    place = Place(tmp_path)
+    place.recover()
+    assert len(recovery.inspect_log(place.to).segments) == 3
+    assert reopen(place.to, owner("n9", cluster_id="new")).commands == reopen(place.old[0], owner()).commands
+
+
+def test_recover_checks_its_own_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A copy that lacks entries never becomes the new directory."""
+
+    def copy_nothing(*_: object, **__: object) -> None:
+        pass
+
+    monkeypatch.setattr(rebuild, "_copy_entries", copy_nothing)
+    simple_directory(tmp_path / "old")
+    place = Place(tmp_path)
+    with pytest.raises(AssertionError, match="the new directory has"):
+        place.recover()
+    assert not place.to.exists()
+
+
+def test_begin_cluster_without_an_id(tmp_path: Path) -> None:
+    """An empty id is refused before anything is created."""
+    with pytest.raises(ConfigurationError, match="cluster_id: must not be empty"):
+        rebuild.begin_cluster(tmp_path / "new", node_id="n1", cluster_id="", files=FILES)
+    assert not (tmp_path / "new").exists()
