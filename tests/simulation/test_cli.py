@@ -17,7 +17,7 @@ import trio
 from trio_raft.testing.__main__ import main
 from trio_raft.testing._faults.fault_plan import FAULTS
 from trio_raft.testing._swarm.fault_coverage import FaultCoverage, warnings
-from trio_raft.testing._swarm.mutation_testing import MutantResult, MutationTest
+from trio_raft.testing._swarm.mutation_testing import FOCUSED, MutantResult, MutationTest
 from trio_raft.testing._swarm.plan import Overrides
 from trio_raft.testing._swarm.process_pool import Job, JobResult, WorkerProcess, work
 from trio_raft.testing._swarm.seed_run import SeedReport, run_seed
@@ -213,7 +213,20 @@ def test_control_that_failed_once_is_kept() -> None:
     control = Job(seed=5, overrides=Overrides())
     test.note(control, JobResult(report=broken(5), real_seconds=0.1))
     test.note(control, JobResult(report=make_done(5).report, real_seconds=0.1))
-    assert not test.controls[5].ok
+    assert not test.controls[control].ok
+
+
+@pytest.mark.parametrize("given", [Overrides(), Overrides(size=3)])
+def test_focused_mutant_and_its_control_have_the_same_options(given: Overrides) -> None:
+    """A mutant for a rare situation runs with its own options, and the table says so.  The command line wins."""
+    name = "vote-counted-by-id"
+    test = MutationTest([name], range(5, 50), given, on_caught=lambda _: None)
+    [jobs] = test.chains()
+    run = next(jobs)
+    test.note(run, JobResult(report=broken(5), real_seconds=0.1))
+    assert run.overrides == (given if given.arguments else FOCUSED[name])
+    assert next(jobs) == Job(seed=5, overrides=run.overrides)
+    assert ("--faults" in test.results[name].line()) == (not given.arguments)
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from trio_raft.testing import running_cluster
 from trio_raft.testing._checks.majorities import is_majority, majority_value
 from trio_raft.testing._checks.membership_checks import unsafe_step
 from trio_raft.testing._mutants import MUTANTS
+from trio_raft.testing._swarm.mutation_testing import FOCUSED
 from trio_raft.testing._swarm.plan import MEMBERSHIP, Overrides
 from trio_raft.testing._swarm.seed_run import run_seed
 
@@ -193,7 +194,7 @@ def test_membership_mutant_is_caught(name: str) -> None:
 
 def test_vote_counted_by_id_is_caught() -> None:
     """This mutant shows only if a candidate reaches a returning member, and has missed its readmission (M6)."""
-    overrides = Overrides(size=5, seconds=12.0, damaged_disks=1, faults=("wiped disk", "bridge", "ring"))
+    overrides = FOCUSED["vote-counted-by-id"]
     reports = (run_seed(seed, mutant="vote-counted-by-id", overrides=overrides) for seed in range(2, 22))
     assert any(MUTANTS["vote-counted-by-id"].is_caught_by(report.check) for report in reports)
 

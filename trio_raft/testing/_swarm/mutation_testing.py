@@ -13,7 +13,8 @@ finding of its own.
 House rule: the control differs from the run only by the mutant.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+import shlex
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import attrs
 
@@ -23,12 +24,20 @@ from trio_raft.testing._swarm.process_pool import Job, JobResult
 from trio_raft.testing._swarm.seed_run import SeedReport
 from trio_raft.testing._swarm.summary import failure_text
 
+FOCUSED: Mapping[str, Overrides] = {
+    "vote-counted-by-id": Overrides(size=5, seconds=12.0, damaged_disks=1, faults=("wiped disk", "bridge", "ring")),
+}
+"""These mutants need a situation that random plans seldom reach.  They run with these options, unless the command line
+has others than ``--snapshots``."""
+
 
 @attrs.define
 class MutantResult:
     """The result of one mutant so far."""
 
     name: str
+    options: str = ""
+    """The options with which it runs, if they come from ``FOCUSED``."""
     seeds: int = 0
     finished: bool = False
     """Whether it was caught, or has no seeds left."""
@@ -51,7 +60,7 @@ class MutantResult:
             how = f"found only by other checks: {'; '.join(dict.fromkeys(self.other_checks))}"
         elif not how and self.inconclusive:
             how = f"not counted: {self.inconclusive[-1]}"
-        how = how.partition("\n")[0][:100]
+        how = how.partition("\n")[0][:100] + (f", with {self.options}" if self.options else "")
         return f"{self.name:<44} {mutant.rule:<8} {self.seeds:>5}  {result:<10} {how}"
 
 
@@ -62,8 +71,8 @@ class MutationTest:
         self, names: Sequence[str], seeds: range, overrides: Overrides, *, on_caught: Callable[[MutantResult], None]
     ) -> None:
         self.results = {name: MutantResult(name) for name in names}
-        self.controls: dict[int, SeedReport] = {}
-        """Seed → the report of its run without a mutant."""
+        self.controls: dict[Job, SeedReport] = {}
+        """The reports of the runs without a mutant."""
         self._seeds = seeds
         self._overrides = overrides
         self._on_caught = on_caught
@@ -78,25 +87,30 @@ class MutationTest:
         """Store the report of a job."""
         if job.mutant is None:
             # Two mutants may run the same control at the same time. A failure must not be overwritten by a success.
-            if job.seed not in self.controls or self.controls[job.seed].ok:
-                self.controls[job.seed] = done.report
+            if job not in self.controls or self.controls[job].ok:
+                self.controls[job] = done.report
         else:
             self._last[job.mutant] = done.report
         return True
 
     def _jobs(self, result: MutantResult) -> Iterator[Job]:
+        overrides = self._overrides
+        if result.name in FOCUSED and not attrs.evolve(overrides, snapshots=None).arguments:
+            overrides = attrs.evolve(FOCUSED[result.name], snapshots=overrides.snapshots)
+            result.options = shlex.join(overrides.arguments)
         for seed in self._seeds:
-            yield Job(seed=seed, overrides=self._overrides, mutant=result.name)
+            control = Job(seed=seed, overrides=overrides)
+            yield attrs.evolve(control, mutant=result.name)
             result.seeds += 1
             report = self._last[result.name]
             if report.ok:
                 continue
-            if seed not in self.controls:
+            if control not in self.controls:
                 # Run a control also after a hang or an error of the simulation: the mutant may not be the cause.
-                yield Job(seed=seed, overrides=self._overrides)
+                yield control
             if not report.conclusive:
                 result.inconclusive.append(f"inconclusive: {report.violation}")
-            elif not self.controls[seed].ok:
+            elif not self.controls[control].ok:
                 result.inconclusive.append(f"fails without the mutant, too: {report.violation}")
             elif not MUTANTS[result.name].is_caught_by(report.check):
                 result.other_checks.append(f"{report.check} (seed {seed})")
@@ -113,9 +127,9 @@ class MutationTest:
         return [result for result in self.results.values() if result.caught_by is None]
 
     @property
-    def failed_controls(self) -> list[SeedReport]:
+    def failed_controls(self) -> list[Job]:
         """Runs of the original code that failed."""
-        return [report for _, report in sorted(self.controls.items()) if not report.ok]
+        return sorted((job for job, report in self.controls.items() if not report.ok), key=lambda job: job.seed)
 
     @property
     def proved(self) -> bool:
@@ -133,7 +147,8 @@ class MutationTest:
         """The last lines of the table: survivors, failed controls, and the totals.  ``line`` has printed the rest."""
         lines = [result.line() for result in self.survivors]
         lines += [
-            f"THE ORIGINAL CODE FAILS: {failure_text(report, self._overrides)}" for report in self.failed_controls
+            f"THE ORIGINAL CODE FAILS: {failure_text(self.controls[job], job.overrides)}"
+            for job in self.failed_controls
         ]
         state = "INTERRUPTED: " if interrupted else ""
         caught, most = len(self.results) - len(self.survivors), max(result.seeds for result in self.results.values())
@@ -148,5 +163,5 @@ class MutationTest:
             "mutants": [
                 {**attrs.asdict(result), "rule": MUTANTS[result.name].rule} for result in self.results.values()
             ],
-            "failed_controls": [attrs.asdict(report) for report in self.failed_controls],
+            "failed_controls": [attrs.asdict(self.controls[job]) for job in self.failed_controls],
         }
