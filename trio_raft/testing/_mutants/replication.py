@@ -47,8 +47,8 @@ def _commit_the_recovered_log(original: Any) -> Any:
     return recovered_state
 
 
-def _truncate_on_overlap(_log: Log, entries: Any) -> Any:
-    return list(entries)
+def _truncate_on_overlap(_log: Log, request: AppendEntries) -> Any:
+    return list(request.entries)
 
 
 def _match_from_rejection(original: Any) -> Any:
