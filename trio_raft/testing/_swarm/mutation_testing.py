@@ -24,11 +24,40 @@ from trio_raft.testing._swarm.process_pool import Job, JobResult
 from trio_raft.testing._swarm.seed_run import SeedReport
 from trio_raft.testing._swarm.summary import failure_text
 
+
+def _only(*faults: str) -> Overrides:
+    return Overrides(size=3, seconds=10.0, damaged_disks=1, snapshots=True, faults=faults)
+
+
 FOCUSED: Mapping[str, Overrides] = {
+    "torn-tail-left": Overrides(size=3, seconds=10.0, faults=("crash", "crash many")),
+    "unconfirmed-read": _only("isolate leader", "pause"),
+    "wiped-member-accepted": _only("wiped disk"),
+    "conflicting-log-kept": _only("isolate leader", "left behind"),
+    "installed-before-durable": _only("left behind", "slow snapshots"),
+    "pin-ignored": _only("left behind", "slow snapshots"),
+    "unapplied-entries-compacted": _only("overtaken"),
+    "last-written-is-newest": _only("left behind", "slow snapshots"),
+    "log-outlives-snapshot": _only("isolate leader", "left behind", "snapshot crash"),
+    "old-order-obeyed": _only("transfer"),
+    "successor-of-any-leader": _only("transfer"),
+    "check-without-a-clock": _only("former leader"),
+    "lease-without-end": _only("former leader"),
+    "log-time-of-the-leader": _only("wrong date"),
+    "change-before-own-commit": _only("abandoned change", "remove member"),
+    "configuration-counts-once-committed": _only("add voter"),
+    "configuration-survives-truncation": _only("abandoned change", "remove member"),
+    "leaving-leader-counts-itself": _only("remove member"),
+    "joint-quorum-of-one-set": _only("change members", "isolate leader"),
+    "joint-left-before-commit": _only("change members"),
+    "progress-of-the-old-directory": _only("wiped disk", "isolate leader", "replace member"),
+    "readmitted-at-once": _only("wiped disk"),
+    "removal-never-told": _only("remove member"),
+    "wiped-member-votes": _only("wiped disk", "isolate leader", "kill"),
     "vote-counted-by-id": Overrides(size=5, seconds=12.0, damaged_disks=1, faults=("wiped disk", "bridge", "ring")),
 }
-"""These mutants need a situation that random plans seldom reach.  They run with these options, unless the command line
-has others than ``--snapshots``."""
+"""These mutants need a situation that few random plans reach.  They run with these options, unless the command line
+has others than ``--snapshots on``."""
 
 
 @attrs.define
@@ -95,8 +124,8 @@ class MutationTest:
 
     def _jobs(self, result: MutantResult) -> Iterator[Job]:
         overrides = self._overrides
-        if result.name in FOCUSED and not attrs.evolve(overrides, snapshots=None).arguments:
-            overrides = attrs.evolve(FOCUSED[result.name], snapshots=overrides.snapshots)
+        if result.name in FOCUSED and overrides in (Overrides(), Overrides(snapshots=True)):
+            overrides = FOCUSED[result.name]
             result.options = shlex.join(overrides.arguments)
         for seed in self._seeds:
             control = Job(seed=seed, overrides=overrides)
