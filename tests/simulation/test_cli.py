@@ -16,6 +16,7 @@ import trio
 
 from trio_raft.testing.__main__ import main
 from trio_raft.testing._faults.fault_plan import FAULTS
+from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._swarm.fault_coverage import FaultCoverage, warnings
 from trio_raft.testing._swarm.mutation_testing import FOCUSED, MutantResult, MutationTest
 from trio_raft.testing._swarm.plan import Overrides
@@ -219,6 +220,7 @@ def test_control_that_failed_once_is_kept() -> None:
 @pytest.mark.parametrize("given", [Overrides(), Overrides(size=3)])
 def test_focused_mutant_and_its_control_have_the_same_options(given: Overrides) -> None:
     """A mutant for a rare situation runs with its own options, and the table says so.  The command line wins."""
+    assert FOCUSED.keys() <= MUTANTS.keys()
     name = "vote-counted-by-id"
     test = MutationTest([name], range(5, 50), given, on_caught=lambda _: None)
     [jobs] = test.chains()

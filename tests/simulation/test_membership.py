@@ -179,7 +179,11 @@ CAUGHT = {
 }
 """Mutant → faults that make it show."""
 
-FIRST_SEED = {"leaving-leader-counts-itself": 29, "progress-of-the-old-directory": 14}
+FIRST_SEED = {
+    "leaving-leader-counts-itself": 6,
+    "progress-of-the-old-directory": 9,
+    "configuration-survives-truncation": 15,
+}
 """Mutants that need many seeds begin with one that shows them."""
 
 

@@ -90,6 +90,7 @@ def test_mutant_is_caught(name: str) -> None:
     ("name", "faults"),
     [
         ("paused-for-ever", ("transfer",)),
+        ("truncates-on-overlap", ("reset", "one way")),
         ("recovered-log-is-committed", ("crash", "isolate leader")),
         ("strangers-admitted", ("strangers",)),
         ("any-certificate", ("wrong certificate",)),

@@ -25,19 +25,19 @@ from trio_raft.testing._swarm.seed_run import SeedReport
 from trio_raft.testing._swarm.summary import failure_text
 
 
-def _only(*faults: str) -> Overrides:
-    return Overrides(size=3, seconds=10.0, damaged_disks=1, snapshots=True, faults=faults)
+def _only(*faults: str, seconds: float = 10.0) -> Overrides:
+    return Overrides(size=3, seconds=seconds, damaged_disks=1, snapshots=True, faults=faults)
 
 
 FOCUSED: Mapping[str, Overrides] = {
     "torn-tail-left": Overrides(size=3, seconds=10.0, faults=("crash", "crash many")),
     "unconfirmed-read": _only("isolate leader", "pause"),
     "wiped-member-accepted": _only("wiped disk"),
-    "conflicting-log-kept": _only("isolate leader", "left behind"),
+    "conflicting-log-kept": _only("left behind"),
     "installed-before-durable": _only("left behind", "slow snapshots"),
-    "pin-ignored": _only("left behind", "slow snapshots"),
+    "pin-ignored": _only("left behind", seconds=20.0),
     "unapplied-entries-compacted": _only("overtaken"),
-    "last-written-is-newest": _only("left behind", "slow snapshots"),
+    "last-written-is-newest": _only("overtaken"),
     "log-outlives-snapshot": _only("isolate leader", "left behind", "snapshot crash"),
     "old-order-obeyed": _only("transfer"),
     "successor-of-any-leader": _only("transfer"),
@@ -89,7 +89,7 @@ class MutantResult:
             how = f"found only by other checks: {'; '.join(dict.fromkeys(self.other_checks))}"
         elif not how and self.inconclusive:
             how = f"not counted: {self.inconclusive[-1]}"
-        how = how.partition("\n")[0][:100] + (f", with {self.options}" if self.options else "")
+        how = how.partition("\n")[0][:100] + (f" [{self.options}]" if self.options else "")
         return f"{self.name:<44} {mutant.rule:<8} {self.seeds:>5}  {result:<10} {how}"
 
 
