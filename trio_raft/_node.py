@@ -27,15 +27,9 @@ from trio_raft._environment import Environment, Worker, refuse_simulated_time
 from trio_raft._errors import ConfigurationError, RaftError, SessionExpired, StorageFull, leaves
 from trio_raft._event_hub import EventReceiver
 from trio_raft._events import LogWayChosen, LoopBlocked
+from trio_raft._machine_types import command_type
 from trio_raft._messages import ServerId
-from trio_raft._server.apply import (
-    Applier,
-    claim_machine,
-    command_type,
-    defines_check,
-    defines_snapshots,
-    release_machine,
-)
+from trio_raft._server.apply import Applier, claim_machine, defines_check, defines_snapshots, release_machine
 from trio_raft._server.changes import Changes
 from trio_raft._server.client_service import CallCodecs, ClientService
 from trio_raft._server.command_check import CommandCheck

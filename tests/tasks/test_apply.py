@@ -35,7 +35,8 @@ from trio_raft._errors import (
     StorageError,
 )
 from trio_raft._events import LoopBlocked, StateRestored
-from trio_raft._server.apply import TURN_SECONDS, Applier, command_type, defines_snapshots
+from trio_raft._machine_types import command_type
+from trio_raft._server.apply import TURN_SECONDS, Applier, defines_snapshots
 from trio_raft._server.server import Server
 from trio_raft._server.tickets import Ticket
 from trio_raft.abc import Committed, StateMachine, StoredSnapshot

@@ -28,9 +28,9 @@ from trio_raft._errors import (
     StorageFull,
     error_text,
 )
+from trio_raft._machine_types import Machine, declared_command_type, result_type
 from trio_raft._messages import ClientAsks, ClientCall, ClientReply
 from trio_raft._outcome_codec import OutcomeCodec
-from trio_raft._server.apply import Machine, declared_command_type, result_type
 from trio_raft._server.forwarding import submit, wait_until_current
 from trio_raft._server.leader_calls import encode_error
 from trio_raft._server.server import Server

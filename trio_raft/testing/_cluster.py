@@ -22,9 +22,9 @@ from trio_raft._command_codec import CommandCodec
 from trio_raft._config import Config
 from trio_raft._configuration import Configuration
 from trio_raft._environment import Clock
+from trio_raft._machine_types import command_type
 from trio_raft._messages import ServerId
 from trio_raft._node import Node
-from trio_raft._server.apply import command_type
 from trio_raft._server.server import Server
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.history import History

@@ -24,7 +24,8 @@ import attrs
 from trio_raft._command_codec import CommandCodec
 from trio_raft._entry import LogIndex, Term
 from trio_raft._errors import Rejected, error_text
-from trio_raft._server.apply import command_type, defines_snapshots
+from trio_raft._machine_types import command_type
+from trio_raft._server.apply import defines_snapshots
 from trio_raft.abc import Committed, StateMachine
 from trio_raft.testing._checks.history import shortened
 from trio_raft.testing._checks.other_processes import Job, NotRepeatable, Report, is_repeating, repeat

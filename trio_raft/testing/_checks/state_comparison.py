@@ -14,7 +14,7 @@ from typing import Any
 from trio_raft._command_codec import CommandCodec
 from trio_raft._entry import LogIndex, Term, command_in
 from trio_raft._errors import Rejected, error_text
-from trio_raft._server.apply import command_type
+from trio_raft._machine_types import command_type
 from trio_raft.abc import Committed, SavedState, StateMachine
 from trio_raft.testing._checks.ground_truth import CapturedState, Slot
 from trio_raft.testing._checks.value_comparison import Parts, compare, fields, parts
