@@ -26,7 +26,10 @@ except (ImportError, AttributeError) as error:  # missing, or too old
 
 @attrs.frozen
 class Take:
-    """Take or renew a lease. Returns the log time at which it ends."""
+    """Take or renew a lease. Returns the log time at which it ends.
+
+    The worker may rely on it for ``0.9 * seconds - 0.5``, counted from before it sends this command.
+    """
 
     name: str
     worker: str

@@ -709,6 +709,21 @@ class LogShortened(Event, subsystem="snapshots"):
 
 
 @attrs.frozen
+class ClockSkew(Event, subsystem="node", level=logging.WARNING):
+    """Log time differs from the date of a majority, for example because clocks were set.  Leases keep their length."""
+
+    seconds: float
+    """How far log time is ahead; negative if it is behind."""
+
+    def __str__(self) -> str:
+        faster = ", or at once if all servers are stopped and then started" if self.seconds < 0 else ""
+        return (
+            f"log time is {abs(self.seconds):.0f} s {'behind' if self.seconds < 0 else 'ahead of'} the clocks of a "
+            f"majority; check these. The difference shrinks by 3 s a minute{faster}"
+        )
+
+
+@attrs.frozen
 class LoopBlocked(Event, subsystem="node", level=logging.WARNING):
     """One call blocked the event loop, and with it the heartbeats, for longer than ``loop_blocked_threshold``.
 

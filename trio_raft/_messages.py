@@ -199,6 +199,10 @@ class RequestVoteReply:
     voter knows."""
     clock: float = 0.0
     """As in HeartbeatReply."""
+    log_time: float = 0.0
+    """The last log time that the voter has heard since its start, in seconds since 1970; 0 if none."""
+    log_time_age: float = 0.0
+    """How many seconds ago that was."""
 
 
 @attrs.frozen
@@ -282,6 +286,8 @@ class Heartbeat:
     """The round for linearizable reads that a reply confirms (dissertation 6.4); 0 if no read waits."""
     needs_lease: bool = False
     """Does the leader want promises for lease reads (Q2)?  Once true, it stays true for the leadership."""
+    log_time: float = 0.0
+    """Seconds since 1970 (C2); 0 if the sender does not know."""
 
 
 @attrs.frozen

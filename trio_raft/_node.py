@@ -44,7 +44,7 @@ from trio_raft._server.leader_calls import (
     Result,
     TransferLeadership,
 )
-from trio_raft._server.lease import may_read
+from trio_raft._server.lease import is_current, may_read
 from trio_raft._server.listening import is_loopback, listen
 from trio_raft._server.machine_thread import MachineThread
 from trio_raft._server.membership import Member, members_of
@@ -178,6 +178,7 @@ class Node(Generic[MachineT_co]):
         * ``trio.ClosedResourceError``: the node is closed.
         * IncarnationRefused: the cluster does not accept this server's data directory.
         * TypeError, ValueError: the command cannot be encoded, or is larger than ``limits.max_command_bytes``.
+        * Whatever ``StateMachine.check`` raises.
         * With ``Config(forwarding=False)`` also NotLeader: another server leads; and ProposalDropped: the leadership
           ended while the command waited for room (``limits.pending_bytes``), or for the end of a leadership transfer.
 
@@ -208,8 +209,8 @@ class Node(Generic[MachineT_co]):
 
         If another server leads, this returns when the command is on its way.
 
-        The commands of one task enter the log in the order of its calls.  But if another server begins to lead, those
-        that are on their way may enter it after later ones.  If the order matters, wait for each result.
+        The commands of one task enter the log in the order of its calls, also if another server begins to lead.  Only
+        one that ends with OutcomeUnknown may be missing, or come later.
 
         ``submit`` raises the errors of ``propose`` after which the command is not in the log; ``ticket.wait()`` raises
         the others.
@@ -230,8 +231,10 @@ class Node(Generic[MachineT_co]):
         there is no leader or no connection to it: ``submit`` waits for that.  Raises StorageFull,
         ``trio.ClosedResourceError``, IncarnationRefused, TypeError and ValueError like ``propose``; with
         ``Config(forwarding=False)`` also NotLeader, even if no leader is known.
+
+        A refusal by ``StateMachine.check`` is raised here on a leader that has a lease, and else by ``ticket.wait()``.
         """
-        return self._server.submit_nowait(self._encode(command))
+        return self._server.submit_nowait(self._encode(command), is_current)
 
     @asynccontextmanager
     async def session(

@@ -110,9 +110,9 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
     def check(self, command: CommandT) -> None:
         """Refuse a command before it is in the log, by raising ``trio_raft.Rejected``.  Optional.
 
-        The leader calls this.  A command that it refuses costs no disk write and no network traffic.  Any other
-        exception reaches the proposer, too, and stops no node.  So this is the place to find commands that ``apply``
-        could not handle.
+        The leader calls this for every new command, perhaps more than once.  A refusal is linearizable: like a read, it
+        costs a round of heartbeats and no disk write.  Any other exception reaches the proposer, too, and stops no
+        node.  So this is the place to find commands that ``apply`` could not handle.
 
         It sees the state after the last applied command.  Earlier commands may still be in flight, so ``apply`` has to
         check again what depends on the state.  It must not change the state, and must be fast: it runs on the event
@@ -187,8 +187,8 @@ class Committed(Generic[CommandT]):
     time: float = 0.0
     """Log time: seconds since 1970.  It never decreases from one command to the next, whatever the clocks do.
 
-    This is the only clock that ``apply`` may use.  It is the time that the clocks of a majority had reached a moment
-    ago.  If these clocks are set back, it goes on at half speed until they have caught up."""
+    This is the only clock that ``apply`` may use.  It follows the date of a majority, but without steps: a lease that
+    ends at ``time + seconds`` is safe for ``0.9 * seconds - 0.5`` after its command was sent (``docs/leases.md``)."""
 
     @property
     def token(self) -> tuple[int, int]:

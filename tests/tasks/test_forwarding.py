@@ -690,7 +690,7 @@ async def test_long_errors(autojump_clock: MockClock, nursery: trio.Nursery, mon
     assert isinstance(reply, ForwardedCallReply)
     assert "n4n4" in str(decode_outcome(reply.result))
 
-    def refuse(*_: object) -> None:
+    def refuse(*_: object, **__: object) -> None:
         raise Rejected("no" * 50_000)
 
     monkeypatch.setattr(server, "submit_if_possible", refuse)

@@ -39,11 +39,14 @@ class ReadRounds:
         """True once a heartbeat with ``current`` was sent.  Round 0 counts as sent, since it confirms nothing."""
         self._acknowledged: dict[ServerId, int] = {}
 
+    @property
+    def next_unsent(self) -> int:
+        """The first round that no heartbeat has carried yet.  Only it, or a later one, confirms a new read (Q4)."""
+        return self.current + 1 if self._sent else self.current
+
     def join(self) -> int:
-        """The round that a new read needs: a new one if ``current`` was already sent (Q4)."""
-        if self._sent:
-            self.current += 1
-            self._sent = False
+        """The round that a new read needs.  The next heartbeats carry it."""
+        self.current, self._sent = self.next_unsent, False
         return self.current
 
     def sent(self) -> int:

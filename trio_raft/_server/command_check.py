@@ -1,20 +1,23 @@
-"""``StateMachine.check``: the leader asks the state machine before it appends a command.
+"""``StateMachine.check``: the leader asks the state machine before it appends a command (C4).
 
 A check looks at the state after the last applied entry.  Commands that are in the log, but not applied, may change the
-answer, so ``apply`` has to check again.  Two rules keep a check from refusing a command wrongly:
+answer, so ``apply`` has to check again.  Three rules keep a check from refusing a command wrongly:
 
-* A new leader first applies everything that it has inherited (``Server.submit_if_possible``).  Otherwise it would not
-  know commands that were acknowledged.
-* A command of a session is not checked if the log may already contain it: its own first copy may be the reason why it
+* A new leader first applies everything that it has inherited.  Otherwise it would not know which commands are new.
+* A refusal is a read, and must be linearizable (``Server._may_refuse``).  Until then the command waits at the head of
+  the leader's queue, so that no later one overtakes it, and is checked again.
+* A command of a session is not checked if the log already contains it: its own first copy may be the reason why it
   would be refused (C1).
 
 House rule: a check changes neither the server nor the machine.
 """
 
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 
-from trio_raft._entry import EntryKind, LogIndex, split_session_command
+from trio_raft._entry import CommandId, EntryKind, LogIndex, Term, split_session_command
+from trio_raft._rules.state import State
 from trio_raft._server.sessions import Sessions
 from trio_raft.abc import StateMachine
 
@@ -25,22 +28,27 @@ class CommandCheck:
     def __init__(self, machine: StateMachine[Any, Any], decode: Callable[[bytes], Any]) -> None:
         self._check = machine.check
         self._decode = decode
-        self._in_log: dict[tuple[int, int], LogIndex] = {}
-        """(session, sequence) of commands that this server has appended as a leader, and where.  In the order of the
-        log, from the first that was not applied at the last call."""
+        self._in_log: OrderedDict[tuple[Term, int, int, int, bytes], LogIndex] = OrderedDict()
+        """Commands of sessions that passed the check, by the leader's term, their id and their data, and where they
+        were appended.  In the order of the log, from the first that was not applied at the last call."""
 
-    def run(self, data: bytes, kind: EntryKind, index: LogIndex, *, sessions: Sessions, applied: LogIndex) -> None:
-        """This command is about to be appended at ``index``.  Raises whatever the machine's ``check`` raises."""
+    def run(self, data: bytes, kind: EntryKind, state: State, sessions: Sessions) -> None:
+        """This command is about to be appended.  Raises whatever the machine's ``check`` raises."""
         if kind is EntryKind.COMMAND:
             self._check(self._decode(data))
             return
         command_id, command = split_session_command(data)
         if not command_id.sequence:
             return  # It opens or closes the session.
-        while self._in_log and self._in_log[oldest := next(iter(self._in_log))] <= applied:
-            del self._in_log[oldest]
-        number = command_id.session_index, command_id.sequence
-        if number not in self._in_log and sessions.is_new(command_id):
+        while self._in_log and next(iter(self._in_log.values())) <= state.last_applied:
+            self._in_log.popitem(last=False)
+        key = state.current_term, command_id.session_index, command_id.session_term, command_id.sequence, command
+        if key not in self._in_log and _may_be_new(command_id, state, sessions):
             self._check(self._decode(command))
-        self._in_log.pop(number, None)
-        self._in_log[number] = index
+            self._in_log[key] = LogIndex(state.log.last_index + 1)
+
+
+def _may_be_new(command_id: CommandId, state: State, sessions: Sessions) -> bool:
+    # A follower may have applied the opening of the session before this leader has.
+    is_opening = command_id.session_term == state.current_term and command_id.session_index > state.last_applied
+    return is_opening or sessions.is_new(command_id)

@@ -140,7 +140,10 @@ class _Round:
             try:
                 async with connected(server, voter, Purpose.CONTROL) as channel:
                     while self._is_current():
+                        asked_at = server.environment.clock.now_for_leases()
                         reply = await channel.request(self._request, RequestVoteReply)
+                        server.log_clock.note_date(voter, reply.clock, asked_at=asked_at)
+                        server.log_clock.follow_voter(reply.log_time, reply.log_time_age)
                         if self._handle_reply(voter, reply) or not self._pre_vote:
                             return
                         await server.environment.clock.sleep(self._retry_interval())
@@ -166,7 +169,6 @@ class _Round:
             return True
         self._tally.count(voter, reply)
         self._server.learn_acknowledged(reply.acknowledged)
-        self._server.log_clock.note_reading(voter, reply.clock)
         self._check_all_answered()
         self._report()
         return self._act_on_majority() or reply.granted

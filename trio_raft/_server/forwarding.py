@@ -20,6 +20,7 @@ What happens to a call when the leader or the connection fails (C3):
 House rule: after every await, look again who leads.
 """
 
+import itertools
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
@@ -33,6 +34,7 @@ from trio_raft._errors import (
     OutcomeUnknown,
     ProposalDropped,
     ProtocolError,
+    RaftError,
     error_text,
     leaves,
 )
@@ -40,7 +42,7 @@ from trio_raft._events import BadInput
 from trio_raft._messages import CommandsReply, ForwardedCallReply, ForwardedCommands, LogIndex, Purpose, ServerId
 from trio_raft._rules.state import Role
 from trio_raft._server.leader_calls import LeaderCall, Result, TransferLeadership
-from trio_raft._server.leader_link import LeaderLink
+from trio_raft._server.leader_link import ForwardedTicket, LeaderLink
 from trio_raft._server.leader_service import carry_out
 from trio_raft._server.linearizable_reads import confirm_applied, confirm_leadership, confirm_read_index
 from trio_raft._server.peers import Backoff, dial_peer
@@ -51,6 +53,9 @@ from trio_raft._server.transfer import CLOSING_SHARE
 from trio_raft._transport.channel import Channel, ChannelBroken, unanswered
 
 T = TypeVar("T")
+
+RESUBMITTED_AT_ONCE = 64
+"""Returned commands that go to the next leader in one turn of the event loop.  Thousands may return together (K1)."""
 
 # ------------------------------------------------------------------------------------------------ for callers
 
@@ -104,15 +109,22 @@ async def submit(server: Server, data: bytes, kind: EntryKind = EntryKind.COMMAN
     """
     while True:
         await find_leader(server)
-        ticket = server.submit_if_possible(data, kind)
-        leader = server.leadership or server.links.current
-        if ticket is None and leader is not None:
-            ticket = await leader.wait_for_room(data, kind)
+        if server.links.are_returning:
+            await server.links.returned_lot.park()
+            continue
+        ticket = await _offer(server, data, kind)
         if ticket is not None:
             return ticket
         server.check_open()
         if not server.config.forwarding:
             raise ProposalDropped("the leadership ended while the command waited")
+
+
+async def _offer(server: Server, data: bytes, kind: EntryKind) -> Ticket[Any] | None:
+    """Give a command to the present leader, when it has room.  None if its leadership ends first."""
+    ticket = server.submit_if_possible(data, kind, in_turn=True)
+    leader = server.leadership or server.links.current
+    return await leader.wait_for_room(data, kind) if ticket is None and leader is not None else ticket
 
 
 async def _until_answered(server: Server, ask: Callable[[LeaderLink | None], Awaitable[T]]) -> T:
@@ -257,37 +269,38 @@ async def _connect(server: Server, leader: ServerId, backoff: Backoff) -> Channe
 
 
 async def _submit_again(server: Server, nursery: trio.Nursery) -> None:
-    """Give commands that have returned to the next leader, in their order."""
+    """Give commands that have returned to the next leader, in their order (T3)."""
     links = server.links
-    while not server.closed:
-        if not links.returned:
+    for step in itertools.count():
+        if step % RESUBMITTED_AT_ONCE == 0:
+            await trio.lowlevel.checkpoint()
+        ticket = links.next_returned
+        if ticket is None:
             await links.returned_lot.park()
-            continue
-        # Thousands may return at the same time (K1).
-        await trio.lowlevel.checkpoint()
-        if not links.returned:
-            continue
-        # It stays in the queue while it waits: if the node ends, ``LeaderLinks.close`` fails all that are there.
-        ticket, again = links.returned[0], None
-        try:
-            if ticket.is_abandoned:
-                ticket.fail(OutcomeUnknown("its caller had given up"))
-            else:
-                again = await submit(server, ticket.data, ticket.kind)
-        except trio.ClosedResourceError as error:
-            links.fail_returned(error)
+        elif server.has_leader():
+            await _submit_one_again(server, ticket, nursery)
+        else:
+            try:
+                await find_leader(server)
+            except (RaftError, trio.ClosedResourceError) as error:
+                # All of them have waited.
+                links.fail_returned(error)
+
+
+async def _submit_one_again(server: Server, ticket: ForwardedTicket, nursery: trio.Nursery) -> None:
+    # It stays in the queue while it waits: if the node ends, ``LeaderLinks.close`` fails all that are there.
+    try:
+        if ticket.is_abandoned:
+            raise OutcomeUnknown("its caller had given up")
+        again = await _offer(server, ticket.data, ticket.kind)
+        if again is None or server.closed:
             return
-        except NoLeader as error:
-            # The others have waited, too.
-            links.fail_returned(error)
-            continue
-        except Exception as error:
-            # If this server leads now, perhaps one of the state machine's ``check``.
-            ticket.fail(error)
-        if not server.closed:
-            links.returned.popleft()
-            if again is not None:
-                nursery.start_soon(_pass_on, again, ticket)
+        nursery.start_soon(_pass_on, again, ticket)
+    except Exception as error:
+        # If this server leads now, perhaps one of the state machine's ``check``.
+        ticket.fail(error)
+    if not server.closed:
+        server.links.forget_returned(ticket)
 
 
 async def _pass_on(again: Ticket[Any], ticket: Ticket[Any]) -> None:
@@ -364,11 +377,11 @@ class _Tasks:
                         raise ProtocolError(
                             link.leader, f"it sent {type(frame.message).__name__} as an answer to a call"
                         )
-            if link.returned:
-                self._server.links.take_back(link)
-                self._server.change_lot.unpark_all()
             if link.is_over and link is self._server.links.current:
                 self._server.links.retire()
+            if link.retired.is_set():
+                self._server.links.take_back(link)
+                self._server.change_lot.unpark_all()
             elif link.waiting:
                 link.admit_waiting()
 

@@ -6,6 +6,7 @@ either side.  Their replies prove that the follower still follows, and confirm l
 
 import trio
 
+from trio_raft._entry import seconds_of
 from trio_raft._environment import draw_interval, sleep_until_due
 from trio_raft._errors import ProtocolError
 from trio_raft._events import ContactLost, ContactResumed, Event
@@ -92,7 +93,8 @@ class HeartbeatTask:
             self._schedule.due = sent_at + draw_interval(server.environment, self._timeouts.heartbeat_interval)
         self._next_due = self._schedule.due
         leadership = self._leadership
-        request = Heartbeat(leadership.term, server.node_id, leadership.reads.sent(), leadership.needs_lease)
+        time = seconds_of(leadership.time) if server.knows_log_time(leadership) else 0.0
+        request = Heartbeat(leadership.term, server.node_id, leadership.reads.sent(), leadership.needs_lease, time)
         reply = await self._wait_for_answer(channel, request, sent_at)
         if not self._leads():
             return False
@@ -104,6 +106,9 @@ class HeartbeatTask:
             self._note_contact(request, reply, sent_at)
             self._follower.answered_at = lease_begins
             note_promise(server, leadership, self._follower, lease_begins, reply.lease_promise)
+            server.log_clock.note_date(self._follower.id, reply.clock, asked_at=lease_begins)
+            if leadership.waiting:
+                server.admit_waiting(leadership)
         return True
 
     async def _wait_for_answer(self, channel: Channel, request: Heartbeat, sent_at: float) -> HeartbeatReply:
@@ -138,7 +143,6 @@ class HeartbeatTask:
                 f"answered round {request.round} of term {request.term} with {reply.round} of {reply.term}",
             )
         self._follower.note_round_trip(self._clock.now() - sent_at)
-        self._server.log_clock.note_reading(self._follower.id, reply.clock)
         self._progress.last_contact = max(self._progress.last_contact, sent_at)
         if self._is_member():
             self._leadership.acknowledge_round(self._follower.id, request.round)

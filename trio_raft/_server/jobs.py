@@ -20,7 +20,7 @@ from trio_raft._entry import LogIndex
 from trio_raft._errors import LeadershipLost, NoLeader, NotLeader, OutcomeUnknown, ProposalDropped
 from trio_raft._events import JobNotEnded
 from trio_raft._server.leadership import Job, Leadership
-from trio_raft._server.lease import why_no_lease
+from trio_raft._server.lease import earlier_lease_lasts, why_no_lease
 from trio_raft._server.linearizable_reads import confirm_own_entry
 from trio_raft._server.server import Server
 from trio_raft._server.transfer import renew_leadership
@@ -144,6 +144,9 @@ async def _wait_to_begin(server: Server) -> tuple[Leadership, LogIndex]:
         leadership = server.leadership
         if leadership is None or leadership.transfer is not None or _earlier_jobs(server, leadership):
             await server.jobs.lot.park()
+        elif earlier_lease_lasts(server):
+            with server.environment.clock.move_on_after(server.config.timeouts.heartbeat_interval / 2):
+                await server.jobs.lot.park()
         elif _may_begin(server, leadership):
             index = server.append_no_op(leadership)
             with suppress(NotLeader):

@@ -14,7 +14,7 @@ import math
 
 import trio
 
-from trio_raft._events import ReplicationResumed, ReplicationStalled
+from trio_raft._events import ClockSkew, ReplicationResumed, ReplicationStalled
 from trio_raft._messages import ServerId
 from trio_raft._server.follower import Follower
 from trio_raft._server.jobs import watch_earlier_jobs
@@ -22,6 +22,9 @@ from trio_raft._server.leadership import Leadership
 from trio_raft._server.membership import manage_members, start_followers
 from trio_raft._server.server import Server
 from trio_raft._server.transfer import run_transfers
+
+REPORTED_SKEW = 5.0
+"""Seconds between log time and the date from which the leader warns, and again whenever they have doubled."""
 
 
 async def lead(server: Server) -> None:
@@ -46,6 +49,7 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
     clock, interval = server.environment.clock, server.config.timeouts.heartbeat_interval
     began = clock.now()
     second_look = excused = -math.inf
+    tolerated_skew = REPORTED_SKEW
     while server.leadership is leadership:
         now, contact = clock.now(), max(_quorum_contact(server, leadership), began)
         due = max(_lease_end(server, contact, is_new=contact == began), second_look)
@@ -53,6 +57,9 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
             server.step_down(f"no majority answered for {now - _quorum_contact(server, leadership):.2f} s")
             return
         server.advance_log_time(leadership)
+        if abs(skew := server.log_clock.skew) > tolerated_skew:
+            server.events.publish(ClockSkew(skew))
+            tolerated_skew = 2 * abs(skew)
         alarm = min(due, now + interval)
         await clock.sleep_until(alarm)
         if clock.now() - alarm > interval / 2 and contact > excused:

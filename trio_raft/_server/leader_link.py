@@ -14,11 +14,13 @@ results are kept.
 
 A link belongs to one leadership of the other server.  When this server sees that it has ended, the link is *retired*:
 it takes no more calls, and stays open for a while, because the leader still tells which commands it never appended.
+Those *return*, and go to the next leader before any new command of this server does (T3).
 
 House rule: everything here is synchronous, except the waits of callers.
 """
 
 from collections import OrderedDict, deque
+from operator import attrgetter
 from typing import Any, cast
 
 import attrs
@@ -54,6 +56,8 @@ class ForwardedTicket(Ticket[Any]):
     kind: EntryKind = EntryKind.COMMAND
     size: int = 0
     """Bytes of its record in the log."""
+    number: int = 0
+    """Its place among the commands of its link."""
 
 
 class LeaderLink:
@@ -103,6 +107,11 @@ class LeaderLink:
         """Does any command wait for its outcome?"""
         return bool(self._unanswered) or bool(self.tickets)
 
+    @property
+    def may_return_more(self) -> bool:
+        """Has the leadership ended, and the leader not yet said of every command whether it has appended it?"""
+        return self.retired.is_set() and bool(self._unanswered)
+
     # ------------------------------------------------------------------------------------ commands
 
     @trio.lowlevel.enable_ki_protection
@@ -132,8 +141,8 @@ class LeaderLink:
 
     def _submit(self, data: bytes, kind: EntryKind) -> Ticket[Any]:
         size = record_size(len(data))
-        ticket = ForwardedTicket(*_NOWHERE, data=data, kind=kind, size=size)
         self._last_number += 1
+        ticket = ForwardedTicket(*_NOWHERE, data=data, kind=kind, size=size, number=self._last_number)
         self._unanswered[self._last_number] = ticket
         self._unsent.append(ticket)
         self._unanswered_bytes += size
@@ -318,7 +327,7 @@ class LeaderLink:
 
     @trio.lowlevel.enable_ki_protection
     def retire(self) -> None:
-        """The leadership has ended.  Commands that were never sent return at once.
+        """The leadership has ended.  Commands that were never sent return.
 
         The other calls can be repeated, so their callers need not wait for this leader.
         """
@@ -328,9 +337,8 @@ class LeaderLink:
             ticket.fail(self._not_leader())
         self._read = self._next_read = None
         self._unsent_calls.clear()
-        first_unsent = self._last_number - len(self._unsent) + 1
-        for number, ticket in enumerate(self._unsent, first_unsent):
-            del self._unanswered[number]
+        for ticket in self._unsent:
+            del self._unanswered[ticket.number]
             self._unanswered_bytes -= ticket.size
             self.pending_bytes -= ticket.size
         self.returned += self._unsent
@@ -367,8 +375,10 @@ class LeaderLinks:
         """Why the last attempt has failed."""
         self.returned: deque[ForwardedTicket] = deque()
         """Commands that a leader has not appended, and never will.  The next one gets them."""
+        self.are_returning = False
+        """Have commands returned, or may they still?  Then new ones wait."""
         self.returned_lot = trio.lowlevel.ParkingLot()
-        """Where the task that gives them to the next leader waits while there are none."""
+        """Where they wait, and also the task that gives the returned ones to the next leader."""
         self.is_stopped = False
         """Is the node about to close?  Then it passes on no more calls."""
         self._closed: OutcomeUnknown | None = None
@@ -404,18 +414,39 @@ class LeaderLinks:
         """This connection has ended.  The commands that the leader has taken may be committed or not (C3)."""
         if link is self.current:
             self.retire()
-        self.take_back(link)
         self.open.remove(link)
         unknown = OutcomeUnknown(f"the connection to {link.leader} ended ({reason})")
         self._ended_calls.add(link.end(), self._closed or unknown)
+        self.take_back(link)
 
     @trio.lowlevel.enable_ki_protection
     def take_back(self, link: LeaderLink) -> None:
         """Take the commands that this leader has certainly not appended, for the next one (C3)."""
-        self.returned += link.returned
-        link.returned.clear()
+        if not link.may_return_more:
+            # In front: those that are still here have waited for this link, so they came later.
+            self.returned.extendleft(sorted(link.returned, key=attrgetter("number"), reverse=True))
+            link.returned.clear()
         if self._closed is not None:
             self.fail_returned(self._closed)
+        self._note_returned()
+
+    @property
+    def next_returned(self) -> ForwardedTicket | None:
+        """The command that goes to the next leader first.  None while an earlier one may still return."""
+        return self.returned[0] if self.returned and not self._may_return_more() else None
+
+    @trio.lowlevel.enable_ki_protection
+    def forget_returned(self, ticket: ForwardedTicket) -> None:
+        """The next leader has this command, or it has failed."""
+        self.returned.remove(ticket)
+        if not self.returned:
+            self._note_returned()
+
+    def _may_return_more(self) -> bool:
+        return any(link.may_return_more for link in self.open)
+
+    def _note_returned(self) -> None:
+        self.are_returning = bool(self.returned) or self._may_return_more()
         self.returned_lot.unpark_all()
 
     @trio.lowlevel.enable_ki_protection
@@ -423,6 +454,7 @@ class LeaderLinks:
         """The commands that have returned go to no other leader."""
         self._ended_calls.add([*self.returned], error)
         self.returned.clear()
+        self._note_returned()
 
     @trio.lowlevel.enable_ki_protection
     def stop(self) -> None:

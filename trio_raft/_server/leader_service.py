@@ -178,13 +178,14 @@ class _Service:
             size = len(data) if kind is EntryKind.COMMAND else len(data) - COMMAND_ID_BYTES
             if size > limit:
                 raise ValueError(f"the command has {size} bytes, but {self._server.node_id} accepts only {limit}")
-            ticket = self._server.submit_if_possible(data, kind)
+            ticket = self._server.submit_if_possible(data, kind, in_turn=True)
         except Exception as error:
             # Perhaps one of the state machine's ``check``.
             self._note(number, None, error)
             return None
         if ticket is None:
             waiting = _ForwardedCommand(data, kind, None, number=number, note_admitted=self._note_admitted)
+            waiting.read_round = leadership.reads.next_unsent
             self._waiting[number] = waiting
             leadership.waiting[waiting] = None
         else:

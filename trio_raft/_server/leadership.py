@@ -13,7 +13,8 @@ from typing import Any, Protocol
 import attrs
 import trio
 
-from trio_raft._entry import EntryKind, LogIndex, LogTime, Term
+from trio_raft._entry import EntryKind, LogIndex, LogTime, Term, record_size
+from trio_raft._errors import LeadershipLost
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft._rules.progress import NEVER
 from trio_raft._rules.reads import ReadRounds
@@ -74,6 +75,8 @@ class Jobs:
     """A job may go on for a while after its leadership."""
     lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where tasks wait until a job may begin."""
+    leader_replaced_at: float = NEVER
+    """When this server last learned of a new leader, on the clock for leases.  The one before may not know it yet."""
 
     @trio.lowlevel.enable_ki_protection
     def end_all(self, reason: str) -> None:
@@ -89,9 +92,11 @@ class Leadership:
     term: Term
     """Constant.  Every entry and every request of this leadership carries it (R1)."""
     time: LogTime
-    """The time for new entries.  ``Server.advance_log_time`` brings it up to date."""
+    """The time for new entries.  ``Server.knows_log_time`` brings it up to date."""
     most_pending_bytes: int
     """``limits.pending_bytes``; 0 during a transfer, so that new commands wait (T1)."""
+    time_ends: float = NEVER
+    """From then on ``time`` is too old for a command; on the clock for leases."""
     followers: dict[ServerId, Follower] = attrs.field(factory=dict[ServerId, Follower])
     """The other members of the configuration in force."""
     heartbeat_schedule: HeartbeatSchedule = attrs.field(factory=HeartbeatSchedule)
@@ -113,7 +118,10 @@ class Leadership:
     read_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where reads wait for a round of heartbeats, and until their index is applied."""
     waiting: OrderedDict[WaitingCommand, None] = attrs.field(factory=OrderedDict[WaitingCommand, None])
-    """Commands that wait while ``most_pending_bytes`` is reached; the first to come is the first to go (X5)."""
+    """Commands that wait while ``most_pending_bytes`` is reached, for the log time, or until a refusal is confirmed.
+    The first to come is the first to go (X5)."""
+    queued_bytes: int = 0
+    """Size of those from ``queue_with_ticket``."""
     transfer: Transfer | None = None
     """The transfer of this leadership that is in progress."""
     transfer_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
@@ -146,14 +154,34 @@ class Leadership:
     @property
     def has_callers(self) -> bool:
         """Does any caller wait for a command or a read?"""
-        return bool(self.tickets) or bool(self.read_lot)
+        return bool(self.tickets) or bool(self.read_lot) or bool(self.waiting)
 
     async def wait_for_room(self, data: bytes, kind: EntryKind = EntryKind.COMMAND) -> Ticket[Any] | None:
         """Queue a command until there is room for it, and return its ticket; None if the leadership ended first.
 
         Raises what ``Server.submit_if_possible`` raises.  Cancelled: the command is not in the log, and never will be.
         """
-        return await wait_for_room(self.waiting, data, kind)
+        return await wait_for_room(self.waiting, data, kind, self.reads.next_unsent)
+
+    @property
+    def has_room_in_queue(self) -> bool:
+        """May ``queue_with_ticket`` be called?"""
+        return self.pending_bytes + self.queued_bytes < self.most_pending_bytes
+
+    def queue_with_ticket(self, data: bytes) -> Ticket[Any]:
+        """Queue a command whose caller cannot wait.  The ticket gets its index when the command is appended."""
+        ticket: Ticket[Any] = Ticket(LogIndex(0), self.term)
+        command = _TicketedCommand(
+            data, EntryKind.COMMAND, None, read_round=self.reads.next_unsent, promised=ticket, leadership=self
+        )
+        self.waiting[command] = None
+        self.queued_bytes += record_size(len(data))
+        return ticket
+
+    def begin_round(self) -> int:
+        """Send heartbeats at once.  Returns the round whose confirmation proves that this server leads now."""
+        self.heartbeat_lot.unpark_all()
+        return self.reads.join()
 
     @trio.lowlevel.enable_ki_protection
     def wake_senders(self) -> None:
@@ -184,3 +212,22 @@ class Leadership:
         self.reads.acknowledge(follower, number)
         if self.read_lot:
             self.read_lot.unpark_all()
+
+
+@attrs.define(eq=False)
+class _TicketedCommand(WaitingCommand):
+    """A waiting command whose caller has a ticket already."""
+
+    promised: Ticket[Any] = attrs.field(kw_only=True)
+    leadership: Leadership = attrs.field(kw_only=True)
+
+    def admit(self, ticket: Ticket[Any] | None, refusal: Exception | None = None) -> None:
+        """See ``WaitingCommand``."""
+        self.leadership.queued_bytes -= record_size(len(self.data))
+        if ticket is not None:
+            self.promised.index = ticket.index
+            self.leadership.tickets[ticket.index] = self.promised
+        elif refusal is not None:
+            self.promised.fail(refusal)
+        else:
+            self.promised.fail(LeadershipLost(self.leadership.term, "the command still waited to be appended"))

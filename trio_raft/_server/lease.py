@@ -14,6 +14,9 @@ A leader that removes itself has no lease from that moment on.  If one voter is 
 *Lease reads* (``Node.read(..., consistency="lease")``) must not depend on the second exception.  So their leader asks
 for promises, which a follower keeps also then (Q2).  So a failover after the end of the leader's process takes longer.
 
+*Jobs* must not depend on it either, but ask for no promises.  Instead, the next leader begins none until the lease of
+the last one has ended (``earlier_lease_lasts``).  That delays only jobs, not commands.
+
 The lease is measured on a clock that also goes on while the machine is suspended.  A process that was stopped sees the
 lease expired as soon as it looks.  A virtual machine whose own clock was stopped does not.
 """
@@ -60,6 +63,16 @@ def may_read(server: Server) -> bool:
     return leadership.no_op_index <= state.commit_index <= state.last_applied and has_lease(server, leadership)
 
 
+def is_current(server: Server) -> bool:
+    """As ``may_read``, but by a lease without promises."""
+    leadership, state = server.leadership, server.state
+    return (
+        leadership is not None
+        and leadership.no_op_index <= state.commit_index <= state.last_applied
+        and not why_no_lease(server, leadership)
+    )
+
+
 def why_no_lease(server: Server, leadership: Leadership) -> str:
     """Why another server may lead now, in words; empty while this one has a lease."""
     if server.leadership is not leadership:
@@ -68,10 +81,24 @@ def why_no_lease(server: Server, leadership: Leadership) -> str:
         return "this server asked another one to take over"
     if not server.state.configuration.is_voter(server.node_id):
         return "this server is leaving the cluster"
-    timeouts, now = server.config.timeouts, server.environment.clock.now_for_leases()
+    now = server.environment.clock.now_for_leases()
     answered = {follower.id: follower.answered_at for follower in leadership.followers.values()}
     contact = server.state.configuration.quorum_value({**answered, server.node_id: now})
-    lease = min(timeouts.leader_lease_timeout, timeouts.heartbeat_timeout * (1 - CLOCK_DRIFT))
-    if contact is not None and now - contact < lease:
+    if contact is not None and now - contact < _lease_of_jobs(server):
         return ""
     return "no majority has answered yet" if contact is None else f"no majority answered for {now - contact:.2f} s"
+
+
+def earlier_lease_lasts(server: Server) -> float:
+    """Seconds for which ``why_no_lease`` may still find a lease on an earlier leader.
+
+    No majority has answered that one since the next was elected.  A leader that orders another to take over gives up
+    its lease first, so then only those before it count.
+    """
+    ends = server.jobs.leader_replaced_at + _lease_of_jobs(server) / (1 - CLOCK_DRIFT)
+    return max(ends - server.environment.clock.now_for_leases(), 0.0)
+
+
+def _lease_of_jobs(server: Server) -> float:
+    timeouts = server.config.timeouts
+    return min(timeouts.leader_lease_timeout, timeouts.heartbeat_timeout * (1 - CLOCK_DRIFT))

@@ -51,8 +51,7 @@ async def _confirm_read_index(server: Server, leadership: Leadership) -> LogInde
 
 
 async def _confirm_round(server: Server, leadership: Leadership) -> None:
-    number = leadership.reads.join()
-    leadership.heartbeat_lot.unpark_all()
+    number = leadership.begin_round()
     while leadership.reads.confirmed(server.state.configuration, server.node_id) < number:
         await _park(server, leadership)
 

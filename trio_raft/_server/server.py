@@ -78,12 +78,12 @@ from trio_raft._server.follower import LONGEST_STALL, Follower, new_follower
 from trio_raft._server.journal import Journal
 from trio_raft._server.leader_link import LeaderLinks
 from trio_raft._server.leadership import Job, Jobs, Leadership, Transfer
-from trio_raft._server.log_time import LogClock
+from trio_raft._server.log_time import RESOLUTION, LogClock
 from trio_raft._server.machine_thread import MachineThread
 from trio_raft._server.reply_queue import ReplyQueue
 from trio_raft._server.sessions import Sessions
 from trio_raft._server.snapshots import ServerSnapshots
-from trio_raft._server.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket
+from trio_raft._server.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommand
 from trio_raft._transport.handshake import Handshake
 from trio_raft.abc import SaveVote, StoredSnapshot, Transport
 
@@ -179,7 +179,8 @@ class Server:
         """Present exactly while this server leads."""
         self.jobs, self.ended_calls = Jobs(), EndedCalls()
         self.links = LeaderLinks(self.ended_calls)
-        self.log_clock = LogClock(config.node_id, environment.clock)
+        self.log_clock = LogClock(config.node_id, environment.clock, trusted_for=config.timeouts.heartbeat_timeout)
+        self._timer = environment.clock.now_for_leases
         self.sessions = Sessions()
 
         self.apply_lot = trio.lowlevel.ParkingLot()
@@ -257,20 +258,33 @@ class Server:
                 self.election_timer.let_others_go_first()
 
     def _begin_leadership(self, term: Term) -> None:
-        time = self.log_clock.read(self.state.configuration)
-        self.leadership = leadership = Leadership(term, time, self.config.limits.pending_bytes)
+        self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes)
+        self.knows_log_time(leadership)
+        if term not in (1, self.ordered_term) and not self.is_alone:
+            self.jobs.leader_replaced_at = self._timer()
         self._follow_configuration(leadership)
         self.election_timer.elected()
         # In the same step, so that the no-op comes before every command and every read (paper section 8).
         leadership.no_op_index = self.append_no_op(leadership)
 
     @trio.lowlevel.enable_ki_protection
-    def advance_log_time(self, leadership: Leadership) -> None:
-        """Look at the clocks for the entries to come.  The leader calls this once per heartbeat interval (C2).
+    def knows_log_time(self, leadership: Leadership) -> bool:
+        """Bring ``leadership.time`` up to date.  False if that needs new dates of the voters, as after a pause (C2)."""
+        now = self._timer()
+        if now >= leadership.time_ends:
+            time = self.log_clock.read(self.state.configuration)
+            if time is None:
+                return False
+            leadership.time, leadership.time_ends = time, now + RESOLUTION
+        return True
 
-        If a session or a lease expires by then, and no other entry tells the servers so, append one that does.
+    @trio.lowlevel.enable_ki_protection
+    def advance_log_time(self, leadership: Leadership) -> None:
+        """If a session or a lease has expired, and no other entry tells the servers so, append one that does (C2).
+
+        The leader calls this once per heartbeat interval.
         """
-        leadership.time = self.log_clock.read(self.state.configuration)
+        self.knows_log_time(leadership)
         busy = self.state.last_applied < self.state.log.last_index or leadership.transfer is not None
         if busy or self.journal.full is not None:
             return
@@ -335,11 +349,14 @@ class Server:
     # ------------------------------------------------------------------------------------ the leader's side
 
     @trio.lowlevel.enable_ki_protection
-    def submit_nowait(self, data: bytes) -> Ticket[Any]:
+    def submit_nowait(self, data: bytes, is_current: Callable[["Server"], bool] | None = None) -> Ticket[Any]:
         """Append an encoded command, or pass it on to the leader, and return its ticket.
 
         Raises ``trio.WouldBlock`` at the byte bound (``limits.pending_bytes``), and while there is no connection to a
         leader; NotLeader if this server does not forward; StorageFull, and the errors of ``check_open``.
+
+        A refusal by ``check`` cannot wait for heartbeats here.  It is raised if ``is_current`` vouches for the state;
+        otherwise the ticket gets it.
         """
         ticket = self.submit_if_possible(data)
         if ticket is not None:
@@ -349,18 +366,25 @@ class Server:
             if not self.config.forwarding:
                 raise self.not_leader()
             self.links.seek()
+        elif not self.links.are_returning and self.leadership.has_room_in_queue:
+            if self.command_check is not None and is_current is not None and is_current(self):
+                self.command_check.run(data, _COMMAND, self.state, self.sessions)
+            return self.leadership.queue_with_ticket(data)
         raise trio.WouldBlock
 
     @trio.lowlevel.enable_ki_protection
-    def submit_if_possible(self, data: bytes, kind: EntryKind = _COMMAND) -> Ticket[Any] | None:
-        """``submit_nowait``, but returns None if there is no leader, or no room.
+    def submit_if_possible(self, data: bytes, kind: EntryKind = _COMMAND, in_turn: bool = False) -> Ticket[Any] | None:
+        """``submit_nowait``, but returns None if there is no leader, or if the command must wait.
 
         For a command in a session, ``kind`` is SESSION_COMMAND, and the data comes from ``in_session``.
+        ``in_turn``: the command need not wait for those of this server that return from the last leader (T3).
 
         Raises only StorageFull, SessionExpired if not all members know sessions, and whatever the machine's ``check``
         raises.
         """
         leadership, link = self.leadership, self.links.current
+        if self.links.are_returning and not in_turn:
+            return None
         if leadership is not None:
             if self._has_no_room(leadership) or leadership.waiting:
                 return None
@@ -375,23 +399,46 @@ class Server:
 
     def _has_no_room(self, leadership: Leadership) -> bool:
         """Must new commands wait?  If they are checked, also until everything is applied that was inherited."""
-        return leadership.pending_bytes >= leadership.most_pending_bytes or (
-            self.command_check is not None and self.state.last_applied < leadership.no_op_index
+        return (
+            leadership.pending_bytes >= leadership.most_pending_bytes
+            or (self.command_check is not None and self.state.last_applied < leadership.no_op_index)
+            # The comparison saves a call for nearly every command.
+            or (self._timer() >= leadership.time_ends and not self.knows_log_time(leadership))
         )
 
-    def _submit(self, leadership: Leadership, data: bytes, kind: EntryKind) -> Ticket[Any]:
+    def _submit(
+        self, leadership: Leadership, data: bytes, kind: EntryKind, waited: WaitingCommand | None = None
+    ) -> Ticket[Any] | None:
+        """Check and append a command.  None if ``check`` refuses it in a state that may be stale."""
         if kind is not _COMMAND and not leadership.time:
             raise SessionExpired("a member knows no sessions, because its version of trio_raft is too old")
         if self.command_check is not None:
-            index, applied = LogIndex(self.state.log.last_index + 1), self.state.last_applied
-            self.command_check.run(data, kind, index, sessions=self.sessions, applied=applied)
+            try:
+                self.command_check.run(data, kind, self.state, self.sessions)
+            except Exception:
+                if self._may_refuse(leadership, waited):
+                    raise
+                if waited is not None:
+                    waited.was_refused = True
+                leadership.begin_round()
+                return None
         entry = self._append(leadership, kind, data)
         leadership.pending_bytes += len(entry.record)
         ticket: Ticket[Any] = Ticket(entry.index, entry.term)
         leadership.tickets[entry.index] = ticket
         return ticket
 
-    def _admit_waiting(self, leadership: Leadership) -> None:
+    def _may_refuse(self, leadership: Leadership, waited: WaitingCommand | None) -> bool:
+        """Does the state include every write that completed before this command arrived (C4, dissertation 6.4)?"""
+        state = self.state
+        if state.last_applied < state.commit_index:
+            return False
+        return self.is_alone or (
+            waited is not None and leadership.reads.confirmed(state.configuration, self.node_id) >= waited.read_round
+        )
+
+    @trio.lowlevel.enable_ki_protection
+    def admit_waiting(self, leadership: Leadership) -> None:
         """Append commands that wait for room, as many as there is room for, up to ``ADMITTED_AT_ONCE``.
 
         Others follow when these are applied.  On a full disk they go on waiting: this server steps down.
@@ -399,12 +446,18 @@ class Server:
         for _ in range(min(len(leadership.waiting), ADMITTED_AT_ONCE)):
             if self._has_no_room(leadership) or self.journal.full is not None:
                 return
-            command, _ = leadership.waiting.popitem(last=False)
+            command, ticket, refusal = next(iter(leadership.waiting)), None, None
+            if command.was_refused and not self._may_refuse(leadership, command):
+                return
             try:
-                command.admit(self._submit(leadership, command.data, command.kind))
+                ticket = self._submit(leadership, command.data, command.kind, command)
+                if ticket is None:
+                    return
             except Exception as error:
                 # Its caller has to know, and not the task that happens to make room.
-                command.admit(None, error)
+                refusal = error
+            del leadership.waiting[command]
+            command.admit(ticket, refusal)
         if leadership.waiting and self.state.last_applied == self.state.log.last_index:
             # All of them were refused, so no command will be applied.  The others follow when this entry is.
             self.append_no_op(leadership)
@@ -422,7 +475,7 @@ class Server:
     def end_transfer(self, leadership: Leadership) -> None:
         """No other server has taken over: accept commands again."""
         leadership.transfer, leadership.most_pending_bytes = None, self.config.limits.pending_bytes
-        self._admit_waiting(leadership)
+        self.admit_waiting(leadership)
         self.change_lot.unpark_all()
         self.jobs.lot.unpark_all()
 
@@ -584,6 +637,7 @@ class Server:
         if self.ready and request.term >= self.state.current_term:
             self.accept_leader(request.term, request.leader)
             self.heartbeats_from = request.leader, process
+            self.log_clock.follow_leader(request.log_time)
             self.save_commit_index()
             promise = self.election_timer.promise(request.term, wanted=request.needs_lease)
             if self.vote_position > self.journal.durable_position:
@@ -616,10 +670,13 @@ class Server:
                 decision = request_vote.VoteDecision(False, None, reason)
             else:
                 self._record_vote(request.candidate, process)
+        log_time, age = self.log_clock.last_known()
         reply = attrs.evolve(
             request_vote.reply(state, request, decision),
             acknowledged=dict(self.acknowledged),
             clock=self.environment.clock.wall_time(),
+            log_time=log_time,
+            log_time_age=age,
         )
         return reply, 0 if request.pre_vote else self.vote_position
 
@@ -648,6 +705,7 @@ class Server:
         self.election_timer.leader_heard()
         if state.leader != leader:
             state.follow(leader)
+            self.jobs.leader_replaced_at = self._timer()
             self.events.publish(LeaderChanged(leader, term))
             self.change_lot.unpark_all()
 
@@ -862,7 +920,7 @@ class Server:
             if leadership.read_lot:
                 leadership.read_lot.unpark_all()
             if leadership.waiting:
-                self._admit_waiting(leadership)
+                self.admit_waiting(leadership)
         elif (link := self.links.current) is not None and link.waiting:
             link.admit_waiting()
         self.change_lot.unpark_all()

@@ -140,6 +140,10 @@ class WaitingCommand:
     """Set when the command is in the log.  If the task goes on without one, the leadership has ended."""
     refusal: Exception | None = None
     """Why the command was not appended, although there was room."""
+    read_round: int = 0
+    """The first round of heartbeats that the leader sends after the command arrived."""
+    was_refused: bool = False
+    """Has ``check`` refused it, in a state that may be stale?"""
 
     def admit(self, ticket: Ticket[Any] | None, refusal: Exception | None = None) -> None:
         """The command is in the log, or never will be.  Its task goes on."""
@@ -150,12 +154,14 @@ class WaitingCommand:
 
 # Protected: otherwise a task may be registered here that does not wait, and waking it crashes Trio.
 @trio.lowlevel.enable_ki_protection
-async def wait_for_room(waiting: OrderedDict[WaitingCommand, None], data: bytes, kind: EntryKind) -> Ticket[Any] | None:
+async def wait_for_room(
+    waiting: OrderedDict[WaitingCommand, None], data: bytes, kind: EntryKind, read_round: int = 0
+) -> Ticket[Any] | None:
     """Queue a command until there is room for it, and return its ticket; None if the leadership ended first.
 
     Raises what ``Server.submit_if_possible`` raises.  Cancelled: the command is not in the log, and never will be.
     """
-    command = WaitingCommand(data, kind, trio.lowlevel.current_task())
+    command = WaitingCommand(data, kind, trio.lowlevel.current_task(), read_round=read_round)
     waiting[command] = None
 
     def give_up(_: object) -> trio.lowlevel.Abort:
