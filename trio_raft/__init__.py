@@ -159,6 +159,7 @@ from trio_raft._events import (
 from trio_raft._messages import LogIndex, ServerId, Term
 from trio_raft._node import Node, open_node, serve_node
 from trio_raft._server.changes import Changes
+from trio_raft._server.history import Expired
 from trio_raft._server.jobs import LeadershipScope
 from trio_raft._server.membership import Member
 from trio_raft._server.statistics import PeerStatistics, Statistics
@@ -213,6 +214,7 @@ __all__ = [
     "LogWayChosen",
     "Event",
     "EventReceiver",
+    "Expired",
     "FileLogStore",
     "FileSnapshotStore",
     "HandshakeRefused",

@@ -13,10 +13,10 @@ Reading order: ``Node`` (state, writes, reads, leadership, snapshots, waits), ``
 """
 
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, suppress
 from functools import partial
-from typing import Any, Generic, Literal, TypeVar, cast
+from typing import Any, Generic, Literal, TypeVar, cast, overload
 
 import trio
 
@@ -29,11 +29,13 @@ from trio_raft._event_hub import EventReceiver
 from trio_raft._events import LogWayChosen, LoopBlocked
 from trio_raft._machine_types import command_type
 from trio_raft._messages import ServerId
-from trio_raft._server.apply import Applier, claim_machine, defines_check, defines_snapshots, release_machine
-from trio_raft._server.changes import Changes
+from trio_raft._server.apply import Applier, defines_snapshots
+from trio_raft._server.changes import Changes, Feed
 from trio_raft._server.client_service import CallCodecs, ClientService
 from trio_raft._server.command_check import CommandCheck
+from trio_raft._server.expiry import expire_of
 from trio_raft._server.forwarding import ask_leader, find_read_index, submit, verify_leader, wait_until_current
+from trio_raft._server.history import Expired, History
 from trio_raft._server.jobs import LeadershipScope, hold_leadership, run_while_leading
 from trio_raft._server.leader_calls import (
     AddMember,
@@ -46,12 +48,21 @@ from trio_raft._server.leader_calls import (
 )
 from trio_raft._server.lease import is_current, may_read
 from trio_raft._server.listening import is_loopback, listen
+from trio_raft._server.machine import (
+    ask_machine,
+    claim_machine,
+    defines_both,
+    defines_check,
+    release_machine,
+    tell_closed,
+)
+from trio_raft._server.machine_notes import MachineNotes
 from trio_raft._server.machine_thread import MachineThread
 from trio_raft._server.membership import Member, members_of
 from trio_raft._server.server import Server
 from trio_raft._server.services import Services
 from trio_raft._server.snapshot_taking import SnapshotTaker
-from trio_raft._server.startup import MachineInfo, Stores, recover
+from trio_raft._server.startup import Stores, recover, recover_notes
 from trio_raft._server.statistics import Statistics, take_statistics
 from trio_raft._server.tickets import Ticket
 from trio_raft._server.transfer import step_down
@@ -61,12 +72,12 @@ from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemorySnapshotStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft._storage.uring import Ring
-from trio_raft._threads import WorkerThreads, real_environment
+from trio_raft._threads import WorkerThreads, end_thread_of, real_environment
 from trio_raft._transport.credentials import CurrentCredentials, load_credentials
 from trio_raft._transport.names import host_name
 from trio_raft._transport.tcp import TCPTransport, require_loopback
 from trio_raft._transport.tls import TLSTransport
-from trio_raft.abc import LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
+from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
 
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -88,7 +99,10 @@ class Node(Generic[MachineT_co]):
         machine: MachineT_co,
         codec: CommandCodec[Any],
         snapshot_taker: SnapshotTaker,
+        *,
+        history: History,
     ) -> None:
+        self._history = history
         self._snapshot_taker = snapshot_taker
         self._server = server
         self._services = services
@@ -562,7 +576,27 @@ class Node(Generic[MachineT_co]):
             await self._server.change_lot.wait_for(condition)
             self._server.check_open()
 
-    def changes(self: "Node[StateMachine[CommandT, ResultT]]", *, after: int | None = None) -> Changes[CommandT]:
+    @overload
+    def changes(
+        self: "Node[StateMachine[CommandT, ResultT]]",
+        *,
+        after: int | Expired | None = None,
+        expiries: Literal[False] = False,
+        require_leader: bool = False,
+    ) -> Changes[CommandT]: ...
+
+    @overload
+    def changes(
+        self: "Node[StateMachine[CommandT, ResultT]]",
+        *,
+        after: int | Expired | None = None,
+        expiries: bool,
+        require_leader: bool = False,
+    ) -> Feed[Committed[CommandT] | Expired]: ...
+
+    def changes(
+        self, *, after: int | Expired | None = None, expiries: bool = False, require_leader: bool = False
+    ) -> Feed[Any]:
         """Follow the committed commands in order: ``async for entry in node.changes(after=index): ...``.
 
         Each ``entry`` is a ``Committed``, as ``apply`` gets it: index, term, command and time.  ``after`` is the index
@@ -571,16 +605,22 @@ class Node(Generic[MachineT_co]):
 
         Earlier commands are read from the log, at your pace: a slow reader needs no more memory, and delays nothing.
         Commands that the state machine has ``Rejected`` are included.  A command that a session has sent twice comes
-        once; but after a restart of this node it may come twice, if the newest snapshot covers it.
+        once, and one whose session had expired does not come.
 
-        Raises, when you ask for the next entry: LogCompacted if the log no longer has it; ``trio.ClosedResourceError``
-        when the node ends; IncarnationRefused; StorageError and LogCorrupt.  Cancelled: no entry is lost, and you may
-        go on.
+        ``expiries``: each call of ``StateMachine.expire`` comes too, as an ``Expired``.  It may share its index with
+        the change before it.  So after an index, an expiry with that index may come again; to prevent this, pass the
+        ``Expired`` itself as ``after``.
+
+        ``require_leader``: raise NoLeader instead of waiting on, after two election timeouts without contact with a
+        leader.  You may go on afterwards.
+
+        Raises, when you ask for the next entry: LogCompacted if the log no longer has it, or this server no longer
+        knows its effect; ``trio.ClosedResourceError`` when the node ends; IncarnationRefused; StorageError and
+        LogCorrupt.  Cancelled: no entry is lost, and you may go on.
         """
-        server = self._server
-        # After a start, the node first applies its log again.
-        known = max(server.state.last_applied, server.start_index) if after is None else LogIndex(after)
-        return Changes(server, self._decode_value, known)
+        return Changes(
+            self._server, self._history, self._decode_value, after, expiries=expiries, require_leader=require_leader
+        )
 
     async def wait_closed(self) -> None:
         """Wait until every task of the node has ended.  Never raises.  Cancelled: no effect."""
@@ -635,48 +675,45 @@ async def open_node(
 
     Cancelled: the node is closed at once.
     """
-    if not isinstance(cast("object", config), Config):
-        raise ConfigurationError("", f"the first argument must be a trio_raft.Config, not {type(config).__name__}")
-    if transport is not None and config.tls is not None:
-        raise ConfigurationError("tls", "belongs to the built-in transport; a transport of your own has its own TLS")
+    _check_arguments(config, transport)
     codec: CommandCodec[Any] = CommandCodec(command_type(machine))
-    machine_info = MachineInfo(defines_snapshots(machine), machine.applied_index())
+    has_snapshots, has_expiry = defines_snapshots(machine), defines_both(machine, "next_expiry", "expire")
+    expire_of(machine)  # Refuses a wrong signature.
     checks, codecs = defines_check(machine), CallCodecs.of(machine)
     if environment is None:
         refuse_simulated_time()
-    stores = _stores(config, log_store, snapshot_store, supported=machine_info.snapshots)
-    claim_machine(machine)
+    stores = _stores(config, log_store, snapshot_store, supported=has_snapshots)
     workers: WorkerThreads | None = None
-    ring, no_ring = None, ""
+    ring, no_ring, is_claimed = None, "", False
     try:
         if environment is None:
-            workers = _worker_threads(config)
+            workers = _worker_threads(config, machine)
             ring, no_ring = _open_ring(config)
             environment = real_environment(workers, ring)
+        machine_info = await ask_machine(machine, environment)
+        claim_machine(machine, machine_info)
+        is_claimed = True
         # Others cannot reach a loopback address, so a cluster there cannot have grown.
         may_begin_alone = transport is not None or is_loopback(config.own_address)
         transport = transport or await own_transport(config, environment)
         server = await recover(config, stores, machine_info, transport, environment, may_begin_alone=may_begin_alone)
+        history, notes = await recover_notes(server, stores, machine_info, has_expiry=has_expiry)
         if workers is not None:
             server.events.publish_finding(LogWayChosen("io_uring" if ring else "thread", no_ring))
         listeners = await listen(server)
     except BaseException:
-        release_machine(machine)
         try:
-            stores.close()
+            # Otherwise another node may have the machine and the stores.
+            if is_claimed and environment is not None:
+                release_machine(machine)
+                stores.close()
+                await tell_closed(machine, environment, within=config.timeouts.close_timeout)
         finally:
             _close(workers, ring)
         raise
-    snapshot_taker = SnapshotTaker(server, machine)
-    if machine.runs_in_thread:
-        server.machine_thread = MachineThread(environment.run_blocking)
     if checks:
         server.command_check = CommandCheck(machine, codec.decode)
-    applier = Applier(server, machine, codec, stored_through=machine_info.applied_index)
-    services = Services(server, stores, listeners, apply=applier.run, take_snapshots=snapshot_taker.run)
-    if isinstance(transport, TLSTransport):
-        services.keep_certificates = transport.credentials.keep_current
-    node = Node(server, services, machine, codec, snapshot_taker)
+    node, services = _assemble(server, stores, listeners, machine, codec, history=history, notes=notes)
     services.serve_client = ClientService(server, codecs, node.read).serve
     body_error: BaseException | None = None
     async with trio.open_nursery() as nursery:
@@ -691,13 +728,48 @@ async def open_node(
         interruption = await services.end()
         _close(workers, ring)
     leaving = _exception_to_raise(body_error, interruption, server.crash)
+    try:
+        await tell_closed(machine, environment, within=config.timeouts.close_timeout)
+    except Exception as error:
+        leaving = leaving or error
+    if notes is None:
+        end_thread_of(machine)
     if leaving is not None:
         raise leaving
 
 
-def _worker_threads(config: Config) -> WorkerThreads:
+def _check_arguments(config: Config, transport: Transport | None) -> None:
+    if not isinstance(cast("object", config), Config):
+        raise ConfigurationError("", f"the first argument must be a trio_raft.Config, not {type(config).__name__}")
+    if transport is not None and config.tls is not None:
+        raise ConfigurationError("tls", "belongs to the built-in transport; a transport of your own has its own TLS")
+
+
+def _assemble(
+    server: Server,
+    stores: Stores,
+    listeners: Sequence[trio.abc.Listener[trio.abc.Stream]],
+    machine: MachineT,
+    codec: CommandCodec[Any],
+    *,
+    history: History,
+    notes: MachineNotes | None,
+) -> tuple[Node[MachineT], Services]:
+    """The node and its tasks, which do not run yet."""
+    snapshot_taker = SnapshotTaker(server, machine, history=history, is_stored=notes is not None)
+    if machine.runs_in_thread:
+        server.machine_thread = MachineThread(server.environment.run_blocking)
+    applier = Applier(server, machine, codec, history=history, notes=notes)
+    services = Services(server, stores, listeners, apply=applier.run, take_snapshots=snapshot_taker.run)
+    services.machine_writes_notes = machine.runs_in_thread and notes is not None
+    if isinstance(server.transport, TLSTransport):
+        services.keep_certificates = server.transport.credentials.keep_current
+    return Node(server, services, machine, codec, snapshot_taker, history=history), services
+
+
+def _worker_threads(config: Config, machine: object) -> WorkerThreads:
     with start_errors(), storage_errors(config.data_directory, "preparing to read and write"):
-        return WorkerThreads()
+        return WorkerThreads(machine)
 
 
 def _open_ring(config: Config) -> tuple[Ring | None, str]:

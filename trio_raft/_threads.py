@@ -14,9 +14,12 @@ busy until that thread returns.  So a call may hold only immutable plans and cou
 ``_storage/log_store.py``).
 """
 
+import contextvars
 import socket
 import threading
+import weakref
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
@@ -37,8 +40,12 @@ USER_CODE = frozenset({Worker.SNAPSHOT, Worker.MACHINE, Worker.RESTORE})
 class WorkerThreads:
     """``RunBlocking`` in worker threads.  ``close`` it when its node has ended."""
 
-    def __init__(self) -> None:
-        """Raises OSError if there are no file descriptors left, so that a node fails at its start and not later."""
+    def __init__(self, machine: object = None) -> None:
+        """Raises OSError if there are no file descriptors left, so that a node fails at its start and not later.
+
+        ``Worker.MACHINE`` is the thread of this ``machine``.
+        """
+        self._machine = machine
         self._limiters = {worker: trio.CapacityLimiter(1) for worker in USER_CODE}
         self._threads: dict[Worker, _WorkerThread] = {}
         try:
@@ -50,6 +57,8 @@ class WorkerThreads:
             raise
 
     async def __call__(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        if worker is Worker.MACHINE and self._machine is not None:
+            return await _thread_of(self._machine).run(partial(function, *args))
         if worker in USER_CODE:
             return await trio.to_thread.run_sync(
                 function, *args, abandon_on_cancel=True, limiter=self._limiters[worker]
@@ -57,9 +66,92 @@ class WorkerThreads:
         return await self._threads[worker].run(partial(function, *args))
 
     def close(self) -> None:
-        """End the threads; a busy one ends after its call.  There must be no further calls.  Idempotent."""
+        """End the threads; a busy one ends after its call.  Only the machine's takes further calls.  Idempotent."""
         for thread in self._threads.values():
             thread.close()
+
+
+class _PinnedThread:
+    """One call of ``to_thread`` that serves all calls of a state machine, so that ``trio.from_thread`` works in them.
+
+    It outlives the node and the Trio run, because a machine with its own storage may be passed to another node.
+    """
+
+    def __init__(self, machine: object) -> None:
+        self._calls = SimpleQueue[Callable[[], None] | None]()
+        self._key = id(machine)
+        self._failure: Exception | None = None
+        """Why the thread could not start."""
+        self._started = trio.Event()
+        self.end = weakref.finalize(machine, self._end)
+        trio.lowlevel.spawn_system_task(self._host, name="trio_raft machine")
+
+    def _end(self) -> None:
+        del _pinned[self._key]
+        self._calls.put(None)
+
+    async def _host(self) -> None:
+        self._calls.put(partial(_set_soon, trio.lowlevel.current_trio_token(), self._started))
+        try:
+            await trio.to_thread.run_sync(
+                self._serve, thread_name="trio_raft machine", abandon_on_cancel=True, limiter=trio.CapacityLimiter(1)
+            )
+        except Exception as error:
+            self._failure = error
+        finally:
+            if not self._started.is_set():
+                self.end()
+                self._started.set()
+
+    def _serve(self) -> None:
+        while (call := self._calls.get()) is not None:
+            call()
+            del call  # It refers to the machine, whose end is the end of this thread.
+
+    async def run(self, function: Callable[[], T]) -> T:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if not self._started.is_set():
+            await self._started.wait()
+        if self._failure is not None:
+            raise self._failure
+        future, done = Future[T](), trio.Event()
+        context, token = contextvars.copy_context(), trio.lowlevel.current_trio_token()
+
+        def call() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(context.run(function))
+                except BaseException as error:  # The caller gets every exception, and the thread goes on.
+                    future.set_exception(error)
+                _set_soon(token, done)
+
+        self._calls.put(call)
+        try:
+            await done.wait()
+        finally:
+            future.cancel()
+        return future.result()
+
+
+_pinned: dict[int, _PinnedThread] = {}
+"""By the ``id()`` of their machines."""
+
+
+def _thread_of(machine: object) -> _PinnedThread:
+    if id(machine) not in _pinned:
+        _pinned[id(machine)] = _PinnedThread(machine)
+    return _pinned[id(machine)]
+
+
+def end_thread_of(machine: object) -> None:
+    """No node will call this machine again.  Without this call, its thread ends when it is garbage."""
+    if id(machine) in _pinned:
+        _pinned[id(machine)].end()
+
+
+def _set_soon(token: trio.lowlevel.TrioToken, event: trio.Event) -> None:
+    with suppress(trio.RunFinishedError):
+        token.run_sync_soon(event.set)
 
 
 class _WorkerThread:

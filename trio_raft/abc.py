@@ -88,9 +88,13 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
     runs_in_thread: ClassVar[bool] = False
     """Set this to True if ``apply`` or reads may take longer than some hundredths of a second.
 
-    Then ``apply``, ``snapshot`` and the functions of ``Node.read`` run in a thread, in order and one at a time.  They
-    may take seconds, and the node goes on meanwhile.  For a fast machine this would be slower.  Such a machine defines
-    no ``check``.  Your program may use it only through ``Node.read``."""
+    Then the machine has one thread for its whole life.  Every method that the node calls, the iteration over a snapshot
+    and the functions of ``Node.read`` run there, one at a time.  They may take seconds, and the node goes on meanwhile.
+    For a fast machine this would be slower.  Such a machine defines no ``check``.  Your program may use it only through
+    ``Node.read``.
+
+    ``__init__`` runs in your thread.  So open a ``sqlite3`` connection at its first use, and close it in
+    ``node_closed``."""
 
     @abc.abstractmethod
     def apply(self, entry: "Committed[CommandT]") -> ResultT:
@@ -157,11 +161,16 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         """
         return math.inf
 
-    def expire(self, time: float) -> None:
+    def expire(self, *args: Any, **kwargs: Any) -> None:
         """Remove what expires at this log time or earlier.  Afterwards, ``next_expiry`` must return a later time.
+
+        Define it as ``expire(self, time: float)``, or add parameters named ``index``, ``term`` or both.
 
         Called between two commands, as soon as log time has reached ``next_expiry``.  That is at the same entry on
         every server.  The rules for ``apply`` apply here, too.
+
+        ``index`` and ``term`` are those of that entry, or of the one before it if its command is still to be applied.
+        So ``index`` is always right as ``applied_index``, and the call before may have had the same one.
         """
 
     def applied_index(self) -> LogIndex | None:
@@ -169,8 +178,21 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
 
         Called once, when the node starts.  Entries up to this index are not applied again.  If the newest snapshot is
         later, it is restored.  None, the default, means that the state is in memory and must be rebuilt.
+
+        Store the index in the same transaction as each change, in ``apply``, ``expire`` and ``restore``.  A command
+        that changes nothing need not store it.  Return 0 for an empty state.
+
+        The node keeps the results that sessions and command keys need.  If it crashes between your commit and its own
+        write, a repeated command raises a SessionExpired which says that the command was certainly applied.
         """
         return None
+
+    def node_closed(self) -> None:
+        """The node has ended, or could not start: close files and connections.  Optional.
+
+        Runs where ``apply`` runs, at the end of ``open_node``, which raises what this raises.  It is left out if the
+        machine's thread stays busy for ``close_timeout``.
+        """
 
 
 @attrs.define(eq=False)
@@ -401,6 +423,17 @@ class LogStore(abc.ABC, Generic[PlanT, ReadPlanT, UpkeepT]):
     @abc.abstractmethod
     def done_upkeep(self, upkeep: UpkeepT) -> None:
         """The slice is done: update the store's state."""
+
+    def read_notes(self, name: str) -> bytes:  # noqa: ARG002
+        """What ``write_notes`` has stored under this name; empty if nothing.  Called in a thread, after ``open``."""
+        return b""
+
+    def write_notes(self, name: str, data: bytes, *, append: bool, sync: bool) -> None:
+        """Append bytes to those under this name, or replace them atomically.  With ``sync``, make all of them durable.
+
+        Optional: ``docs/state-machines.md`` says what a restart loses without notes.  An append may be torn by a crash.
+        Called in any thread, beside other calls, but one at a time for each name.  Raises StorageFull, StorageError.
+        """
 
     @abc.abstractmethod
     def close(self) -> None:

@@ -48,7 +48,7 @@ WITHOUT = {
     "SnapshotTaker._settle_requests": "of the snapshotter's own task, which an interrupt ends, and with it the node",
     "SnapshotTaker._capture_now": "of the snapshotter's own task; only the machine's code and an event",
     "Applier._call_machine": "runs in a thread, which no interrupt reaches",
-    "Applier._apply_and_expire": "called in the protected step of an apply",
+    "SnapshotTaker._next_step": "runs in a thread, which no interrupt reaches",
     "SnapshotInstaller.abandon": "what is not noted the next start removes",
     "SnapshotInstaller._report_problem_once": "of a connection's task, which an interrupt ends, and with it the node",
     "SnapshotInstaller._note_problem": "of tasks of the node, which an interrupt ends, and with them the node",

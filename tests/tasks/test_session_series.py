@@ -60,7 +60,7 @@ def random_log(draws: random.Random) -> list[bytes]:
     return records
 
 
-async def effects_of(records: list[bytes], *, stored_through: int) -> tuple[list[object], int]:
+async def effects_of(records: list[bytes]) -> tuple[list[object], int]:
     """Apply the records.  Returns all that can be observed, and the number of batches that were a series."""
     server = await make_server(terms=[1] * len(records), term=1, config=make_config(members=(N1,)))
     lead_term(server, 2)
@@ -68,16 +68,16 @@ async def effects_of(records: list[bytes], *, stored_through: int) -> tuple[list
     tickets = [Ticket[Any](LogIndex(index), Term(1)) for index in range(1, len(records) + 1)]
     server.require_leadership().tickets.update({ticket.index: ticket for ticket in tickets})
     machine, sessions, series = Varied(), server.sessions, 0
-    applier = Applier(server, machine, CommandCodec[bytes](bytes), stored_through=LogIndex(stored_through))
+    applier = Applier(server, machine, CommandCodec[bytes](bytes))
     applier._stopwatch = lambda: machine.now
     tables: list[object] = []
     while batch := records[server.state.last_applied : server.state.last_applied + 12]:
         series += sessions.series_in(batch) is not None
         applier._apply_batch(batch, Term(1))
         # A copy, because looking at the outcomes changes how they are stored.
-        captured = copy.deepcopy(sessions, {id(sessions.not_applied): None}).capture()
+        captured = copy.deepcopy(sessions).capture()
         tables.append((b"".join(encode_sessions(captured)), sessions._outcomes, sessions._outcome_bytes))
-    return [*tables, *machine.applied, *map(repr, tickets), sessions.not_applied], series
+    return [*tables, *machine.applied, *map(repr, tickets), applier._history.not_applied], series
 
 
 @pytest.mark.parametrize("most_bytes", [module.MOST_OUTCOME_BYTES, 1000])
@@ -90,7 +90,7 @@ async def test_series_equals_single_commands(
     monkeypatch.setattr(module, "MOST_OUTCOMES", 120)
     monkeypatch.setattr(module, "MOST_OUTCOME_BYTES", most_bytes)
     records = random_log(random.Random(seed))
-    actual, series = await effects_of(records, stored_through=5 * seed)
+    actual, series = await effects_of(records)
     assert series > 10
     monkeypatch.setattr(module, "SHORTEST_SERIES", len(records))
-    assert await effects_of(records, stored_through=5 * seed) == (actual, 0)
+    assert await effects_of(records) == (actual, 0)

@@ -14,7 +14,6 @@ A slow machine (``StateMachine.runs_in_thread``) is called in a thread, and only
 """
 
 import math
-import weakref
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -39,7 +38,6 @@ from trio_raft._entry import (
 )
 from trio_raft._environment import Worker
 from trio_raft._errors import (
-    ConfigurationError,
     IncompatibleVersion,
     RaftInternalError,
     Rejected,
@@ -47,14 +45,18 @@ from trio_raft._errors import (
     SnapshotCorrupt,
     StateMachineError,
     StorageError,
-    error_text,
+    StorageFull,
 )
 from trio_raft._events import StateRestored
 from trio_raft._machine_types import result_type
 from trio_raft._outcome_codec import OutcomeCodec, is_result
-from trio_raft._server.machine_thread import MachineThread
+from trio_raft._server.expiry import Expiry
+from trio_raft._server.history import History
+from trio_raft._server.machine import defines_both, problem_of
+from trio_raft._server.machine_notes import MachineNotes
+from trio_raft._server.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.server import Server
-from trio_raft._server.sessions import NO_RESULT, Sessions, take_sessions
+from trio_raft._server.sessions import Sessions, take_sessions
 from trio_raft._server.tickets import Ticket
 from trio_raft.abc import Committed, SavedState, SnapshotStore, StateMachine, StoredSnapshot
 
@@ -67,14 +69,8 @@ TURN_SECONDS = 0.005
 APPLIED_AT_ONCE = 64
 """Entries, at most, that are applied in the step in which they are committed."""
 
-THREAD_SECONDS = 0.05
-"""A thread returns with what it has applied when it has taken this long, so that callers get their results."""
-
 READ_AHEAD_BATCHES = 4
 """Batches that one read from the log store brings.  Four times as many make a long replay no faster."""
-
-_claimed: "weakref.WeakValueDictionary[int, StateMachine[Any, Any]]" = weakref.WeakValueDictionary()
-"""By ``id()``: the machines that nodes have or had.  A machine may define ``__eq__``, so a set could not hold it."""
 
 
 class _Refusal(Exception):
@@ -98,33 +94,37 @@ class Applier(Generic[CommandT, ResultT]):
         machine: StateMachine[CommandT, ResultT],
         codec: CommandCodec[CommandT],
         *,
-        stored_through: LogIndex | None = None,
+        history: History | None = None,
+        notes: MachineNotes | None = None,
     ) -> None:
-        """``stored_through`` is the machine's ``applied_index``."""
+        """``notes`` are present if the machine has its own storage."""
         self._server = server
         self._machine = machine
-        self._stored_through = stored_through or LogIndex(0)
+        self._history = history or History()
+        self._notes = notes
+        self._stored_through = LogIndex(0) if notes is None else notes.stored_through
         """The machine had applied the entries up to this one before the start.  They only rebuild the table of sessions
         (S8)."""
         self._decode = None if codec.is_identity else codec.decode
         self._outcomes = OutcomeCodec[ResultT](result_type(machine))
-        self._has_expiry = defines_both(machine, "next_expiry", "expire")
-        self._apply = self._apply_and_expire if self._has_expiry else machine.apply
-        if self._stored_through:
+        has_expiry = defines_both(machine, "next_expiry", "expire")
+        self._expiry = Expiry(machine, self._history, notes) if has_expiry else None
+        self._apply = machine.apply if self._expiry is None else self._expiry.apply
+        if notes is not None:
             self._apply = self._apply_unless_stored
         self._seconds = 0.0
         """The log time of the last applied entry, in seconds since 1970."""
-        self._expiry = math.inf
+        self._expires_at = math.inf
         """What ``_next_expiry`` returned after the last call in a thread."""
         in_thread = server.machine_thread is not None
-        server.log_clock.next_expiry = (lambda: self._expiry) if in_thread else self._next_expiry
+        server.log_clock.next_expiry = (lambda: self._expires_at) if in_thread else self._next_expiry
         self._stopwatch = server.environment.clock.stopwatch
         self._records_from_disk: list[bytes] = []
         """Records that were read from the log store, because memory no longer has them."""
         self._first_from_disk = LogIndex(0)
         """Index of the first of them."""
         self._rest = 0.0
-        """Seconds to pause before the next batch.  Not 0 only after a call that blocked the event loop."""
+        """Seconds to pause before the next batch.  Not 0 after a call that blocked the loop, or on a full disk."""
         self._failure: BaseException | None = None
         """An error of ``apply_now``, which the task raises."""
 
@@ -203,20 +203,34 @@ class Applier(Generic[CommandT, ResultT]):
         if snapshot is None:
             raise RaftInternalError(f"there is no snapshot {server.snapshots.restore_index} to restore")
         work, began = server.snapshots.io, server.environment.clock.now()
-        try:
-            restore = partial(restore_machine, stored_through=self._stored_through)
-            async with nullcontext() if server.machine_thread is None else server.machine_thread.turn:
-                sessions = await work.run(Worker.RESTORE, restore, self._machine, work.store, snapshot)
-                server.sessions, self._seconds = sessions, seconds_of(sessions.time)
-                self._expiry = self._next_expiry()
-        except (StorageError, SnapshotCorrupt):
-            # If there is a newer one, this one may have been removed, and is no longer needed.
-            if server.snapshots.newest is snapshot:
-                raise
-            return
-        server.note_restored(snapshot.position.index)
-        if snapshot.position.index > self._stored_through:
-            server.events.publish(StateRestored(snapshot.position.index, server.environment.clock.now() - began))
+        thread, index = server.machine_thread, snapshot.position.index
+        restore = partial(restore_machine, self._machine, work.store, snapshot, stored_through=self._stored_through)
+        async with nullcontext() if thread is None else thread.turn:
+            try:
+                server.sessions = await work.run(Worker.RESTORE if thread is None else Worker.MACHINE, restore)
+            except (StorageError, SnapshotCorrupt):
+                # If there is a newer one, this one may have been removed, and is no longer needed.
+                if server.snapshots.newest is snapshot:
+                    raise
+                return
+            if thread is None:
+                self._continue_at(snapshot.position)
+            else:
+                await thread.run(self._continue_at, snapshot.position)
+        server.note_restored(index)
+        if index > self._stored_through:
+            server.events.publish(StateRestored(index, server.environment.clock.now() - began))
+
+    @trio.lowlevel.enable_ki_protection
+    def _continue_at(self, snapshot: LogPosition) -> None:
+        """This snapshot was restored.  Runs where the machine is called."""
+        sessions = self._server.sessions
+        self._seconds = seconds_of(sessions.time)
+        self._history.note_restored(snapshot.index, has_sessions=bool(sessions))
+        if self._expiry is not None and snapshot.index > self._stored_through:
+            self._expiry.note_restored(snapshot)
+        self._finish_stored(snapshot.index, snapshot.term)
+        self._expires_at = self._next_expiry()
 
     async def _next_batch(self) -> tuple[list[bytes], Term]:
         """The records of the next entries, all of one term: from memory, or else from the log store."""
@@ -243,28 +257,29 @@ class Applier(Generic[CommandT, ResultT]):
     @trio.lowlevel.enable_ki_protection
     def _apply_batch(self, records: list[bytes], term: Term) -> None:
         """Apply the entries after ``last_applied``.  All of them are of this term.  May end early (TURN_SECONDS)."""
-        server, stopwatch, leadership = self._server, self._stopwatch, self._server.leadership
-        tickets = leadership.tickets if leadership is not None else None
+        server, stopwatch, settle = self._server, self._stopwatch, self._settle
+        tickets = server.leadership.tickets if server.leadership is not None else None
         links = server.links.open
         began = before = stopwatch()
         # One comparison per entry: below this, neither bound is reached.
         shortest = min(server.config.timeouts.loop_blocked_threshold, TURN_SECONDS)
         index = applied_before = server.state.last_applied
-        _check_positions(records, applied_before, term)
+        self._begin_batch(records, term)
+        self._begin_notes(index, len(records))
         indexes = cast("Sequence[LogIndex]", range(index + 1, index + 1 + len(records)))
         sessions, decode = server.sessions, self._decode
-        series = sessions.series_in(records) if index >= self._stored_through else None
+        series = sessions.series_in(records) if self._notes is None else None
         apply = self._apply if series is None else self._apply_and_collect(series.outcomes)
         commands = commands_in(records) if series is None else series.commands
         for index, record, data, time in zip(indexes, records, commands, times_in(records), strict=True):
-            if time > sessions.time:  # Entries of an earlier version have none.
-                self._advance_log_time(index, term, time)
+            # Entries of an earlier version have no time.
+            if time > sessions.time and not self._reach(index, term, record, time):
+                index = LogIndex(index - 1)  # noqa: PLW2901
+                break
             if data is not None or is_in_session(record):
                 ticket = tickets.get(index) if tickets else None
                 if ticket is not None and ticket.term != term:
-                    raise RaftInternalError(
-                        f"the ticket for index {index} is of term {ticket.term}, but the entry is of term {term}"
-                    )
+                    raise _wrong_ticket(ticket, term)
                 try:
                     result: Any = (
                         self._apply_in_session(index, term, record, wanted=ticket is not None or bool(links))
@@ -274,35 +289,28 @@ class Applier(Generic[CommandT, ResultT]):
                         )
                     )
                 except Exception as error:
-                    self._handle_exception(ticket, index, term, error)
+                    settle(ticket, index, term, record, None, error)
                 else:
-                    if ticket is not None:
-                        ticket.resolve(result)
-                    else:
-                        for link in links:
-                            link.note_applied(index, term, result)
-                if ticket is not None and leadership is not None:
-                    del leadership.tickets[index]
-                    leadership.pending_bytes -= len(record)
+                    if ticket is not None or links:
+                        settle(ticket, index, term, record, result, None)
             now = stopwatch()
             if now - began > shortest and self._is_slow(index, now - before, since_began=now - began):
                 break
             before = now
         if series is not None:
             sessions.keep_series(series)
-        count = index - applied_before
-        server.snapshots.note_applied(count, sum(map(len, records[:count])))
-        server.note_applied(index)
+        self._sync_notes()
+        self._end_batch(records[: index - applied_before])
 
     # ------------------------------------------------------------------------------------ slow machines
 
     async def _apply_in_thread(self, thread: MachineThread, records: list[bytes], term: Term) -> None:
         """``_apply_batch`` for a slow machine.  The event loop goes on meanwhile, so the leadership may change."""
         applied = self._server.state.last_applied
-        _check_positions(records, applied, term)
+        self._begin_batch(records, term)
         async with thread.turn:
             outcomes = await thread.run(self._call_machine, records, applied, term)
-            self._settle(records, outcomes, applied, term)
+            self._settle_batch(records, outcomes, applied, term)
 
     def _call_machine(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
         """Apply the records after ``applied`` to the machine and the sessions.  Ends early at an error, and in time.
@@ -311,13 +319,14 @@ class Applier(Generic[CommandT, ResultT]):
         """
         outcomes: list[_Outcome] = []
         began, sessions = self._stopwatch(), self._server.sessions
+        self._begin_notes(applied, len(records))
         parts = zip(records, commands_in(records), times_in(records), strict=True)
         for index, (record, data, time) in enumerate(parts, start=applied + 1):
             result: Any = None
             problem: Exception | None = None
             try:
-                if time > sessions.time:
-                    self._advance_log_time(LogIndex(index), term, time)
+                if time > sessions.time and not self._reach(LogIndex(index), term, record, time):
+                    break
                 if data is not None:
                     command: Any = data if self._decode is None else self._decode(data)
                     result = self._apply(Committed(LogIndex(index), term, command, self._seconds))
@@ -329,32 +338,62 @@ class Applier(Generic[CommandT, ResultT]):
             is_failure = problem is not None and not isinstance(problem, Rejected | _Refusal)
             if is_failure or self._stopwatch() - began > THREAD_SECONDS:
                 break
-        self._expiry = self._next_expiry()
+        self._sync_notes()
+        self._expires_at = self._next_expiry()
         return outcomes
 
     @trio.lowlevel.enable_ki_protection
-    def _settle(self, records: list[bytes], outcomes: list[_Outcome], applied: LogIndex, term: Term) -> None:
+    def _settle_batch(self, records: list[bytes], outcomes: list[_Outcome], applied: LogIndex, term: Term) -> None:
         """Tell the callers what the thread has found, and note how far it came."""
-        server, leadership, index = self._server, self._server.leadership, applied
-        for record, (result, problem) in zip(records, outcomes, strict=False):
-            index = LogIndex(index + 1)
-            ticket = leadership.tickets.get(index) if leadership is not None else None
-            if isinstance(problem, StateMachineError):
-                raise problem
-            if problem is not None:
-                self._handle_exception(ticket, index, term, problem)
-            elif ticket is not None:
-                ticket.resolve(result)
-            else:
-                for link in server.links.open:
-                    link.note_applied(index, term, result)
-            if ticket is not None and leadership is not None:
-                del leadership.tickets[index]
-                leadership.pending_bytes -= len(record)
-        server.snapshots.note_applied(len(outcomes), sum(map(len, records[: len(outcomes)])))
-        server.note_applied(index)
+        leadership = self._server.leadership
+        for index, (record, outcome) in enumerate(zip(records, outcomes, strict=False), start=applied + 1):
+            ticket = leadership.tickets.get(LogIndex(index)) if leadership is not None else None
+            if ticket is not None and ticket.term != term:
+                raise _wrong_ticket(ticket, term)
+            self._settle(ticket, LogIndex(index), term, record, *outcome)
+        self._end_batch(records[: len(outcomes)])
 
-    # ------------------------------------------------------------------------------------ parts of applying
+    # ------------------------------------------------------------------------------------ what both loops share
+
+    def _begin_batch(self, records: list[bytes], term: Term) -> None:
+        state = self._server.state
+        _check_positions(records, state.last_applied, term)
+        if self._expiry is not None:
+            self._expiry.before_batch = LogPosition(state.last_applied, state.log.term_at(state.last_applied))
+
+    def _begin_notes(self, applied: LogIndex, count: int) -> None:
+        if self._notes is not None:
+            self._notes.begin_batch(applied, LogIndex(applied + count))
+
+    def _sync_notes(self) -> None:
+        if self._notes is not None:
+            self._notes.end_batch()
+
+    def _end_batch(self, applied: list[bytes]) -> None:
+        server = self._server
+        server.snapshots.note_applied(len(applied), sum(map(len, applied)))
+        server.note_applied(LogIndex(server.state.last_applied + len(applied)))
+
+    def _settle(
+        self,
+        ticket: Ticket[Any] | None,
+        index: LogIndex,
+        term: Term,
+        record: bytes,
+        result: Any,
+        error: Exception | None,
+    ) -> None:
+        """Give the outcome of a command to whoever waits for it.  Raises if the error ends the node."""
+        if error is not None:
+            self._handle_exception(ticket, index, term, error)
+        elif ticket is not None:
+            ticket.resolve(result)
+        else:
+            for link in self._server.links.open:
+                link.note_applied(index, term, result)
+        if ticket is not None and (leadership := self._server.leadership) is not None:
+            del leadership.tickets[index]
+            leadership.pending_bytes -= len(record)
 
     def _is_slow(self, index: LogIndex, seconds: float, *, since_began: float) -> bool:
         """Report the entry if it took too long.  True if the batch must end."""
@@ -371,36 +410,35 @@ class Applier(Generic[CommandT, ResultT]):
         """
         sessions = self._server.sessions
         command_id, data = session_command_in(record)
-        session_index, _, sequence, _ = command_id
-        if not sequence:
-            if session_index:
-                sessions.close(command_id)
-            else:
-                sessions.open(LogPosition(index, term), data)
+        if not command_id[2]:
+            sessions.open_or_close(LogPosition(index, term), command_id, data)
+            self._history.has_sessions = True
             return None
         try:
             outcome = sessions.outcome(command_id, data)
         except SessionExpired as error:
-            sessions.note_not_applied(index)
+            self._history.note_not_applied(index)
             raise _Refusal(error) from None
-        if outcome is None and index <= self._stored_through:
-            sessions.keep(command_id, data, NO_RESULT)
+        if outcome is not None:
+            self._history.note_not_applied(index)
+        elif self._notes is not None and index <= self._stored_through:
+            sessions.keep(command_id, data, self._notes.outcome(command_id))
+            self._finish_stored(index, term)
             return None
-        if outcome is None:
+        else:
             value: Any = data if self._decode is None else self._decode(data)
+            result, of_none = None, self._outcomes.of_none
             try:
                 result = self._apply(Committed(index, term, value, self._seconds))
             except Rejected as error:
                 outcome = self._outcomes.encode_rejection(error)
             else:
-                of_none = self._outcomes.of_none
                 outcome = of_none if of_none and result is None else self._outcomes.encode(result)
-                if outcome is of_none or is_result(outcome):
-                    sessions.keep(command_id, data, outcome)
-                    return result
             sessions.keep(command_id, data, outcome)
-        else:
-            sessions.note_not_applied(index)
+            if self._notes is not None:
+                self._notes.note_outcome(command_id, outcome)
+            if outcome is of_none or is_result(outcome):
+                return result
         return self._result_of(outcome) if wanted else None
 
     def _apply_and_collect(self, outcomes: list[bytes]) -> Callable[[Committed[CommandT]], ResultT]:
@@ -429,35 +467,38 @@ class Applier(Generic[CommandT, ResultT]):
         except Exception as error:
             raise _Refusal(error) from None
 
-    def _advance_log_time(self, index: LogIndex, term: Term, time: LogTime) -> None:
-        """This entry has a later time than the last one.  Before it is applied, sessions and leases expire (C2)."""
+    def _reach(self, index: LogIndex, term: Term, record: bytes, time: LogTime) -> bool:
+        """This entry has a later time than the last one.  Before it is applied, leases and sessions expire (C2).
+
+        False if the entry must wait, because the disk has no room for the note of an expiry.
+        """
+        if self._expiry is not None and index > self._stored_through:
+            try:
+                self._expiry.before_entry(index, term, record, seconds_of(time))
+            except StorageFull:
+                self._rest = self._server.config.timeouts.heartbeat_interval
+                return False
+        self._advance_log_time(index, term, time)
+        return True
+
+    def _advance_log_time(self, _index: LogIndex, _term: Term, time: LogTime) -> None:
         self._server.sessions.expire(time)
         self._seconds = seconds_of(time)
-        if self._has_expiry:
-            try:
-                if self._machine.next_expiry() <= self._seconds:
-                    self._machine.expire(self._seconds)
-            except Exception as error:
-                problem = error_text(error)
-                raise StateMachineError(index=index, term=term, problem=problem, doing="expiry at entry") from error
 
     def _apply_unless_stored(self, entry: Committed[CommandT]) -> Any:
-        return None if entry.index <= self._stored_through else self._apply_and_expire(entry)
+        if entry.index <= self._stored_through:
+            return self._finish_stored(entry.index, entry.term)
+        return self._machine.apply(entry) if self._expiry is None else self._expiry.apply_and_watch(entry)
 
-    def _apply_and_expire(self, entry: Committed[CommandT]) -> ResultT:
-        """Apply a command, which may set an expiry that has passed already.
-
-        If that waited for a later time, a machine that stores its state itself would do it earlier after a restart.
-        """
-        result = self._machine.apply(entry)
-        if self._machine.next_expiry() <= entry.time:
-            self._machine.expire(entry.time)
-        return result
+    def _finish_stored(self, index: LogIndex, term: Term) -> None:
+        """The machine may have crashed between its last command and an expiry which that command made due."""
+        if self._expiry is not None and index == self._stored_through:
+            self._expiry.after_command(index, term, self._seconds)
 
     def _next_expiry(self) -> float:
         """The log time at which a session or a part of the machine's state expires, in seconds since 1970."""
         expiry = seconds_of(self._server.sessions.next_expiry)
-        if self._has_expiry:
+        if self._expiry is not None:
             try:
                 return min(expiry, self._machine.next_expiry())
             except Exception:
@@ -474,8 +515,13 @@ class Applier(Generic[CommandT, ResultT]):
             for link in self._server.links.open:
                 link.note_applied(index, term, None, outcome)
             return
-        failure = StateMachineError(index=index, term=term, problem=error_text(error))
-        failure.__cause__ = error
+        if isinstance(error, StorageError) and self._notes is not None:
+            raise error
+        if isinstance(error, StateMachineError):
+            failure = error
+        else:
+            failure = StateMachineError(index=index, term=term, problem=problem_of(error))
+            failure.__cause__ = error
         for link in self._server.links.open:
             link.note_applied(index, term, None, failure)
         leadership = self._server.leadership
@@ -483,7 +529,13 @@ class Applier(Generic[CommandT, ResultT]):
             # The client must know: if it proposed this command again, the next leader would stop too.
             ticket.fail(failure)
             del leadership.tickets[index]
-        raise failure from error
+        raise failure
+
+
+def _wrong_ticket(ticket: Ticket[Any], term: Term) -> RaftInternalError:
+    return RaftInternalError(
+        f"the ticket for index {ticket.index} is of term {ticket.term}, but the entry is of term {term}"
+    )
 
 
 def _check_positions(records: list[bytes], applied: LogIndex, term: Term) -> None:
@@ -530,54 +582,10 @@ def restore_machine(
         raise
     except Exception as error:
         raise StateMachineError(
-            index=point.index, term=point.term, problem=error_text(error), doing="restoring snapshot"
+            index=point.index, term=point.term, problem=problem_of(error), doing="restoring snapshot"
         ) from error
     finally:
         reader.close()
-
-
-def claim_machine(machine: StateMachine[Any, Any]) -> None:
-    """Reserve a machine for one node.  Raises ConfigurationError if a node has it, or had it before.
-
-    A node applies its whole log to an empty machine.  In a used one, every command would count twice.  Only a machine
-    that stores its state itself (``applied_index``) may be used again.
-    """
-    if id(machine) in _claimed and machine.applied_index() is None:
-        name = type(machine).__name__
-        raise ConfigurationError(
-            "",
-            f"this {name} was already passed to a node, and holds its state. Each node fills an empty state machine "
-            f"from its log: pass a new one to each open_node, for example {name}()",
-        )
-    _claimed[id(machine)] = machine
-
-
-def release_machine(machine: StateMachine[Any, Any]) -> None:
-    """The node did not start, so the machine is still empty."""
-    _claimed.pop(id(machine), None)
-
-
-def defines_both(machine: StateMachine[Any, Any], *methods: str) -> bool:
-    """Does the machine define these two optional methods?  Raises ConfigurationError if it defines only one."""
-    cls = type(machine)
-    missing = [method for method in methods if getattr(cls, method) is getattr(StateMachine, method)]
-    if len(missing) == 1:
-        [has] = set(methods) - set(missing)
-        raise ConfigurationError("", f"{cls.__name__} defines {has} but not {missing[0]}: define both, or neither")
-    return not missing
-
-
-def defines_check(machine: StateMachine[Any, Any]) -> bool:
-    """Does the machine define ``check``?  Raises ConfigurationError if it also runs in a thread."""
-    found = type(machine).check is not cast("type[StateMachine[Any, Any]]", StateMachine).check
-    if found and machine.runs_in_thread:
-        name = type(machine).__name__
-        raise ConfigurationError(
-            "",
-            f"{name} runs in a thread, so the leader cannot call its check while a command is applied. Remove check, "
-            f"or runs_in_thread",
-        )
-    return found
 
 
 def defines_snapshots(machine: StateMachine[Any, Any]) -> bool:

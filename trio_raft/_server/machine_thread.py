@@ -17,6 +17,9 @@ from trio_raft._environment import RunBlocking, Worker
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
+THREAD_SECONDS = 0.05
+"""Work in the thread returns with what it has done when it has taken this long, so that callers get their results."""
+
 
 class MachineThread:
     """The thread of one state machine."""
@@ -28,7 +31,7 @@ class MachineThread:
         """Of the callers outside the node."""
 
     async def run(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-        """Call the function in the thread.  The caller has the turn."""
+        """Call the function in the thread.  If it uses the present state, the caller has the turn."""
         return await self._run_blocking(Worker.MACHINE, function, *args)
 
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:

@@ -80,6 +80,8 @@ class Services:
         """Loads renewed certificates, if the node has any."""
         self.serve_client: Callable[[Channel], Awaitable[None]] = Channel.drop
         """Serves a program outside the cluster."""
+        self.machine_writes_notes = False
+        """Does the machine's thread use the log store?  Then even a forced end gives it a moment to note a result."""
         self._scope = trio.CancelScope(shield=True)
         self._work_scope = trio.CancelScope()
         self._journal_scope = trio.CancelScope()
@@ -138,7 +140,7 @@ class Services:
         # Before the first await: no task runs any more, so this server must not seem to lead while files are removed.
         server.close(combined_error(failures) if failures else None)
         try:
-            await self._remove_abandoned_snapshots()
+            await self._clean_up()
             self._close_stores(failures)
             if failures:
                 crash = combined_error(failures)
@@ -152,13 +154,15 @@ class Services:
         finally:
             self.ended.set()
 
-    async def _remove_abandoned_snapshots(self) -> None:
+    async def _clean_up(self) -> None:
         """Remove unfinished snapshot files after a forced end.  If a disk hangs, the next start removes them."""
         if not self._journal_scope.cancelled_caught:
             timeout = min(self._server.config.timeouts.close_timeout, CLEAN_UP_TIMEOUT)
             with self._server.environment.clock.move_on_after(timeout) as scope:
                 scope.shield = True
                 await self._server.snapshots.io.remove_abandoned()
+                if self.machine_writes_notes and self._scope.cancel_called:
+                    await self._server.environment.run_blocking(Worker.MACHINE, _nothing)
 
     def _close_stores(self, failures: list[BaseException]) -> None:
         """Close the stores.  They may be the user's own; an exception counts as a failure of the node."""

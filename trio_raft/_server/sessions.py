@@ -36,9 +36,9 @@ import msgpack
 from trio_raft._entry import (
     NO_TIME,
     CommandId,
-    LogIndex,
     LogPosition,
     LogTime,
+    index_and_term,
     is_in_session,
     log_time,
     numbers_in_one_session,
@@ -63,9 +63,6 @@ MOST_OUTCOME_BYTES = 64 << 20
 SHORT_COMMAND = 128
 """Bytes.  A command up to this size is kept with its outcome, to recognise another one under its number.  Of a longer
 one, only the checksum is kept."""
-
-MOST_NOT_APPLIED = 10_000
-"""Commands that were not applied, and whose indexes are remembered.  Only this number may differ between servers."""
 
 SHORTEST_SERIES = 12
 """With fewer commands, one step for all of them is not faster."""
@@ -168,13 +165,18 @@ class Sessions:
         self._outcomes = 0
         """Number of all outcomes."""
         self._outcome_bytes = 0
-        self.not_applied: dict[LogIndex, None] = {}
-        """Indexes of commands that were not applied, for ``Node.changes``.  Not replicated, and not in snapshots."""
 
     def __len__(self) -> int:
         return len(self._sessions)
 
     # ------------------------------------------------------------------------------------------ commands
+
+    def open_or_close(self, position: LogPosition, command_id: tuple[int, int, int, int], data: bytes) -> None:
+        """The entry at this position has the sequence number 0."""
+        if command_id[0]:
+            self.close(command_id)
+        else:
+            self.open(position, data)
 
     def open(self, position: LogPosition, lifetime: bytes) -> None:
         """The entry at this position opens a session with a lifetime from ``encode_lifetime``."""
@@ -215,7 +217,7 @@ class Sessions:
         if first not in (command, zlib.crc32(command)):
             raise SessionExpired(f"number {sequence} was used for two different commands")
         if outcome == NO_RESULT:
-            raise SessionExpired("its first copy was applied, but the result is no longer known")
+            raise SessionExpired("it was certainly applied: its first copy was applied, but the result is lost")
         return outcome
 
     def is_new(self, command_id: CommandId) -> bool:
@@ -228,11 +230,22 @@ class Sessions:
             and sequence not in session.outcomes
         )
 
-    def note_not_applied(self, index: LogIndex) -> None:
-        """The command at this index was a copy, or its session had expired."""
-        self.not_applied[index] = None
-        if len(self.not_applied) > MOST_NOT_APPLIED:
-            del self.not_applied[next(iter(self.not_applied))]
+    def replay(self, record: bytes) -> bool:
+        """Take in the next entry without a state machine.  False if it has a command that is not applied."""
+        self.expire(max(self.time, time_in(record)))
+        if not is_in_session(record):
+            return True
+        command_id, data = session_command_in(record)
+        if not command_id[2]:
+            self.open_or_close(LogPosition(*index_and_term(record)), command_id, data)
+            return True
+        try:
+            # Raises for a copy, too, because no result is kept.
+            self.outcome(command_id, data)
+        except SessionExpired:
+            return False
+        self.keep(command_id, data, NO_RESULT)
+        return True
 
     def keep(self, command_id: tuple[int, int, int, int], command: bytes, outcome: bytes) -> None:
         """The command was applied with this outcome."""

@@ -28,6 +28,8 @@ import trio
 from trio_raft._environment import Worker
 from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable, error_text
 from trio_raft._events import SnapshotFailed
+from trio_raft._server.history import History
+from trio_raft._server.machine_thread import THREAD_SECONDS
 from trio_raft._server.server import Server
 from trio_raft._server.sessions import encode_sessions
 from trio_raft._server.snapshot_io import failure_reason
@@ -59,7 +61,17 @@ class _SnapshotRequest:
 class SnapshotTaker:
     """The one task of a node that takes snapshots."""
 
-    def __init__(self, server: Server, machine: StateMachine[Any, Any]) -> None:
+    def __init__(
+        self,
+        server: Server,
+        machine: StateMachine[Any, Any],
+        *,
+        history: History | None = None,
+        is_stored: bool = False,
+    ) -> None:
+        """``is_stored``: does the machine have its own storage?"""
+        self._history = history or History()
+        self._is_stored = is_stored
         self._server = server
         self._snapshots = server.snapshots
         self._machine = machine
@@ -168,7 +180,7 @@ class SnapshotTaker:
 
     async def _take(self) -> StoredSnapshot | SnapshotUnavailable:
         snapshots, server, began = self._snapshots, self._server, self._clock.now()
-        while snapshots.restore_due:
+        while snapshots.restore_due or self._machine_is_ahead():
             await server.change_lot.park()
         thread, newest = server.machine_thread, snapshots.newest
         entries = size = 0
@@ -185,6 +197,9 @@ class SnapshotTaker:
                 entries, size = snapshots.entries_since_newest, snapshots.bytes_since_newest
                 snapshots.entries_since_newest = snapshots.bytes_since_newest = 0
                 pieces = self._capture_now() if thread is None else await thread.run(self._capture)
+                save_history = self._history.capture(index)
+            if save_history is not None:
+                await snapshots.io.run(Worker.SNAPSHOT, save_history)
             stored = await self._write(meta, pieces)
         except BaseException:
             if snapshots.newest is newest:
@@ -194,6 +209,10 @@ class SnapshotTaker:
         snapshots.note_taken(stored, self._clock.now() - began)
         await snapshots.retain()
         return stored
+
+    def _machine_is_ahead(self) -> bool:
+        """After a start, a machine with its own storage has a later state than ``last_applied`` says (S8)."""
+        return self._is_stored and self._server.state.last_applied < self._server.start_index
 
     def _meta(self) -> SnapshotMeta:
         """The header for a snapshot of the current state, with the configuration in force there (N6)."""
@@ -234,12 +253,27 @@ class SnapshotTaker:
         io = self._snapshots.io
         writer = await io.begin(meta)
         try:
-            while await io.run(Worker.SNAPSHOT, _write_some, writer, pieces):
-                pass
+            if (thread := self._server.machine_thread) is None:
+                while await io.run(Worker.SNAPSHOT, _write_some, writer, pieces):
+                    pass
+            else:
+                while step := await thread.run(self._next_step, pieces):
+                    await io.run(Worker.SNAPSHOT, _write_some, writer, iter(step))
             return await io.run(Worker.SNAPSHOT, writer.finish)
         except BaseException:
             io.abandon(writer)
             raise
+
+    def _next_step(self, pieces: Iterator[bytes]) -> list[bytes]:
+        """The pieces for one ``_write_some``.  Runs in the machine's thread, so commands wait meanwhile."""
+        step: list[bytes] = []
+        size, ends = 0, self._clock.stopwatch() + THREAD_SECONDS
+        while (piece := _next_piece(pieces)) is not _END:
+            step.append(piece)
+            size += len(piece)
+            if size >= STEP_BYTES or self._clock.stopwatch() > ends:
+                break
+        return step
 
 
 def _write_some(writer: SnapshotWriter, pieces: Iterator[bytes]) -> bool:

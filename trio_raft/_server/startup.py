@@ -7,6 +7,7 @@ House rule: a start that fails leaves the data on disk as it was.  Recovery remo
 unfinished files, and publishes an event about each.
 """
 
+import math
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
@@ -25,7 +26,10 @@ from trio_raft._messages import Incarnation, ServerId
 from trio_raft._rules.bootstrap import Bootstrap, incarnation_in
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import State
+from trio_raft._server.history import History
 from trio_raft._server.journal import Journal
+from trio_raft._server.machine_notes import MachineNotes
+from trio_raft._server.notes import Notes
 from trio_raft._server.server import Server
 from trio_raft._server.snapshot_io import SnapshotIO
 from trio_raft._server.snapshots import ServerSnapshots
@@ -70,6 +74,8 @@ class MachineInfo:
     """Does it define ``snapshot`` and ``restore``?"""
     applied_index: LogIndex | None
     """``StateMachine.applied_index``: the last entry in the state that the machine itself keeps on disk, or None."""
+    next_expiry: float = math.inf
+    """``StateMachine.next_expiry`` of that state."""
 
 
 async def recover(
@@ -160,6 +166,24 @@ async def recover(
         events.publish_finding(DataLost(None, server.directory))
     environment.observe(server)
     return server
+
+
+async def recover_notes(
+    server: Server, stores: Stores, machine: MachineInfo, *, has_expiry: bool
+) -> tuple[History, MachineNotes | None]:
+    """Read the history, and the notes about a machine with its own storage.  Raises StorageError."""
+    state, run_blocking = server.state, server.environment.run_blocking
+    history = History(Notes(stores.log, "changes", state.incarnation), has_expiry=has_expiry)
+    if server.snapshots.newest is not None:
+        await run_blocking(Worker.JOURNAL, history.load)
+    if machine.applied_index is None:
+        return history, None
+    notes = MachineNotes(Notes(stores.log, "machine", state.incarnation), server, history)
+    affected_by = await run_blocking(Worker.JOURNAL, notes.load, machine.applied_index, machine.next_expiry)
+    # Only committed entries reach the machine.
+    server.start_index = max(server.start_index, min(affected_by, state.log.last_index))
+    state.raise_commit(server.start_index)
+    return history, notes
 
 
 def _new_incarnation(config: Config, stores: Stores, environment: Environment) -> Incarnation:

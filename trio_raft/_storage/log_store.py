@@ -47,6 +47,7 @@ from trio_raft._storage.log_segments import (
     segment_path,
 )
 from trio_raft._storage.log_writer import ActiveSegment, PlannedItem, WritePlan, measure, writes_of
+from trio_raft._storage.note_files import append_to_file, read_file, replace_file
 from trio_raft._storage.open_files import OpenFiles
 from trio_raft.abc import (
     Compact,
@@ -109,6 +110,22 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         """Moving average of the size of a batch."""
         self._failure: tuple[str, BaseException] | None = None
         """The work that failed, "writing" or "upkeep", and how.  Since then it is unknown what the disk holds."""
+
+    # ------------------------------------------------------------------------- notes
+
+    def read_notes(self, name: str) -> bytes:
+        path = self._directory / f"{name}.notes"
+        with self._open_files, start_errors(), storage_errors(path, "reading"):
+            return read_file(self._files, path)
+
+    def write_notes(self, name: str, data: bytes, *, append: bool, sync: bool) -> None:
+        path = self._directory / f"{name}.notes"
+        with self._open_files, storage_errors(path, "writing", needed=len(data)):
+            self._open_files.check_directory()
+            if append:
+                append_to_file(self._files, path, data, sync=sync)
+            else:
+                replace_file(self._files, path, data)
 
     # ------------------------------------------------------------------------- opening and closing
 

@@ -73,6 +73,7 @@ class MemoryLogStore(LogStore[MemoryPlan, tuple[Entry, ...], None]):
         self._base = LOG_START
         self._entries: list[Entry] = []
         """Those above the base."""
+        self._notes: dict[str, bytearray] = {}
 
     def open(self, identity: StoreIdentity, *, memory_bytes: int, snapshot: LogPosition | None = None) -> Recovered:
         """Recover what was executed.  Plans that were made before are refused from now on.
@@ -101,6 +102,15 @@ class MemoryLogStore(LogStore[MemoryPlan, tuple[Entry, ...], None]):
                 superseded=verdict.superseded,
                 commit_index=self._vote.commit_index,
             )
+
+    def read_notes(self, name: str) -> bytes:
+        return bytes(self._notes.get(name, b""))
+
+    def write_notes(self, name: str, data: bytes, *, append: bool, sync: bool) -> None:  # noqa: ARG002
+        if append:
+            self._notes[name] += data
+        else:
+            self._notes[name] = bytearray(data)
 
     def plan(self, batch: Sequence[JournalItem]) -> MemoryPlan | None:
         return MemoryPlan(tuple(batch), self._opening)
