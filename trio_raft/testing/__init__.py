@@ -50,7 +50,8 @@ What a test can do to the cluster:
 =================================================  ====================================================================
 
 Your application can run beside the nodes: ``cluster.run_beside(program)`` calls ``program(node)`` in each life of each
-member, and ``cluster.serve_web(application)`` serves an ASGI application on each member, without sockets.
+member, and ``cluster.serve_web(application)`` serves an ASGI application on each member, without sockets.  A machine
+that stores its state itself keeps it over crashes with ``OwnStorage``.
 
 What every run checks:
 
@@ -113,6 +114,7 @@ from trio_raft.testing._world.disk import SimDisk
 from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorkers
 from trio_raft.testing._world.errors import InvariantViolation, NodeFailed, SimulationFailed, TooSlow, Unanswered
 from trio_raft.testing._world.network import MemoryNetwork
+from trio_raft.testing._world.own_storage import OwnStorage
 from trio_raft.testing._world.settings import SIMULATION_LIMITS, ClusterSettings
 from trio_raft.testing._world.trace import Trace
 
@@ -141,6 +143,7 @@ __all__ = [
     "NodeFailed",
     "NotConforming",
     "Operation",
+    "OwnStorage",
     "Put",
     "Read",
     "Register",

@@ -33,12 +33,13 @@ from trio_raft.testing._checks.majorities import is_majority, voter_sets
 from trio_raft.testing._checks.run_checker import RunChecker
 from trio_raft.testing._client import Client
 from trio_raft.testing._web import Application, WebServers
-from trio_raft.testing._world.determinism import divide
+from trio_raft.testing._world.determinism import divide, finish_moment
 from trio_raft.testing._world.disk import SimDisk
 from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorkers, VirtualClock
 from trio_raft.testing._world.errors import TooSlow
 from trio_raft.testing._world.member import DIRECTORY, WIPED, Member, run_life
 from trio_raft.testing._world.network import MemoryNetwork
+from trio_raft.testing._world.own_storage import OwnStorage
 from trio_raft.testing._world.settings import ClusterSettings
 from trio_raft.testing._world.trace import Trace
 from trio_raft.testing._world.watched_transport import WatchedTransport
@@ -97,6 +98,8 @@ class Cluster(Generic[MachineT_co]):
         self.checker.refuses = self.network.refuses
         self.invariants.nursery = nursery
         self._nursery = nursery
+        self._on_storage: dict[str, Callable[[], MachineT_co]] = {}
+        """With ``OwnStorage``: makes a machine on the storage of this member."""
         self._clients = 0
         self._programs: list[Program[MachineT_co]] = []
         self._founders = tuple(map(ServerId, self.ids))
@@ -135,8 +138,11 @@ class Cluster(Generic[MachineT_co]):
         # The machine is on, and its process is not stopped.
         self.network.resume(node_id)
         self.network.thaw(node_id)
+        if isinstance(self.make_machine, OwnStorage) and node_id not in self._on_storage:
+            self._on_storage[node_id] = cast("OwnStorage[Any]", self.make_machine).on_new_storage()
+        make_machine = self._on_storage.get(node_id, self.make_machine)
         await self._nursery.start(
-            run_life, member, config, self.make_machine, transport, self.checker, name=f"{node_id}, life {member.lives}"
+            run_life, member, config, make_machine, transport, self.checker, name=f"{node_id}, life {member.lives}"
         )
         for program in self._programs:
             self._nursery.start_soon(self._run_beside, member, program)
@@ -174,6 +180,9 @@ class Cluster(Generic[MachineT_co]):
             self.network.thaw(member.id)
 
     async def _end(self, ids: Sequence[str], how: str) -> list[Member[MachineT_co]]:
+        if self._on_storage:
+            # A storage cannot be frozen like a disk, so no task may be about to change it.
+            await finish_moment()
         ending = [(member, member.life) for member in self._named(ids) if member.life is not None]
         for member, life in ending:
             self.trace.note(member.id, f"its {how}")
@@ -199,6 +208,7 @@ class Cluster(Generic[MachineT_co]):
         for member in self._named(ids):
             if disk != "same":
                 self.invariants.disk_replaced(member.id)
+                self._on_storage.pop(member.id, None)
             if disk == "wiped":
                 member.disk = SimDisk()
                 member.disk_damage = WIPED

@@ -37,6 +37,7 @@ from trio_raft.testing._cluster import POLL_SECONDS, Cluster
 from trio_raft.testing._world.disk import SimDisk
 from trio_raft.testing._world.errors import InvariantViolation, SimulationFailed
 from trio_raft.testing._world.member import WIPED, Member
+from trio_raft.testing._world.own_storage import OwnStorage
 
 CONVERGE_SECONDS = 120.0
 """Virtual seconds within which a repaired cluster must agree on one leader and one log."""
@@ -350,7 +351,8 @@ def _check_states(cluster: AnyCluster, contents: Mapping[str, DiskContents]) -> 
         return
     committed = cluster.invariants.truth.committed
     reference = cluster.make_machine()
-    if reference.applied_index() is not None or any(reference is machine for machine in cluster.machines.values()):
+    may_share_storage = reference.applied_index() is not None and not isinstance(cluster.make_machine, OwnStorage)
+    if may_share_storage or any(reference is machine for machine in cluster.machines.values()):
         # The machine keeps its state on a disk of its own, or is in use: a new one does not start empty.
         return
     replay = Replay(reference, committed)

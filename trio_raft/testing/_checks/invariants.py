@@ -181,6 +181,8 @@ class Invariants:
         observed.durable_states.append(durable)
         observed.life = life = ObservedLife(self._shared, observed, server, durable)
         life.note(f"life {life.number} begins: term {durable.term}, vote {durable.voted_for}, log {durable.slots[-1]}")
+        if node_id in self._machines:
+            life.last_received = max(life.last_received, self._machines[node_id].applied_index() or 0)
         check_recovered(life, before)
         self._checks[node_id] = attach(life)
 

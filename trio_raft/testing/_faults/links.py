@@ -115,6 +115,21 @@ async def lost_connections(nemesis: Nemesis) -> None:
             nemesis.cluster.network.reset(leader, follower)
 
 
+async def firewall(nemesis: Nemesis) -> None:
+    """A firewall rejects all connections from and to the leader.  To the others, its process seems to be gone."""
+    leader, network = nemesis.leader(), nemesis.cluster.network
+    if leader is None or leader not in nemesis.free() or not (links := nemesis.links_of(leader)):
+        return
+    with nemesis.reserve(leader):
+        nemesis.record("firewall", leader)
+        for source, target in links:
+            network.refuse(target, source=source)
+            network.reset(source, target)
+        await nemesis.wait(nemesis.plan.settings.timeouts.heartbeat_timeout)
+        for source, target in links:
+            network.stop_refusing(target, source=source)
+
+
 @on_link
 async def torn_frame(nemesis: Nemesis, source: str, target: str) -> None:
     """Deliver a part of a message, then reset the connection."""
@@ -181,6 +196,7 @@ async def name_server(nemesis: Nemesis) -> None:
 
 
 LINK_FAULTS: dict[str, FaultFunction] = {
+    "firewall": firewall,
     "isolate": isolate,
     "isolate leader": isolate_leader,
     "halves": halves,

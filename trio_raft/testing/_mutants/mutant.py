@@ -88,3 +88,12 @@ def patched(target: object, attribute: str, patch: Patch) -> Iterator[None]:
 def replace_with(faulty: object) -> Patch:
     """A patch that does not use the original function."""
     return lambda _: faulty
+
+
+def returning(value: object) -> Patch:
+    """A patch whose function always returns this value."""
+
+    def faulty(*_: object, **__: object) -> object:
+        return value
+
+    return replace_with(faulty)

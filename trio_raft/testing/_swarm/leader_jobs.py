@@ -12,7 +12,7 @@ import attrs
 import trio
 
 from trio_raft._environment import Clock
-from trio_raft._errors import IncarnationRefused
+from trio_raft._errors import IncarnationRefused, LeadershipLost
 from trio_raft._server.jobs import LeadershipScope
 from trio_raft.testing._world.determinism import Random
 from trio_raft.testing._world.member import Life, Member
@@ -35,8 +35,8 @@ class JobLog:
     """The highest token so far."""
     holder: str = ""
     """The member that got it."""
-    running: set[str] = attrs.field(factory=set[str])
-    """The members whose jobs have not ended."""
+    running: dict[str, Callable[[], None]] = attrs.field(factory=dict[str, Callable[[], None]])
+    """The members whose jobs have not ended → one step of the job."""
 
 
 class JobRunner:
@@ -71,17 +71,25 @@ class JobRunner:
         if name in log.running:
             log.fail("A job begins after the cleanup of the last one (Q5)", f"the last job of {name} still runs")
         log.newest, log.holder = leadership.token, name
-        log.running.add(name)
+        # Two leaderships may overlap for less than the pause between two steps.
+        for step in log.running.values():
+            with suppress(LeadershipLost):
+                step()
+        log.running[name] = partial(self._step, life, leadership)
         try:
             while await self._home.wait_resumed(life):
-                leadership.check()
-                if log.newest > leadership.token and log.clocks_are_steady:
-                    log.fail(
-                        "No job acts after the next leader's has begun (Q2, Q5)",
-                        f"check() passes for {name} with token {leadership.token}, but {log.holder} has {log.newest}",
-                    )
+                self._step(life, leadership)
                 await self._clock.sleep(self._random.expovariate(1 / PAUSE_SECONDS))
         finally:
             with trio.CancelScope(shield=True):
                 await self._clock.sleep(self._random.choice((0, PAUSE_SECONDS)))
-            log.running.discard(name)
+            log.running.pop(name, None)
+
+    def _step(self, life: Life[Any], leadership: LeadershipScope) -> None:
+        log, name = self._log, self._home.id
+        leadership.check()
+        if log.newest > leadership.token and log.clocks_are_steady and not life.is_ending:
+            log.fail(
+                "No job acts after the next leader's has begun (Q2, Q5)",
+                f"check() passes for {name} with token {leadership.token}, but {log.holder} has {log.newest}",
+            )

@@ -14,6 +14,7 @@ import attrs
 
 from trio_raft._config import Limits, Snapshots, Timeouts
 from trio_raft.testing._faults.fault_plan import FAULTS, FaultPlan
+from trio_raft.testing._swarm.lock_machines import LockMachine
 from trio_raft.testing._swarm.workload import Workload
 from trio_raft.testing._world.determinism import Latency, Random, divide
 from trio_raft.testing._world.settings import ClusterSettings
@@ -36,6 +37,12 @@ MEMBERSHIP: Final = (
 """Changes of the members, in ``MEMBERSHIP_SHARE`` of the runs.  The plans of all other seeds stay the same."""
 
 MEMBERSHIP_SHARE = 0.4
+
+WITH_LOCKS: Final = ("wandering dates", "pause all", "firewall", "lagging leader", "kill at expiry")
+"""Faults that are drawn only for runs with locks."""
+
+LOCKS_SHARE = 0.5
+"""Share of the seeds with a ``LockStore`` and its ``Programs``."""
 
 UNDISTURBED: Final = ("former leader", "overtaken", "restored disk")
 """Faults with several steps, which other faults usually interrupt.  So in some runs, one of them is the only kind."""
@@ -73,6 +80,8 @@ class Plan(FaultPlan):
     workload: Workload
     late_workload: Workload | None = None
     """The workload of one more client, which uses a session on any member.  None if the other clients do that."""
+    locks: LockMachine | None = None
+    """None: the machine is a plain ``KeyedStore``."""
 
     def __str__(self) -> str:
         timeouts, limits = _differences(self.settings.timeouts), _differences(self.settings.limits)
@@ -88,6 +97,7 @@ class Plan(FaultPlan):
                 f"  links:    {self.settings.link}",
                 f"  disks:    {self.settings.disk}, clocks drift by {self.settings.drift:.3g}",
                 f"  clients:  {self.workload}",
+                f"  locks:    {self.locks or 'none'}",
                 f"  faults:   {', '.join(self.faults) or 'none'}; {rhythm}",
             ]
         )
@@ -140,7 +150,7 @@ def draw_plan(seed: int, overrides: Overrides = Overrides()) -> Plan:
     if overrides.profile not in PROFILES:
         raise ValueError(f"seed {seed}: unknown profile {overrides.profile!r}. Known: {', '.join(PROFILES)}")
     plan = (
-        _draw_freely(seed)
+        _draw_locks(_draw_freely(seed))
         if overrides.profile == "swarm"
         else _plan_for_measuring(seed, idle=overrides.profile == "idle")
     )
@@ -175,7 +185,7 @@ def _draw_freely(seed: int) -> Plan:
     draws = {**dict.fromkeys(LATER, later), **{fault: divide(seed, "fault", fault) for fault in NEWEST}}
     size = random.choices((1, 3, 4, 5, 7), weights=(1, 10, 2, 4, 1))[0]
     calm = random.random() < 0.05
-    others = [fault for fault in FAULTS if fault not in MEMBERSHIP]
+    others = [fault for fault in FAULTS if fault not in MEMBERSHIP + WITH_LOCKS]
     faults = () if calm else tuple(fault for fault in others if draws.get(fault, random).random() < 0.5)
     alone = (later.choice(UNDISTURBED),) if faults and size > 1 and later.random() < UNDISTURBED_SHARE else ()
     damaged_disks = max(random.randrange((size - 1) // 2 + 1), int(alone == ("restored disk",)))
@@ -210,6 +220,21 @@ def _draw_freely(seed: int) -> Plan:
     )
 
 
+def _draw_locks(plan: Plan) -> Plan:
+    random, workload = divide(plan.seed, "locks"), plan.workload
+    if random.random() >= LOCKS_SHARE:
+        return plan
+    return attrs.evolve(
+        plan,
+        locks=LockMachine(
+            checks=not workload.in_thread, stored=random.random() < 0.6, expire_gets_index=random.random() < 0.5
+        ),
+        # The programs take over a part of the load.  And only in a quiet log is an expiry often the last change.
+        workload=attrs.evolve(workload, pause=workload.pause * random.choice((2, 10)), jobs=True),
+        faults=plan.faults + tuple(fault for fault in WITH_LOCKS if len(plan.faults) > 1 and random.random() < 0.7),
+    )
+
+
 def _draw_lifetime(seed: int) -> int:
     """In half of the runs all clients have sessions; in half of these, they expire now and then."""
     return divide(seed, "sessions").choice((0, 0, 0, 0, 1, 3, 3600, 3600))
@@ -233,7 +258,7 @@ def _plan_for_measuring(seed: int, *, idle: bool) -> Plan:
             heals=False,
         ),
         workload=Workload(clients=0 if idle else 5, pause=0.25, read_share=0.0),
-        faults=() if idle else tuple(fault for fault in FAULTS if fault not in MEMBERSHIP),
+        faults=() if idle else tuple(fault for fault in FAULTS if fault not in MEMBERSHIP + WITH_LOCKS),
         fault_pause=1.5,
         most_faults=2,
         damaged_disks=1,

@@ -10,7 +10,7 @@ itself.
 
 import itertools
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from typing import Any
 
@@ -18,10 +18,14 @@ import attrs
 import trio
 
 from trio_raft._errors import error_text
+from trio_raft.testing._checks.history import History
 from trio_raft.testing._checks.linearizability import check_linearizable
+from trio_raft.testing._checks.models import Model
 from trio_raft.testing._cluster import Cluster
+from trio_raft.testing._faults.clocks import CLOCK_FAULTS
 from trio_raft.testing._faults.disks import DISK_FAULTS
 from trio_raft.testing._faults.links import LINK_FAULTS
+from trio_raft.testing._faults.machines import MACHINE_FAULTS
 from trio_raft.testing._faults.members import MEMBERSHIP_FAULTS
 from trio_raft.testing._faults.nemesis import Nemesis
 from trio_raft.testing._faults.nodes import NODE_FAULTS
@@ -33,15 +37,26 @@ from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._running_cluster import running_cluster
 from trio_raft.testing._swarm.counters import Counter
 from trio_raft.testing._swarm.leader_jobs import JobLog, JobRunner
+from trio_raft.testing._swarm.lease_lengths import LeaseLengths
 from trio_raft.testing._swarm.plan import Overrides, Plan, draw_plan
+from trio_raft.testing._swarm.programs import Programs, RegisterModel
 from trio_raft.testing._swarm.workload import KeyedStore, LocalReader, SlowStore, Workload, WorkloadClient, run_clients
 from trio_raft.testing._world.determinism import divide, run
 from trio_raft.testing._world.disk import PowerCut
+from trio_raft.testing._world.environment import VirtualClock
 from trio_raft.testing._world.errors import SimulationFailed
 from trio_raft.testing._world.trace import Trace
 
 FAULT_FUNCTIONS = (
-    NODE_FAULTS | LINK_FAULTS | DISK_FAULTS | SNAPSHOT_FAULTS | TRANSFER_FAULTS | MEMBERSHIP_FAULTS | STRANGER_FAULTS
+    NODE_FAULTS
+    | LINK_FAULTS
+    | DISK_FAULTS
+    | SNAPSHOT_FAULTS
+    | TRANSFER_FAULTS
+    | MEMBERSHIP_FAULTS
+    | STRANGER_FAULTS
+    | CLOCK_FAULTS
+    | MACHINE_FAULTS
 )
 """Kind of fault → the function that injects it."""
 
@@ -50,6 +65,8 @@ SEARCH_STEPS = 300_000
 """
 
 LINEARIZABLE = "The clients' history is linearizable (Q1, Q3, Q4)"
+
+REFUSALS_LINEARIZABLE = "The clients' history is linearizable, with the refusals (C4, Q1, Q3, Q4)"
 
 FINAL_READ_SECONDS = 30.0
 """Time for each read after the final check, in virtual seconds."""
@@ -129,8 +146,8 @@ class _Run:
     async def simulate(self) -> None:
         """The whole run.  Raises the failure."""
         self.trace.note("plan", str(self.plan))
-        machine = SlowStore if self.plan.workload.in_thread else KeyedStore
-        async with running_cluster(machine, self.plan.settings, trace=self.trace) as cluster:
+        async with running_cluster(self._machine(), self.plan.settings, trace=self.trace) as cluster:
+            self._checker = cluster.checker
             self.counter.watch(cluster)
             try:
                 await self._trouble_and_proof(cluster)
@@ -139,6 +156,14 @@ class _Run:
             finally:
                 self.virtual_seconds = cluster.clock.now()
                 self.counter.take_stock(cluster)
+
+    def _machine(self) -> Callable[[], KeyedStore]:
+        if self.plan.locks is None:
+            return SlowStore if self.plan.workload.in_thread else KeyedStore
+        return self.plan.locks.factory(LeaseLengths(VirtualClock().now, self._fail))
+
+    def _fail(self, check: str, problem: str) -> None:
+        self._checker.fail(SimulationFailed(self.plan.seed, problem, check=check))
 
     async def _trouble_and_proof(self, cluster: Cluster[Any]) -> None:
         plan = self.plan
@@ -161,6 +186,7 @@ class _Run:
         if plan.late_workload is not None:
             clients.append(make_client("late", plan.late_workload))
         local_readers = [self._make_local_reader(cluster, member) for member in cluster.ids if plan.workload.local]
+        programs = [Programs(cluster, plan.locks, fail=self._fail, count=self.counter.add)] if plan.locks else []
         nemesis = Nemesis(
             cluster,
             plan,
@@ -171,7 +197,7 @@ class _Run:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(nemesis.run)
             with cluster.clock.move_on_after(plan.seconds):
-                await run_clients([*clients, *local_readers, *self._make_job_runners(cluster)])
+                await run_clients([*clients, *local_readers, *self._make_job_runners(cluster), *programs])
             nemesis.stop()
         for fault, times in nemesis.injected.items():
             self.counter.add(f"fault: {fault}", times)
@@ -183,7 +209,9 @@ class _Run:
         reader = make_client("reader")
         for key in plan.workload.names:
             await reader.read(key, within=FINAL_READ_SECONDS)
-        self._check_history(cluster)
+        self._check_history(cluster.history, plan.workload.model, LINEARIZABLE)
+        for each in programs:
+            self._check_history(each.history, RegisterModel(), REFUSALS_LINEARIZABLE)
 
     def _make_local_reader(self, cluster: Cluster[Any], member: str) -> LocalReader:
         return LocalReader(
@@ -197,10 +225,7 @@ class _Run:
         )
 
     def _make_job_runners(self, cluster: Cluster[Any]) -> list[JobRunner]:
-        def fail(check: str, problem: str) -> None:
-            cluster.checker.fail(SimulationFailed(self.plan.seed, problem, check=check))
-
-        log = JobLog(fail, clocks_are_steady="clock jump" not in self.plan.faults)
+        log = JobLog(self._fail, clocks_are_steady="clock jump" not in self.plan.faults)
         return [
             JobRunner(
                 cluster.members[member],
@@ -224,15 +249,13 @@ class _Run:
                     self.plan.seed, problem, check="All members have the same state (State Machine Safety, S8)"
                 )
 
-    def _check_history(self, cluster: Cluster[Any]) -> None:
-        self.trace.note("sim", "the clients' history:\n" + cluster.history.describe())
-        verdict = check_linearizable(
-            cluster.history, self.plan.workload.model, seconds=math.inf, max_steps=SEARCH_STEPS
-        )
-        self.counter.add("operations checked", len(cluster.history))
+    def _check_history(self, history: History, model: Model[Any, Any], check: str) -> None:
+        self.trace.note("sim", "the clients' history:\n" + history.describe())
+        verdict = check_linearizable(history, model, seconds=math.inf, max_steps=SEARCH_STEPS)
+        self.counter.add("operations checked", len(history))
         if not verdict:
             problem = f"the history is {verdict.outcome}: {verdict.explanation}"
-            failure = SimulationFailed(self.plan.seed, problem, check=LINEARIZABLE)
+            failure = SimulationFailed(self.plan.seed, problem, check=check)
             failure.conclusive = verdict.outcome != "unknown"
             raise failure
 

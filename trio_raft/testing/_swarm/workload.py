@@ -89,10 +89,12 @@ class Remove:
 class KeyedStore(StateMachine[Add | Set | Swap | Remove, bool]):
     """A state machine with lists and values by key."""
 
-    def __init__(self) -> None:
-        self.lists: dict[str, list[int]] = {}
-        self.values: dict[str, int] = {}
-        self.paddings: dict[str, bytes] = {}
+    def __init__(self, tables: dict[str, dict[str, Any]] | None = None) -> None:
+        self.tables = {} if tables is None else tables
+        """The whole state."""
+        self.lists: dict[str, list[int]] = self.tables.setdefault("lists", {})
+        self.values: dict[str, int] = self.tables.setdefault("values", {})
+        self.paddings: dict[str, bytes] = self.tables.setdefault("paddings", {})
         """Padding of the last command on each key; makes snapshots longer."""
 
     def apply(self, entry: Committed[Add | Set | Swap | Remove]) -> bool:
@@ -116,16 +118,17 @@ class KeyedStore(StateMachine[Add | Set | Swap | Remove, bool]):
 
     def snapshot(self) -> Iterator[bytes]:
         # Encode now and not in the generator, so that later commands cannot change the snapshot.
-        state = msgpack.packb({"lists": self.lists, "values": self.values, "paddings": self.paddings})
+        state = msgpack.packb(self.tables)
         return (state[start : start + PIECE_BYTES] for start in range(0, len(state), PIECE_BYTES))
 
     def restore(self, state: SavedState) -> None:
         found: Any = msgpack.unpackb(b"".join(state))
-        self.lists, self.values, self.paddings = found["lists"], found["values"], found["paddings"]
+        for name, table in self.tables.items():
+            table.clear()
+            table.update(found[name])
 
     def __eq__(self, other: object) -> bool:
-        mine = self.lists, self.values, self.paddings
-        return isinstance(other, KeyedStore) and mine == (other.lists, other.values, other.paddings)
+        return isinstance(other, KeyedStore) and self.tables == other.tables
 
     __hash__ = None  # type: ignore[assignment]  # it changes
 

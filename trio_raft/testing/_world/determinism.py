@@ -80,6 +80,11 @@ def _generator() -> random.Random:
     return generator
 
 
+async def finish_moment() -> None:
+    """Wait until all other tasks have done what they can do at this virtual time."""
+    await trio.testing.wait_all_tasks_blocked()
+
+
 def divide(seed: int | str, *purpose: object) -> random.Random:
     """A separate random generator for each purpose, for example ``divide(7, "disk", "n1")``."""
     # Random hashes a string itself, in the same way in every process.

@@ -174,6 +174,10 @@ class MemoryNetwork:
         """Refuse all dials to a node, or only those from ``source``, until ``heal``."""
         self._refusing[source, node_id] = None
 
+    def stop_refusing(self, node_id: str, *, source: str = "") -> None:
+        """Undo ``refuse`` with the same arguments."""
+        self._refusing.pop((source, node_id), None)
+
     def refuses(self, source: str, node_id: str) -> bool:
         """Whether a dial would be refused: by ``refuse``, without a listener, or because its backlog is full."""
         listens = any(each.has_room() for each in self._listeners.values() if each.host.name == node_id)

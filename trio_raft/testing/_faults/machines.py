@@ -1,0 +1,54 @@
+"""Faults at the moments that are hardest for a state machine with ``check``, ``expire`` or its own storage."""
+
+import math
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from trio_raft._errors import IncarnationRefused
+from trio_raft._node import Node
+from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis, on_member
+from trio_raft.testing._world.determinism import Latency
+
+PATIENCE_SECONDS = 3.0
+"""How long ``kill_at_expiry`` waits for its moment."""
+
+
+async def lagging_leader(nemesis: Nemesis) -> None:
+    """The leader has the slowest disk, so the followers apply entries before it does."""
+    leader, settings = nemesis.leader(), nemesis.plan.settings
+    if leader is None or leader not in nemesis.free():
+        return
+    with nemesis.reserve(leader):
+        workers, seconds = nemesis.cluster.workers[leader], 1 + nemesis.draw_duration()
+        nemesis.record("lagging leader", f"{leader} for {seconds:.2f} s")
+        workers.latency = Latency(8 * (settings.disk.typical + settings.link.typical))
+        await nemesis.wait(seconds)
+        workers.latency = settings.disk
+
+
+@on_member
+async def kill_at_expiry(nemesis: Nemesis, victim: str) -> None:
+    """A process is killed when a part of its state has expired, and the last command before was rejected."""
+    node, committed = nemesis.cluster.nodes[victim], nemesis.cluster.invariants.truth.committed
+    expiry = math.inf
+
+    def is_the_moment(node: Node[Any]) -> bool:
+        nonlocal expiry
+        before, expiry = expiry, node.machine.next_expiry()
+        if expiry <= before:
+            return False
+        outcomes = (slot.outcome[1] for slot in committed[node.last_applied :: -1] if slot.outcome)
+        return "refused" in next(outcomes, ())
+
+    if node is None:
+        return
+    with nemesis.cluster.clock.move_on_after(PATIENCE_SECONDS), suppress(trio.ClosedResourceError, IncarnationRefused):
+        await node.wait_for(is_the_moment)
+    nemesis.record("kill at expiry", victim)
+    await nemesis.random.choice((nemesis.cluster.kill, nemesis.cluster.crash))(victim)
+    await nemesis.cluster.start(victim)
+
+
+MACHINE_FAULTS: dict[str, FaultFunction] = {"lagging leader": lagging_leader, "kill at expiry": kill_at_expiry}

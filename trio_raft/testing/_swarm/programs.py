@@ -1,0 +1,210 @@
+"""Programs that run in the process of each member, and use a ``LockStore`` through the public calls of ``Node``.
+
+Unlike a ``Client``, such a program stays with its node: it also calls a leader that was replaced and does not know it,
+and it calls in the first moment after a pause.
+
+House rule: a program stands still while its process is paused, and keeps only its command key over a restart.
+"""
+
+import itertools
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import attrs
+import trio
+
+from trio_raft._command_key import CommandKey
+from trio_raft._errors import (
+    LogCompacted,
+    LogCorrupt,
+    OutcomeUnknown,
+    Rejected,
+    SessionExpired,
+    StateMachineError,
+    StorageError,
+)
+from trio_raft._node import Node
+from trio_raft._server.tickets import Ticket
+from trio_raft.testing._checks.history import UNKNOWN, History
+from trio_raft.testing._checks.models import Model
+from trio_raft.testing._client import NOT_TAKEN
+from trio_raft.testing._cluster import Cluster
+from trio_raft.testing._swarm.leader_jobs import Fail
+from trio_raft.testing._swarm.lock_machines import Acquire, Count, LockMachine, Poison, Replace
+from trio_raft.testing._world.determinism import Random, divide
+from trio_raft.testing._world.member import Member
+
+CALL_SECONDS = 2.0
+"""Virtual seconds after which a program gives up a step."""
+
+LOCK_SECONDS = (0.0, 0.05, 0.1, 0.3, 1.0)
+
+KEY_LIFETIME = 100_000
+"""Seconds.  Only an absurd date lets a key expire."""
+
+SUBMITS = 6
+"""Commands that a task submits without waiting for a result."""
+
+NO_RESULT = (*NOT_TAKEN, OutcomeUnknown, SessionExpired)
+
+Step = Callable[[Node[Any], Random], Awaitable[None]]
+
+
+class RegisterModel(Model[int, Replace]):
+    """The result of a ``Replace`` is the value that it found.  So a refusal counts as a read."""
+
+    def initial(self) -> int:
+        return 0
+
+    def step(self, state: int, action: Replace, result: Any) -> int | None:
+        if result not in (UNKNOWN, state):
+            return None
+        return action.value if state == action.expected else state
+
+    def only_read(self, action: Replace, result: Any) -> bool:
+        return result not in (UNKNOWN, action.expected)
+
+
+@attrs.define
+class _StoredKey:
+    key: CommandKey
+    valid_until: float
+    """In log time."""
+    result: int | None = None
+
+
+class Programs:
+    """The programs beside all founding members."""
+
+    def __init__(
+        self, cluster: Cluster[Any], machine: LockMachine, *, fail: Fail, count: Callable[[str], None]
+    ) -> None:
+        self.history = History(cluster.clock.now)
+        """The operations on the register, for ``RegisterModel``."""
+        self._cluster = cluster
+        self._clock = cluster.clock
+        self._committed = cluster.invariants.truth.committed
+        self._machine = machine
+        self._fail = fail
+        self._count = count
+        self._numbers = itertools.count(1)
+        self._register = 0
+        """The value that any program has learnt last."""
+        self._keys: dict[str, _StoredKey] = {}
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        per_second: dict[Step, float] = {
+            self._acquire: 2.0,
+            self._replace: 3.0,
+            self._count_with_key: 1.0,
+            self._submit_in_order: 0.3,
+            self._read_changes: 0.5,
+        }
+        if self._machine.checks:
+            per_second[self._poison] = 1.0
+        members = self._cluster.members.values()
+        async with trio.open_nursery() as nursery:
+            for member, (step, rate) in itertools.product(members, per_second.items()):
+                nursery.start_soon(self._repeat, member, step, rate / len(members))
+
+    async def _repeat(self, home: Member[Any], step: Step, per_second: float) -> None:
+        random = divide(self._cluster.seed, "program", home.id, step.__name__)
+        while True:
+            await self._clock.sleep(random.expovariate(per_second))
+            life = home.life
+            if life is not None and life.node is not None and await home.wait_resumed(life) and not life.is_ending:
+                with self._clock.move_on_after(CALL_SECONDS) as scope, suppress(*NO_RESULT):
+                    life.programs.append(scope)
+                    try:
+                        await step(life.node, random)
+                    except StateMachineError:
+                        return  # The node fails with it, and that fails the run.
+
+    async def _acquire(self, node: Node[Any], random: Random) -> None:
+        lock = random.choice("ab")
+        try:
+            # Twice, because a rejection that is followed by an expiry is the hardest to replay.
+            for _ in range(2):
+                await node.propose(Acquire(lock, random.choice(LOCK_SECONDS), self._clock.now()))
+                self._count("locks granted")
+        except Rejected:
+            self._count("locks refused")
+
+    async def _replace(self, node: Node[Any], random: Random) -> None:
+        """Compare and set, mostly with the newest value, which a replaced leader does not know."""
+        command = Replace(self._register if random.random() < 0.8 else -1, next(self._numbers))
+        call = self.history.begin(f"beside {node.node_id}", "register", command)
+        try:
+            await node.propose(command)
+        except NOT_TAKEN:
+            call.fail()
+        except Rejected as rejection:
+            self._register = int(str(rejection))
+            call.complete(self._register)
+            self._count("refusals checked")
+        else:
+            self._register = command.value
+            call.complete(command.expected)
+
+    async def _poison(self, node: Node[Any], _: Random) -> None:
+        """The first command of a session may reach the leader before it has applied the opening."""
+        async with node.session() as session:
+            try:
+                await session.propose(Poison())
+            except Rejected:
+                self._count("refusals in new sessions")
+
+    async def _count_with_key(self, node: Node[Any], random: Random) -> None:
+        """Repeat the command of the stored key, also one of an earlier life.  Now and then go on to the next key."""
+        async with node.session() as session:
+            if node.node_id not in self._keys:
+                valid_until = self._committed[-1].time + KEY_LIFETIME
+                self._keys[node.node_id] = _StoredKey(await session.new_key(lifetime=KEY_LIFETIME), valid_until)
+            stored = self._keys[node.node_id]
+            try:
+                result = await session.propose(Count(), key=stored.key)
+            except SessionExpired as error:
+                if self._committed[-1].time < stored.valid_until:
+                    self._fail("A key is valid for its lifetime (C1, S8)", f"{stored.key} on {node.node_id}: {error}")
+                del self._keys[node.node_id]
+                return
+        if stored.result is None:
+            stored.result = result
+            return
+        self._count("keys repeated")
+        if result != stored.result:
+            self._fail("A key gets its first result (C1, S8)", f"{stored.key} got {stored.result}, and then {result}")
+        if random.random() < 0.5:
+            stored.key, stored.result = stored.key.next(), None
+
+    async def _submit_in_order(self, node: Node[Any], random: Random) -> None:
+        tickets: list[Ticket[int]] = []
+        for _ in range(SUBMITS):
+            tickets.append(await node.submit(Count()))
+            await self._cluster.members[node.node_id].clock.sleep(random.random() * self._cluster.settings.link.typical)
+        counts: list[int] = []
+        for ticket in tickets:
+            with suppress(*NO_RESULT):
+                counts.append(await ticket.wait())
+        self._count("series of submits")
+        if counts != sorted(counts):
+            self._fail("The commands of one task keep their order (T3)", f"on {node.node_id} they counted {counts}")
+
+    async def _read_changes(self, node: Node[Any], random: Random) -> None:
+        """Read the feed from some entries back up to the present."""
+        end = node.last_applied
+        after = max(0, end - random.choice((5, 20, 80)))
+        with suppress(LogCompacted, LogCorrupt, StorageError):
+            async for entry in node.changes(after=after):
+                applied = [slot.index for slot in self._committed[after + 1 : entry.index + 1] if slot.is_applied]
+                if applied != [entry.index]:
+                    self._fail(
+                        "The feed of changes has exactly the applied commands (C1)",
+                        f"on {node.node_id}, {entry.index} follows {after}; applied in this range: {applied}",
+                    )
+                self._count("changes read")
+                after = entry.index
+                if after >= end:
+                    return
