@@ -15,6 +15,7 @@ from trio_raft.testing._mutants.elections import ELECTIONS
 from trio_raft.testing._mutants.forwarding import FORWARDING
 from trio_raft.testing._mutants.jobs import JOBS
 from trio_raft.testing._mutants.leases import LEASES
+from trio_raft.testing._mutants.machines import MACHINES
 from trio_raft.testing._mutants.membership import MEMBERSHIP
 from trio_raft.testing._mutants.mutant import Mutant
 from trio_raft.testing._mutants.reads import READS
@@ -27,7 +28,7 @@ __all__ = ["MUTANTS", "Mutant"]
 
 _GROUPS = (
     *(ELECTIONS, REPLICATION, DURABILITY, READS, SNAPSHOTS),
-    *(TRANSFERS, JOBS, LEASES, MEMBERSHIP, ADMISSION, SESSIONS, FORWARDING),
+    *(TRANSFERS, JOBS, LEASES, MEMBERSHIP, ADMISSION, SESSIONS, FORWARDING, MACHINES),
 )
 
 MUTANTS: Mapping[str, Mutant] = {mutant.name: mutant for group in _GROUPS for mutant in group}

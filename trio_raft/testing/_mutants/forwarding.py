@@ -54,6 +54,10 @@ def _use_last_answer(original: Any) -> Any:
     return join_read
 
 
+def _let_new_commands_pass(self: LeaderLinks) -> None:
+    self.returned_lot.unpark_all()
+
+
 FORWARDING = (
     Mutant(
         "forwarded-twice",
@@ -79,5 +83,13 @@ FORWARDING = (
         "_join_read",
         _use_last_answer,
         also_caught_by={LINEARIZABLE: "the read misses a write that was acknowledged meanwhile"},
+    ),
+    mutant(
+        "returned-commands-overtaken",
+        "T3",
+        "new commands do not wait for those that the last leader has returned",
+        LeaderLinks,
+        "_note_returned",
+        replace_with(_let_new_commands_pass),
     ),
 )

@@ -5,7 +5,7 @@ from trio_raft._server import jobs
 from trio_raft._server.jobs import LeadershipScope
 from trio_raft._server.leadership import Jobs, Leadership
 from trio_raft._server.server import Server
-from trio_raft.testing._mutants.mutant import mutant, replace_with
+from trio_raft.testing._mutants.mutant import mutant, replace_with, returning
 
 
 def _let_jobs_go_on(self: Jobs, _reason: str) -> None:
@@ -45,5 +45,13 @@ JOBS = (
         jobs,
         "why_no_lease",
         replace_with(_trust_own_state),
+    ),
+    mutant(
+        "job-during-earlier-lease",
+        "Q5",
+        "a new leader begins a job while the lease of the last one may last",
+        jobs,
+        "earlier_lease_lasts",
+        returning(0.0),
     ),
 )

@@ -5,7 +5,9 @@ from typing import Any
 from trio_raft._configuration import Configuration
 from trio_raft._entry import CommandId, LogTime, log_time
 from trio_raft._server.apply import Applier
+from trio_raft._server.leadership import Leadership
 from trio_raft._server.log_time import LogClock
+from trio_raft._server.server import Server
 from trio_raft._server.sessions import Sessions
 from trio_raft.testing._mutants.mutant import mutant, replace_with
 
@@ -43,6 +45,18 @@ def _trust_own_clock(self: LogClock, _: Configuration) -> LogTime:
     own = log_time(self._clock.wall_time())  # pyright: ignore[reportPrivateUsage]
     self.newest = max(self.newest, own)
     return self.newest
+
+
+def _step_to_the_dates(self: LogClock, elapsed: float, earliest: float, _latest: float) -> float:
+    return max(earliest, self._seconds + min(elapsed, 1.0) / 2)
+
+
+def _go_on_with_the_old_time(original: Any) -> Any:
+    def knows_log_time(self: Server, leadership: Leadership) -> bool:
+        original(self, leadership)
+        return True
+
+    return knows_log_time
 
 
 SESSIONS = (
@@ -85,5 +99,21 @@ SESSIONS = (
         LogClock,
         "read",
         replace_with(_trust_own_clock),
+    ),
+    mutant(
+        "log-time-steps",
+        "C2",
+        "the log time jumps forward with the dates of a majority",
+        LogClock,
+        "_steered",
+        replace_with(_step_to_the_dates),
+    ),
+    mutant(
+        "log-time-stale-after-pause",
+        "C2",
+        "after a pause, commands get the log time from before it",
+        Server,
+        "knows_log_time",
+        _go_on_with_the_old_time,
     ),
 )

@@ -166,7 +166,7 @@ class Programs:
             try:
                 result = await session.propose(Count(), key=stored.key)
             except SessionExpired as error:
-                if self._committed[-1].time < stored.valid_until:
+                if self._committed[-1].time < stored.valid_until and not self._may_lose_result(error):
                     self._fail("A key is valid for its lifetime (C1, S8)", f"{stored.key} on {node.node_id}: {error}")
                 del self._keys[node.node_id]
                 return
@@ -178,6 +178,14 @@ class Programs:
             self._fail("A key gets its first result (C1, S8)", f"{stored.key} got {stored.result}, and then {result}")
         if random.random() < 0.5:
             stored.key, stored.result = stored.key.next(), None
+
+    def _may_lose_result(self, error: SessionExpired) -> bool:
+        """A machine has stored a command, but its node could not note the result: a crash or the disk prevented it."""
+        faults = {kind for disk in self._cluster.disks.values() for kind in disk.injected}
+        # Only in a thread can a simulated crash come between the two.
+        was_interrupted = not self._machine.checks and "power cut" in faults
+        disk_failed = any(kind.endswith((" error", " full", " flip")) for kind in faults)
+        return self._machine.stored and "certainly applied" in error.reason and (was_interrupted or disk_failed)
 
     async def _submit_in_order(self, node: Node[Any], random: Random) -> None:
         tickets: list[Ticket[int]] = []

@@ -43,7 +43,6 @@ from trio_raft.testing._swarm.programs import Programs, RegisterModel
 from trio_raft.testing._swarm.workload import KeyedStore, LocalReader, SlowStore, Workload, WorkloadClient, run_clients
 from trio_raft.testing._world.determinism import divide, run
 from trio_raft.testing._world.disk import PowerCut
-from trio_raft.testing._world.environment import VirtualClock
 from trio_raft.testing._world.errors import SimulationFailed
 from trio_raft.testing._world.trace import Trace
 
@@ -142,6 +141,7 @@ class _Run:
         self.counter = Counter()
         self.virtual_seconds = 0.0
         self.proved = False
+        self._leases = LeaseLengths(self._fail)
 
     async def simulate(self) -> None:
         """The whole run.  Raises the failure."""
@@ -160,7 +160,7 @@ class _Run:
     def _machine(self) -> Callable[[], KeyedStore]:
         if self.plan.locks is None:
             return SlowStore if self.plan.workload.in_thread else KeyedStore
-        return self.plan.locks.factory(LeaseLengths(VirtualClock().now, self._fail))
+        return self.plan.locks.factory(self._leases)
 
     def _fail(self, check: str, problem: str) -> None:
         self._checker.fail(SimulationFailed(self.plan.seed, problem, check=check))
@@ -194,6 +194,7 @@ class _Run:
             note=lambda what: self.trace.note("sim", what),
             write_now=write_now.unpark_all,
         )
+        self._leases.watch(cluster, nemesis.injected)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(nemesis.run)
             with cluster.clock.move_on_after(plan.seconds):
