@@ -120,7 +120,7 @@ class CommitChecks:
         if self._last_result is not None:
             self._result_before = parts(self._last_result[1], "result")
         slot = self._life.slots[entry.index] if 0 < entry.index < len(self._life.slots) else ROOT
-        between = self._life.slots[self._life.last_received + 1 : entry.index]
+        between = self._not_received(before=entry.index)
         skipped = [each for each in between if each.kind is EntryKind.COMMAND]
         self._life.durable.refresh()
         committed = self._truth.committed
@@ -144,6 +144,9 @@ class CommitChecks:
         self.sessions.not_applied(between)
         self.sessions.before_apply(slot)
         self._check_command(slot, entry.command)
+
+    def _not_received(self, *, before: int) -> list[Slot]:
+        return self._life.slots[max(self._life.last_received, self._life.received_before) + 1 : before]
 
     def after_apply(self, entry: Committed[object], result: object) -> None:
         """The state machine has returned this result, or raised ``Rejected``."""
@@ -202,7 +205,7 @@ class CommitChecks:
                 f"(committed {self._state.commit_index}, durable {durable})",
                 seen=f"{index}",
             )
-        not_received = self._life.slots[self._life.last_received + 1 : index + 1]
+        not_received = self._not_received(before=index + 1)
         self.sessions.not_applied(not_received)
         missing = [each for each in not_received if each.kind is EntryKind.COMMAND]
         if missing:

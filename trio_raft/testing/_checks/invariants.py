@@ -179,10 +179,14 @@ class Invariants:
             observed.mark_replaced()
             before = None
         observed.durable_states.append(durable)
+        last = observed.life
         observed.life = life = ObservedLife(self._shared, observed, server, durable)
         life.note(f"life {life.number} begins: term {durable.term}, vote {durable.voted_for}, log {durable.slots[-1]}")
-        if node_id in self._machines:
-            life.last_received = max(life.last_received, self._machines[node_id].applied_index() or 0)
+        stored = self._machines[node_id].applied_index() if node_id in self._machines else None
+        if stored is not None:
+            life.last_received = max(life.last_received, stored)
+            if last is not None and before is not None:
+                life.received_before = max(last.received_before, last.last_received)
         check_recovered(life, before)
         self._checks[node_id] = attach(life)
 

@@ -151,6 +151,9 @@ class ObservedLife:
         """At the start of a life: the last index that its disk knows to be committed."""
         self.last_applied: int = server.state.last_applied
         """As the server says."""
+        self.received_before = 0
+        """A machine with its own storage got the commands up to here in earlier lives.  Those after its
+        ``applied_index`` stored nothing, so they may come again, or not."""
         self.last_received: int = self.last_applied
         """Index of the last command that the state machine received, or of the snapshot that it restored."""
         self.contact_given_up = -math.inf

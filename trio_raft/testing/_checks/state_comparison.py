@@ -12,9 +12,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from trio_raft._command_codec import CommandCodec
-from trio_raft._entry import LogIndex, Term, command_in
+from trio_raft._entry import EntryKind, LogIndex, Term, command_in, is_in_session
 from trio_raft._errors import Rejected, error_text
 from trio_raft._machine_types import command_type
+from trio_raft._server.expiry import expire_of
 from trio_raft.abc import Committed, SavedState, StateMachine
 from trio_raft.testing._checks.ground_truth import CapturedState, Slot
 from trio_raft.testing._checks.value_comparison import Parts, compare, fields, parts
@@ -150,12 +151,17 @@ class Replay:
 
     def _apply(self, slots: Sequence[Slot]) -> None:
         for slot in slots:
-            expire(self.machine, slot.time)
+            has_command = slot.kind is EntryKind.COMMAND or is_in_session(slot.record)
+            self._expire(slot.time, covered=self._committed[slot.index - 1] if has_command else slot)
             if slot.is_applied:
                 command = self._decode(command_in(slot.record))
                 with contextlib.suppress(Rejected):
                     self.machine.apply(Committed(LogIndex(slot.index), Term(slot.term), command, slot.time))
-                expire(self.machine, slot.time)
+                self._expire(slot.time, covered=slot)
+
+    def _expire(self, time: float, *, covered: Slot) -> None:
+        if self.machine.next_expiry() <= time:
+            expire_of(self.machine)(time, LogIndex(covered.index), Term(covered.term))
 
 
 def expire(machine: AnyMachine, time: float) -> None:

@@ -78,7 +78,13 @@ class Programs:
     """The programs beside all founding members."""
 
     def __init__(
-        self, cluster: Cluster[Any], machine: LockMachine, *, fail: Fail, count: Callable[[str], None]
+        self,
+        cluster: Cluster[Any],
+        machine: LockMachine,
+        *,
+        write_now: trio.lowlevel.ParkingLot,
+        fail: Fail,
+        count: Callable[[str], None],
     ) -> None:
         self.history = History(cluster.clock.now)
         """The operations on the register, for ``RegisterModel``."""
@@ -86,6 +92,7 @@ class Programs:
         self._clock = cluster.clock
         self._committed = cluster.invariants.truth.committed
         self._machine = machine
+        self._write_now = write_now
         self._fail = fail
         self._count = count
         self._numbers = itertools.count(1)
@@ -99,7 +106,7 @@ class Programs:
             self._acquire: 2.0,
             self._replace: 3.0,
             self._count_with_key: 1.0,
-            self._submit_in_order: 0.3,
+            self._submit_in_order: 2.0,
             self._read_changes: 0.5,
         }
         if self._machine.checks:
@@ -188,10 +195,13 @@ class Programs:
         return self._machine.stored and "certainly applied" in error.reason and (was_interrupted or disk_failed)
 
     async def _submit_in_order(self, node: Node[Any], random: Random) -> None:
+        """Submit a series when a fault, such as a transfer, asks for writes."""
+        await self._write_now.park()
+        clock, settings = self._cluster.clocks[node.node_id], self._cluster.settings
         tickets: list[Ticket[int]] = []
         for _ in range(SUBMITS):
+            await clock.sleep(random.uniform(0, 3) * (settings.link.typical + settings.disk.typical))
             tickets.append(await node.submit(Count()))
-            await self._cluster.members[node.node_id].clock.sleep(random.random() * self._cluster.settings.link.typical)
         counts: list[int] = []
         for ticket in tickets:
             with suppress(*NO_RESULT):

@@ -186,7 +186,11 @@ class _Run:
         if plan.late_workload is not None:
             clients.append(make_client("late", plan.late_workload))
         local_readers = [self._make_local_reader(cluster, member) for member in cluster.ids if plan.workload.local]
-        programs = [Programs(cluster, plan.locks, fail=self._fail, count=self.counter.add)] if plan.locks else []
+        programs = (
+            [Programs(cluster, plan.locks, write_now=write_now, fail=self._fail, count=self.counter.add)]
+            if plan.locks
+            else []
+        )
         nemesis = Nemesis(
             cluster,
             plan,
