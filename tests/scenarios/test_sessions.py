@@ -7,7 +7,7 @@ import trio
 
 import trio_raft
 from tests.support.cluster import Journal, SavedJournal, running_cluster
-from trio_raft import LeadershipLost, NoLeader, NotLeader, Rejected, SessionExpired
+from trio_raft import LeadershipLost, NoLeader, NotLeader, Rejected
 from trio_raft._entry import COMMAND_ID_BYTES, CommandId, EntryKind, in_session, record_size
 
 
@@ -77,11 +77,7 @@ async def test_session_with_a_machine_that_stores_its_state(autojump_clock: obje
             copy = in_session(CommandId(*session._id, 1), b"a")
             ticket = leader._server.submit_if_possible(copy, EntryKind.SESSION_COMMAND)
             assert ticket is not None
-            if snapshot:
-                assert await ticket.wait() == 1
-            else:
-                with pytest.raises(SessionExpired, match="its first copy was applied"):
-                    await ticket.wait()
+            assert await ticket.wait() == 1
         await cluster.converged()
         assert [machine.commands for machine in machines.values()] == [[b"a", b"b", b"c"]] * 3
 

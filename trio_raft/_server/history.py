@@ -70,9 +70,13 @@ class History:
         if place[0] >= self.expiries_after:
             self.expiries[place] = arguments
         if len(self.expiries) > MOST_EXPIRIES:
-            oldest = next(iter(self.expiries))
-            self.expiries_after = max(self.expiries_after, oldest[0])
-            del self.expiries[oldest]
+            self.forget_expiry(next(iter(self.expiries)))
+
+    def forget_expiry(self, place: ExpiryPlace) -> None:
+        """Drop an old expiry.  One that followed a command is also owed to a reader that resumes at that command."""
+        entry, followed_command = place
+        self.expiries_after = max(self.expiries_after, LogIndex(entry + followed_command))
+        self.expiries.pop(place, None)
 
     def note_restored(self, index: LogIndex, *, has_sessions: bool) -> None:
         """A snapshot takes the place of the entries up to this index."""

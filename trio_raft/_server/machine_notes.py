@@ -109,7 +109,7 @@ class MachineNotes:
         self._expiries[place] = arguments, changed_at
         if len(self._expiries) > MOST_EXPIRIES:
             oldest = next(iter(self._expiries))
-            self._history.expiries_after = max(self._history.expiries_after, oldest[0])
+            self._history.forget_expiry(oldest)
             del self._expiries[oldest]
 
     def _range(self) -> object:

@@ -7,6 +7,7 @@ House rule: a start that fails leaves the data on disk as it was.  Recovery remo
 unfinished files, and publishes an event about each.
 """
 
+import logging
 import math
 from collections.abc import Mapping
 from functools import partial
@@ -178,6 +179,11 @@ async def recover_notes(
         await run_blocking(Worker.JOURNAL, history.load)
     if machine.applied_index is None:
         return history, None
+    if type(stores.log).write_notes is vars(LogStore)["write_notes"]:
+        logging.getLogger("trio_raft").warning(
+            "%s defines no write_notes: a restart loses the results of command keys, and expire must store its index",
+            type(stores.log).__name__,
+        )
     notes = MachineNotes(Notes(stores.log, "machine", state.incarnation), server, history)
     affected_by = await run_blocking(Worker.JOURNAL, notes.load, machine.applied_index, machine.next_expiry)
     # Only committed entries reach the machine.

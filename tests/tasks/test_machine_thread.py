@@ -1,0 +1,132 @@
+"""A slow state machine on a real thread, with real files."""
+
+import contextvars
+import gc
+import math
+import sqlite3
+import threading
+from contextlib import closing
+
+import pytest
+import trio
+
+import trio_raft
+from tests.support.ports import held_ports
+from trio_raft import _threads
+from trio_raft._server.expiry import expire_of
+
+TENANT = contextvars.ContextVar("TENANT", default="")
+
+
+@pytest.fixture
+def config(tmp_path):
+    with held_ports() as [port]:
+        yield trio_raft.Config(
+            node_id="n1", cluster_id="c", members={"n1": f"127.0.0.1:{port}"}, data_directory=tmp_path / "n1"
+        )
+
+
+class Watched(trio_raft.StateMachine[int, int]):
+    runs_in_thread = True
+
+    def __init__(self):
+        self.calls, self.ends, self.index = set(), math.inf, 0
+
+    def note(self, name, result=None):
+        self.calls.add((name, threading.current_thread()))
+        return result
+
+    def applied_index(self):
+        return self.note("applied_index", self.index)
+
+    def apply(self, entry):
+        self.ends, self.index = 0, entry.index
+        return self.note("apply", entry.index)
+
+    def next_expiry(self):
+        return self.note("next_expiry", self.ends)
+
+    def expire(self, time):
+        self.ends = self.note("expire", math.inf)
+
+    def snapshot(self):
+        return self.note("snapshot", (self.note("chunk", bytes(700_000)) for _ in range(3)))
+
+    def restore(self, state):
+        assert len(b"".join(state)) == 2_100_000
+        self.note("restore")
+
+    def node_closed(self):
+        self.note("node_closed")
+
+
+def test_one_thread_for_life(config):
+    """Every call runs in one thread, across nodes and Trio runs, and that thread ends with the machine."""
+
+    async def use(machine):
+        machine.index = 0
+        async with trio_raft.open_node(config, machine) as node:
+            await node.propose(1)
+            await node.read(lambda machine: machine.note("read"))
+            await node.snapshot()
+
+    machine = Watched()
+    trio.run(use, machine)
+    trio.run(use, machine)
+    [thread] = {thread for _, thread in machine.calls}
+    assert thread is not threading.current_thread()
+    assert len(machine.calls) == 9
+    key = id(machine)
+    del machine
+    gc.collect()
+    assert key not in _threads._pinned
+
+
+async def test_thread_has_trios_context(config):
+    """Context variables and ``trio.from_thread`` work in the machine's thread."""
+    async with trio_raft.open_node(config, Watched()) as node:
+        TENANT.set("a")
+        assert await node.read(lambda _: trio.from_thread.run_sync(TENANT.get)) == "a"
+
+
+async def test_key_after_a_restart(config):
+    """The data directory keeps the result of a command that the machine has stored (C1)."""
+    machine = Watched()
+    async with trio_raft.open_node(config, machine) as node, node.session() as session:
+        key = await session.new_key()
+        first = await session.propose(1, key=key)
+    async with trio_raft.open_node(config, machine) as node, node.session() as session:
+        assert await session.propose(1, key=key) == first
+
+
+async def test_connection_of_another_thread(config):
+    """A connection from the program's thread still serves ``applied_index``; in ``apply``, the error gives advice."""
+
+    class Early(Watched):
+        def applied_index(self):
+            return db.execute("select 0").fetchone()[0]
+
+        def apply(self, entry):
+            return self.applied_index()
+
+    with (
+        closing(sqlite3.connect(":memory:")) as db,
+        pytest.raises(trio_raft.StateMachineError, match="not in __init__"),
+    ):
+        async with trio_raft.open_node(config, Early()) as node:
+            await node.propose(1)
+
+
+def test_signatures_of_expire():
+    """``expire`` gets the arguments that it names, and one that needs others is refused."""
+    machine, calls = Watched(), []
+    for machine.expire in (
+        lambda now, **more: calls.append((now, more)),
+        lambda time, term: calls.append((time, term)),
+        lambda time, index, /, *, term: calls.append((time, index, term)),
+    ):
+        expire_of(machine)(1.0, 2, 3)
+    assert calls == [(1.0, {}), (1.0, 3), (1.0, 2, 3)]
+    machine.expire = lambda time, position: None
+    with pytest.raises(trio_raft.ConfigurationError, match="position"):
+        expire_of(machine)
