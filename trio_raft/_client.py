@@ -23,10 +23,11 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 import attrs
 import trio
 
+from trio_raft._command_encoder import CommandEncoder
 from trio_raft._command_key import CommandKey
 from trio_raft._config import TLS, Config, Timeouts
 from trio_raft._configuration import Configuration
-from trio_raft._entry import LogIndex, Term
+from trio_raft._entry import COMMAND_ID_BYTES, LogIndex, Term
 from trio_raft._environment import Clock, Environment, random_id, refuse_simulated_time, sleep_until_due
 from trio_raft._errors import (
     ConfigurationError,
@@ -37,9 +38,10 @@ from trio_raft._errors import (
     leaves,
 )
 from trio_raft._event_hub import EventHub
-from trio_raft._messages import CLIENT, ClientAsks, ClientCall, ClientReply, Incarnation, Purpose, ServerId
+from trio_raft._messages import CLIENT, ClientAsks, ClientCall, ClientReply, Feature, Incarnation, Purpose, ServerId
 from trio_raft._node import own_transport
 from trio_raft._server.client_service import MOST_CLIENT_CALLS, CallCodecs
+from trio_raft._server.features import downgraded
 from trio_raft._server.leader_calls import decode_outcome
 from trio_raft._server.peers import Backoff
 from trio_raft._server.services import combined_error
@@ -60,6 +62,9 @@ AnswerT_co = TypeVar("AnswerT_co", covariant=True)
 MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
 MachineT_co = TypeVar("MachineT_co", covariant=True)
 
+LARGEST_COMMAND = 1 << 30
+"""Bytes.  The members apply their own limit, which a client does not know."""
+
 
 class Answers(Protocol[QuestionT_contra, AnswerT_co]):
     """A state machine that answers questions of this type."""
@@ -75,14 +80,17 @@ class Client(Generic[MachineT_co]):
     def __init__(self, members: "_Members", codecs: CallCodecs) -> None:
         self._members = members
         self._codecs = codecs
+        encoder = CommandEncoder(codecs.commands, members.clock, members.timeouts, most_bytes=LARGEST_COMMAND)
         self._session = Session[Any, Any](
             lambda data, _kind: members.submit_now(data, ClientAsks.COMMAND),
             lambda data, _kind: members.submit(data, ClientAsks.COMMAND),
-            codecs.commands.encode,
+            encoder.if_quick,
             members.clock,
             lifetime=SESSION_LIFETIME,
             pause=members.timeouts.retry_backoff,
             cluster_id=members.cluster_id,
+            encode_in_turn=encoder.in_turn,
+            result_problem=codecs.results.problem,
         )
 
     async def propose(
@@ -189,6 +197,8 @@ class _Link:
         """Where the members are, as this one says."""
         self.problem = ""
         """Why this member cannot serve the client; empty if it can.  Then the connection ends."""
+        self.old_member = None if channel.peer_features & Feature.EXACT_VALUES else channel.peer
+        """The member, if it cannot read the exact form."""
         self._channel = channel
         self._clock = clock
         self._timeouts = timeouts
@@ -314,6 +324,7 @@ class _Members:
         self._config = config
         self._transport = transport
         self._environment = environment
+        self._codecs = codecs
         self._decoders = {
             ClientAsks.COMMAND: codecs.results.decode,
             ClientAsks.QUESTION: codecs.answers.decode,
@@ -332,7 +343,13 @@ class _Members:
 
     def submit_now(self, data: bytes, asks: ClientAsks) -> Ticket[Any] | None:
         """Make a call.  None if there is no connection, or no room on it."""
-        return None if self._link is None else self._link.call(asks, data, self._decoders[asks])
+        if self._link is None:
+            return None
+        if member := self._link.old_member:
+            is_command = asks is ClientAsks.COMMAND
+            codec, start = (self._codecs.commands, COMMAND_ID_BYTES) if is_command else (self._codecs.questions, 0)
+            data = data[:start] + downgraded(codec, data[start:], [member])
+        return self._link.call(asks, data, self._decoders[asks])
 
     async def submit(self, data: bytes, asks: ClientAsks) -> Ticket[Any]:
         """Make a call as soon as possible.

@@ -16,6 +16,7 @@ Who has to act:
 """
 
 import re
+import types
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -506,15 +507,25 @@ def leaves(error: BaseException) -> list[BaseException]:
     return [leaf for inner in group.exceptions for leaf in leaves(inner)]
 
 
-def fields_of(error: BaseException) -> dict[str, Any]:
-    """The attributes of an error, also those in slots: attrs classes have slots."""
-    slots = [name for kind in type(error).__mro__ for name in kind.__dict__.get("__slots__", ())]
-    return {name: getattr(error, name) for name in slots if name[:2] != "__" and hasattr(error, name)} | error.__dict__
+def fields_of(instance: object) -> dict[str, Any]:
+    """The attributes of an error or another object, also those in slots: attrs classes have slots."""
+    fields: dict[str, Any] = {}
+    for kind in type(instance).__mro__:
+        if "__slots__" in vars(kind):
+            for name, slot in vars(kind).items():
+                if type(slot) is types.MemberDescriptorType:
+                    with suppress(AttributeError):
+                        fields[name] = slot.__get__(instance)
+    fields.update(getattr(instance, "__dict__", ()))
+    return fields
 
 
 def made_from(kind: type[ErrorT], args: Iterable[object], fields: Mapping[str, object]) -> ErrorT:
-    """An error with these attributes.  ``__init__`` is not called, because its parameters may differ from them."""
-    error = kind.__new__(kind, *args)
+    """An error with these attributes.  Its constructor is not called, because that may have other parameters."""
+    base: Any = kind
+    while base.__module__ != "builtins" or not isinstance(base.__new__, types.BuiltinFunctionType):
+        base = base.__base__
+    error: ErrorT = base.__new__(kind, *args)
     for name, value in fields.items():
         # The class may be frozen, or of another version, in which this is a property.
         with suppress(AttributeError):

@@ -1,9 +1,10 @@
 """The types of commands and results that a state machine declares."""
 
 import inspect
-from typing import Any, TypeVar, cast, get_args, get_origin
+from typing import Any, ForwardRef, TypeVar, cast, get_type_hints
 
 from trio_raft._errors import ConfigurationError
+from trio_raft._values.hints import Hint
 from trio_raft.abc import StateMachine
 
 Machine = StateMachine[Any, Any] | type[StateMachine[Any, Any]]
@@ -54,8 +55,35 @@ def declared_command_type(machine: Machine) -> Any:
 
 def _declared_types(machine: Machine) -> tuple[Any, ...]:
     """The types of commands and results in the machine's class statement; empty if it does not say them."""
-    for cls in (machine if isinstance(machine, type) else type(machine)).__mro__:
-        for base in cls.__dict__.get("__orig_bases__", ()):
-            if get_origin(base) is StateMachine and not isinstance(get_args(base)[0], TypeVar):
-                return get_args(base)
+    for base in _class_of(machine).bases():
+        if base.origin is StateMachine and base.arguments:
+            commands = base.arguments[0]
+            if not isinstance(commands.kind, TypeVar):
+                return tuple(map(_placed, base.arguments))
+            if commands.kind in dict(commands.variables):
+                # Earlier versions do not see these types, and take the results for JSON.
+                return _placed(commands.bound()), base.arguments[1]
     return ()
+
+
+def query_types(machine: Machine) -> tuple[Any, Any]:
+    """The types of the question and the answer of a machine's ``query``."""
+    owner = next(cls for cls in _class_of(machine).origin.__mro__ if "query" in vars(cls))
+    base = next(base for base in _class_of(machine).bases() if base.origin is owner)
+    try:
+        hints = get_type_hints(machine.query)
+    except NameError:
+        hints = dict(machine.query.__annotations__)  # They may name classes that are defined in a function.
+    answer = hints.pop("return", Any)
+    return _placed(base.inside(next(iter(hints.values()), Any))), _placed(base.inside(answer))
+
+
+def _class_of(machine: Machine) -> Hint:
+    is_instance = isinstance(machine, StateMachine)
+    return Hint(getattr(machine, "__orig_class__", type(machine)) if is_instance else machine)
+
+
+def _placed(hint: Hint) -> Any:
+    """The annotation, with its place if it has quotes or type variables."""
+    needs_place = isinstance(hint.kind, str | ForwardRef | TypeVar)
+    return hint if needs_place or any(isinstance(_placed(each), Hint) for each in hint.arguments) else hint.kind

@@ -100,6 +100,9 @@ class Feature(enum.IntFlag):
     COMPACT_HEADERS = 2
     """AppendEntries and its success reply with a header of fixed layout (``_transport/codec.py``)."""
 
+    EXACT_VALUES = 4
+    """Commands, queries and results in the exact form (``_command_codec.py``), and errors in several CommandsReply."""
+
 
 # ---------------------------------------------------------------------------------------------- handshake
 
@@ -462,7 +465,7 @@ class CommandsReply:
     ever will be."""
     error: bytes = b""
     """An encoded error for their callers.  Empty if there is none: if the commands were not appended, the server no
-    longer leads."""
+    longer leads.  If ``count`` is 0: a chunk of a long error, which the next reply continues."""
 
 
 @attrs.frozen

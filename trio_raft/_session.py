@@ -52,18 +52,23 @@ class Session(Generic[CommandT, ResultT]):
         self,
         submit_now: SubmitNow,
         submit: Submit,
-        encode: Callable[[CommandT], bytes],
+        encode: Callable[[CommandT], bytes | None],
         clock: Clock,
         *,
         lifetime: int,
         pause: float,
         cluster_id: str,
+        encode_in_turn: Callable[[CommandT], Awaitable[bytes]] | None = None,
+        result_problem: str = "",
     ) -> None:
+        """``encode`` may leave a command to ``encode_in_turn``.  ``result_problem``: ``OutcomeCodec.problem``."""
         _check_lifetime(lifetime)
         self._cluster_id = cluster_id
         self._submit_now = submit_now
         self._submit = submit
         self._encode = encode
+        self._encode_in_turn = cast("Callable[[CommandT], Awaitable[bytes]]", encode_in_turn)
+        self._result_problem = result_problem
         self._clock = clock
         self._lifetime = lifetime
         self._pause = pause
@@ -110,11 +115,15 @@ class Session(Generic[CommandT, ResultT]):
           applied.  Or a member runs an earlier version of this package, which knows no sessions.  Or the key has
           expired, was released, was used for another command, or a later key was used.
         * ValueError: the key belongs to another cluster.
-        * TypeError: the command was applied, but its result does not have the declared type.
+        * TypeError: the declared type of results cannot be encoded, so nothing was proposed.  Or, if the text says so,
+          the command was applied, but its result does not have the declared type.
 
         Cancelled: if the command is not in the log yet, it never will be.  Otherwise it may still be applied, once.
         """
-        data = self._encode(command)
+        if self._result_problem:
+            raise TypeError(self._result_problem)
+        if (data := self._encode(command)) is None:
+            data = await self._encode_in_turn(command)
         await trio.lowlevel.checkpoint_if_cancelled()
         if key is not None:
             return await self._repeat(self._session_of(key), key.number, data, None, has_key=True)

@@ -544,11 +544,6 @@ class _Plain:
     pass
 
 
-@attrs.frozen
-class _Recursive:
-    inner: "_Recursive | None"
-
-
 def _another_add() -> type:
     @attrs.frozen
     class Add:
@@ -562,11 +557,8 @@ def _another_add() -> type:
     [
         list,
         dict,
-        set[int],
         complex,
         _Plain,
-        datetime.date,
-        _Recursive,
         dict[float, int],
         dict[tuple[int, ...], int],
         Any | None,

@@ -274,11 +274,13 @@ def test_rejection_of_an_attrs_class(copy: Any) -> None:
 
 
 def test_rejection_with_a_field_that_is_no_plain_data() -> None:
-    """A rejection that cannot be encoded comes back as ``Rejected`` with its text."""
+    """A field that cannot be encoded comes back as text; the class and the other fields stay."""
     codec = OutcomeCodec[int](int)
     with pytest.raises(Rejected, match="n1 has it") as caught:
         codec.decode(codec.encode_rejection(Taken("n1", until=object())))  # type: ignore[arg-type]
-    assert type(caught.value) is Rejected
+    assert type(caught.value) is Taken
+    assert caught.value.holder == "n1"
+    assert str(caught.value.until).startswith("<object object")
 
 
 def test_result_of_another_type_than_declared() -> None:

@@ -11,12 +11,13 @@ connection.
 """
 
 from collections.abc import Callable
-from typing import Any, Literal, Protocol, get_type_hints
+from typing import Any, Literal, Protocol
 
 import attrs
 import trio
 
 from trio_raft._command_codec import CommandCodec
+from trio_raft._command_encoder import QUICK_BYTES, Turns
 from trio_raft._entry import EntryKind, split_session_command
 from trio_raft._errors import (
     IncarnationRefused,
@@ -28,8 +29,8 @@ from trio_raft._errors import (
     StorageFull,
     error_text,
 )
-from trio_raft._machine_types import Machine, declared_command_type, result_type
-from trio_raft._messages import ClientAsks, ClientCall, ClientReply
+from trio_raft._machine_types import Machine, declared_command_type, query_types, result_type
+from trio_raft._messages import ClientAsks, ClientCall, ClientReply, Feature
 from trio_raft._outcome_codec import OutcomeCodec
 from trio_raft._server.forwarding import submit, wait_until_current
 from trio_raft._server.leader_calls import encode_error
@@ -64,12 +65,11 @@ class CallCodecs:
     @classmethod
     def of(cls, machine: Machine) -> "CallCodecs":
         """Raises ConfigurationError if the machine does not declare its commands, and TypeError for unknown types."""
-        hints = get_type_hints(machine.query)
-        answer = hints.pop("return", Any)
+        question, answer = query_types(machine)
         return cls(
             CommandCodec(declared_command_type(machine)),
             OutcomeCodec(result_type(machine)),
-            CommandCodec(next(iter(hints.values()), Any)),
+            CommandCodec(question),
             OutcomeCodec(answer, subject="the answer"),
         )
 
@@ -81,6 +81,7 @@ class ClientService:
         self._server = server
         self._codecs = codecs
         self._read = read
+        self._turns = Turns(server.environment.clock, server.config.timeouts, server.note_blocked)
 
     async def serve(self, channel: Channel) -> None:
         """Serve one client until its connection ends."""
@@ -110,6 +111,9 @@ class ClientService:
             problem = error
         async with load.replying:
             reply = self._failure(problem, ticket) if problem is not None else await self._reply(call, ticket)
+            if not reply.failed and not channel.peer_features & Feature.EXACT_VALUES.value:
+                codec = self._codecs.answers if ticket is None else self._codecs.results
+                reply = attrs.evolve(reply, data=codec.for_old_client(reply.data))
             await channel.send(reply, request_id=request_id)
         load.calls -= 1
         load.size -= len(call.data)
@@ -120,7 +124,14 @@ class ClientService:
         if len(command) > self._server.config.limits.max_command_bytes:
             raise ValueError(f"the command has {len(command)} bytes, more than limits.max_command_bytes")
         if command_id.sequence:
-            self._codecs.commands.decode(command)  # Raises ValueError for what ``apply`` could not handle.
+            if self._codecs.results.problem:
+                raise TypeError(self._codecs.results.problem)
+            # Decoding raises ValueError for what ``apply`` could not handle.
+            codec = self._codecs.commands
+            if len(command) <= QUICK_BYTES or codec.is_identity:
+                codec.decode(command)
+            else:
+                await self._turns.run(codec.decode, command)
         return await submit(self._server, data, EntryKind.SESSION_COMMAND)
 
     async def _reply(self, call: ClientCall, ticket: Ticket[Any] | None) -> ClientReply:

@@ -141,16 +141,17 @@ def encode_error(error: Exception, *, longest: float = math.inf) -> bytes:
     If these are more than ``longest``, or if its text cannot be encoded, those of the same error with a part of the
     text.  It must stay the same: after a ValueError, the caller may propose the command again.
     """
+    if isinstance(error, Rejected):
+        rejection = _REJECTIONS.encode_rejection(error, longest=longest - 100)  # Leaves room for the Failure.
+        return _RESULTS.encode(Failure("Rejected", "", rejection=rejection))
     with suppress(Exception):
         encoded = _encode_whole_error(error, str)
         if len(encoded) <= longest:
             return encoded
-    return _encode_whole_error(Rejected(_short(error)) if isinstance(error, Rejected) else error, _short)
+    return _encode_whole_error(error, _short)
 
 
 def _encode_whole_error(error: Exception, shown: Callable[[object], str]) -> bytes:
-    if isinstance(error, Rejected):
-        return _RESULTS.encode(Failure("Rejected", "", rejection=_REJECTIONS.encode_rejection(error)))
     if type(error) not in _ERRORS.values():
         return _RESULTS.encode(Failure("ValueError", shown(f"the leader refused the command: {error_text(error)}")))
     fields = {name: value if _is_number(value) else shown(value) for name, value in fields_of(error).items()}

@@ -26,6 +26,7 @@ from typing import Any
 import attrs
 import trio
 
+from trio_raft._command_encoder import QUICK_BYTES
 from trio_raft._config import Config
 from trio_raft._configuration import Configuration, encode_configuration
 from trio_raft._entry import Entry, EntryKind, LogIndex, LogPosition, Term, make_entry, seconds_of
@@ -74,6 +75,7 @@ from trio_raft._server.addresses import AddressBook
 from trio_raft._server.change_lot import ChangeLot
 from trio_raft._server.command_check import CommandCheck
 from trio_raft._server.election_timer import LATE_HEARTBEATS, ElectionTimer
+from trio_raft._server.features import MemberFeatures
 from trio_raft._server.follower import LONGEST_STALL, Follower, new_follower
 from trio_raft._server.journal import Journal
 from trio_raft._server.leader_link import LeaderLinks
@@ -173,6 +175,10 @@ class Server:
         self.election_timer = ElectionTimer(environment, config.timeouts, restarted=bootstrap.done)
         self._patient_until = -math.inf
         """Until then the silence of another server may come from a slow call (``excused_until``)."""
+        self._rests_until = -math.inf
+        """A heartbeat interval after the last slow call."""
+        self._check_was_slow = False
+        """Did the last command take long to decode for ``check``?  Then the next one may, too."""
         self.role_scope: trio.CancelScope | None = None
         """Scope of the task of the current role."""
         self.leadership: Leadership | None = None
@@ -182,6 +188,7 @@ class Server:
         self.log_clock = LogClock(config.node_id, environment.clock, trusted_for=config.timeouts.heartbeat_timeout)
         self._timer = environment.clock.now_for_leases
         self.sessions = Sessions()
+        self.features = MemberFeatures(config.node_id)
 
         self.apply_lot = trio.lowlevel.ParkingLot()
         """Where the apply task waits while there is nothing to apply."""
@@ -401,10 +408,27 @@ class Server:
         """Must new commands wait?  If they are checked, also until everything is applied that was inherited."""
         return (
             leadership.pending_bytes >= leadership.most_pending_bytes
-            or (self.command_check is not None and self.state.last_applied < leadership.no_op_index)
+            or (self.command_check is not None and self._checks_wait(leadership))
             # The comparison saves a call for nearly every command.
             or (self._timer() >= leadership.time_ends and not self.knows_log_time(leadership))
         )
+
+    def _checks_wait(self, leadership: Leadership) -> bool:
+        if self.state.last_applied < leadership.no_op_index:
+            return True
+        # Slow calls must not add up (K1).  The reply to a later heartbeat admits the commands.
+        return self._check_was_slow and self.environment.clock.now() < self._rests_until and not self.is_alone
+
+    def _check(self, check: CommandCheck, data: bytes, kind: EntryKind) -> None:
+        stopwatch = self.environment.clock.stopwatch
+        began = stopwatch()
+        try:
+            check.run(data, kind, self.state, self.sessions)
+        finally:
+            seconds = stopwatch() - began
+            self._check_was_slow = len(data) > QUICK_BYTES and seconds > self.config.timeouts.loop_blocked_threshold
+            if self._check_was_slow:
+                self.note_blocked("check of a large command", seconds)
 
     def _submit(
         self, leadership: Leadership, data: bytes, kind: EntryKind, waited: WaitingCommand | None = None
@@ -414,7 +438,7 @@ class Server:
             raise SessionExpired("a member knows no sessions, because its version of trio_raft is too old")
         if self.command_check is not None:
             try:
-                self.command_check.run(data, kind, self.state, self.sessions)
+                self._check(self.command_check, data, kind)
             except Exception:
                 if self._may_refuse(leadership, waited):
                     raise
@@ -422,6 +446,8 @@ class Server:
                     waited.was_refused = True
                 leadership.begin_round()
                 return None
+        if not self.features.codec.is_identity:
+            data = self.features.readable(leadership.followers, data, kind)
         entry = self._append(leadership, kind, data)
         leadership.pending_bytes += len(entry.record)
         ticket: Ticket[Any] = Ticket(entry.index, entry.term)
@@ -808,6 +834,7 @@ class Server:
         timeouts = self.config.timeouts
         lasts = 2 * min(seconds, timeouts.heartbeat_timeout) + LATE_HEARTBEATS * timeouts.heartbeat_interval
         self._patient_until = max(self._patient_until, self.environment.clock.now() + lasts)
+        self._rests_until = self.environment.clock.now() + timeouts.heartbeat_interval
         self.events.publish(LoopBlocked(call, seconds))
 
     def excused_until(self, silent_since: float) -> float:

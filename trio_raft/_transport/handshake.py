@@ -67,7 +67,7 @@ from trio_raft._transport.identity import why_not_proven
 LOWEST_VERSION = 1
 """The oldest protocol version that this server knows; the newest is ``PROTOCOL_VERSION``."""
 
-FEATURES = int(Feature.LOG_TIME | Feature.COMPACT_HEADERS)
+FEATURES = int(Feature.LOG_TIME | Feature.COMPACT_HEADERS | Feature.EXACT_VALUES)
 """What this version can read."""
 
 _KINDS = tuple(sorted(int(kind) for kind in ENTRY_KINDS))

@@ -1,0 +1,264 @@
+"""Commands, results and rejections come back as they were, however their classes are declared."""
+
+import dataclasses
+import datetime
+import enum
+import functools
+import random
+import re
+import uuid
+from decimal import Decimal
+from typing import Any, Literal, NotRequired, TypedDict, TypeVar
+
+import attrs
+import msgpack
+import pydantic
+import pytest
+
+from tests.support.generated_types import Colour, Rights, Tree, draw_record
+from trio_raft import Rejected, StateMachine, Timeouts
+from trio_raft._command_codec import EXACT, CommandCodec
+from trio_raft._command_encoder import CommandEncoder
+from trio_raft._machine_types import declared_command_type, query_types, result_type
+from trio_raft._outcome_codec import OutcomeCodec
+from trio_raft._server.leader_calls import decode_outcome, encode_error
+
+T = TypeVar("T")
+
+
+def round_trip(value, kind=None):
+    return CommandCodec(kind or type(value)).decode(CommandCodec(kind or type(value)).encode(value))
+
+
+@pytest.mark.parametrize("seed", range(100))
+def test_generated_classes(seed):
+    """Random values of random classes come back with the same values and types, as commands and as results (W5)."""
+    kind, make = draw_record(random.Random(seed), 3)
+    for codec in (CommandCodec(kind), OutcomeCodec(kind)):
+        for value in (make(), make(), make()):
+            assert repr(codec.decode(codec.encode(value))) == repr(value)
+
+
+@attrs.frozen(cache_hash=True)
+class Pay:
+    cents: int = attrs.field(converter=lambda euros: round(euros * 100))
+
+
+@dataclasses.dataclass
+class Salted:
+    text: str
+    salt: dataclasses.InitVar[str]
+
+    def __post_init__(self, salt):
+        self.text += salt
+        self.ids = (uuid.uuid4(), {1})
+
+
+@dataclasses.dataclass
+class Doubled:
+    number: int
+
+    def __init__(self, number):
+        self.number = 2 * number
+
+
+@dataclasses.dataclass
+class Search:
+    text: str
+    pattern: re.Pattern = dataclasses.field(init=False)
+
+    def __post_init__(self):
+        self.pattern = re.compile(self.text)
+
+
+class Order(pydantic.BaseModel, extra="allow"):
+    cents: int = pydantic.Field(alias="euros")
+    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
+    parts: "list[Order]" = []
+    _secret: uuid.UUID = pydantic.PrivateAttr(default_factory=uuid.uuid4)
+
+    @pydantic.field_validator("cents")
+    @classmethod
+    def convert(cls, euros):
+        return euros * 100
+
+
+@pytest.mark.parametrize(
+    "value", [Salted("a", "b"), Doubled(2), Search("a+"), Order(euros=1, more=[1]), pydantic.RootModel[list[int]]([1])]
+)
+def test_constructor_changes_nothing(value):
+    """All attributes arrive, also those that are no fields (W5)."""
+    back = round_trip(value)
+    assert (back, vars(back)) == (value, vars(value))
+
+
+def test_cached_hash():
+    """A class that caches its hash can be in a set."""
+    assert round_trip({Pay(1)}, set[Pay]) == {Pay(1)}
+
+
+def test_attribute_that_cannot_be_sent_or_made_again():
+    """The caller gets an error that names the attribute (W5)."""
+    search = Search("a")
+    search.pattern = re.compile("b")
+    with pytest.raises(TypeError, match=r"Search\.pattern"):
+        round_trip(search)
+
+
+def test_entries_of_earlier_versions():
+    """They pass through the constructor as they always did, and their combined flags can be read."""
+    assert CommandCodec(Pay).decode(msgpack.packb(["Pay", {"cents": 150}])).cents == 15000
+    assert CommandCodec(Rights).decode(msgpack.packb(3)) == Rights.READ | Rights.WRITE
+
+
+def test_field_added_with_a_factory():
+    """An entry in the exact form gets the default, unless servers would get different ones."""
+    data = CommandCodec(Pay).encode(Pay(1))
+
+    def later(kind, factory):
+        fields = {"cents": attrs.field(type=int), "new": attrs.field(type=kind, factory=factory)}
+        return CommandCodec(attrs.make_class("Pay", fields))
+
+    assert attrs.astuple(later(list[int], list).decode(data)) == (100, [])
+    with pytest.raises(ValueError, match="constant default"):
+        later(uuid.UUID, uuid.uuid4).decode(data)
+
+
+def test_enum_member_that_is_not_declared():
+    """A member that ``_missing_`` invents is refused at the caller (W5)."""
+
+    class Open(enum.Enum):
+        KNOWN = 1
+
+        @classmethod
+        def _missing_(cls, value):
+            member = object.__new__(cls)
+            member._name_, member._value_ = "OTHER", value
+            return member
+
+    with pytest.raises(ValueError, match="not a declared member"):
+        CommandCodec(Open).encode(Open(2))
+
+
+@pytest.mark.parametrize("depth", [80, 2000])
+def test_depth_is_bounded(depth):
+    """A value of a recursive type is refused if a server might lack the stack for it (W5)."""
+
+    def chain(length):
+        return functools.reduce(lambda tree, item: Tree(item, [tree]), range(length), Tree(0, []))
+
+    assert round_trip(chain(70), Tree[int]) == chain(70)
+    with pytest.raises(ValueError, match="levels"):
+        CommandCodec(Tree[int]).encode(chain(depth))
+
+
+class Get(TypedDict):
+    op: Literal["get"]
+    since: "NotRequired[datetime.date]"
+
+
+class Drop(TypedDict):
+    op: Literal["drop"]
+
+
+def test_union_of_typed_dicts():
+    """The member is chosen by keys and literals."""
+    for value in ({"op": "get"}, {"since": datetime.date.min, "op": "get"}, {"op": "drop"}):
+        assert round_trip(value, Get | Drop) == value
+    with pytest.raises(ValueError, match=r"Drop\.op"):
+        round_trip({"op": "put"}, Get | Drop)
+
+
+def test_generic_machine_with_local_classes():
+    """Type variables and quoted names are resolved through base classes, also inside a function."""
+
+    @dataclasses.dataclass
+    class Leaf(Tree[Decimal]):
+        other: "Leaf | None" = None
+
+    class Base(StateMachine[T, list[T]]):
+        def query(self, question: T) -> "tuple[Leaf]": ...
+
+    class Machine(Base["Leaf"]): ...
+
+    leaf = Leaf(Decimal(1), [], Leaf(Decimal(2), []))
+    kinds = declared_command_type(Machine), result_type(Machine), *query_types(Machine)
+    for kind, value in zip(kinds, (leaf, [leaf], leaf, (leaf,)), strict=True):
+        assert round_trip(value, kind) == value
+
+
+@pytest.mark.parametrize(("kind", "result"), [(Get | None, {"op": "get"}), (dict, {"a": 1}), (complex | None, None)])
+def test_result_that_travelled_as_json(kind, result):
+    """It keeps the bytes that earlier versions store and expect."""
+    codec = OutcomeCodec(kind)
+    assert (codec.problem, codec.encode(result)) == ("", b"\0" + msgpack.packb(result))
+    assert codec.decode(codec.encode(result)) == result
+
+
+def test_result_for_earlier_versions():
+    """Old clients and members get the form that they can read."""
+    codec, basic = OutcomeCodec(Pay), b"\0" + msgpack.packb(["Pay", {"cents": 0}])
+    assert codec.encode(Pay(0)).startswith(b"\0" + EXACT)
+    assert codec.for_old_client(codec.encode(Pay(0))) == basic
+    assert OutcomeCodec(Pay, has_old_readers=lambda: True).encode(Pay(0)) == basic
+
+
+class Custom(Rejected):
+    __slots__ = ("__value",)
+
+    def __new__(cls, *, value):
+        return super().__new__(cls, value)
+
+    def __init__(self, *, value):
+        super().__init__("no", 1)
+        self.__value = value
+
+    value = property(lambda self: self.__value)
+
+
+@attrs.frozen
+class Held(Rejected):
+    value: Any
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Late(Rejected):
+    value: Any
+
+
+Twin = attrs.make_class("Held", ["value"], bases=(Rejected,))
+Twin.__module__ = "elsewhere"
+
+
+@pytest.mark.parametrize("kind", [Custom, Held, Late, Twin])
+@pytest.mark.parametrize("value", [1, (b"x", {Decimal(1): {Colour.RED}}), [Pay(1), Rights(3), Order(euros=1)]])
+def test_rejection(kind, value):
+    """A rejection keeps its class, arguments and fields."""
+    error = kind(value=value)
+    back = decode_outcome(encode_error(error))
+    assert (type(back), back.args, back.value) == (kind, error.args, value)
+
+
+def test_rejection_beyond_the_limit():
+    """Only its large values are cut."""
+    error = Held("x" * 100_000)
+    object.__setattr__(error, "token", (1, 2))
+    data = encode_error(error, longest=10_000)
+    back = decode_outcome(data)
+    assert len(data) <= 10_000
+    assert (type(back), back.token, back.value) == (Held, (1, 2), "x" * 1000 + "…")
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Any, functools.reduce(lambda inner, _: [inner, inner], range(90), [])),
+        (list[list[list[int]]], [[[0] * 5000] * 5000] * 5000),
+        (list[str], ["x" * 100_000] * 5000),
+        (dict[int, bytes], dict.fromkeys(range(1000), bytes(100_000))),
+    ],
+)
+def test_oversized_command(kind, value):
+    """Encoding stops at the limit, however large the whole would be (K1)."""
+    with pytest.raises(ValueError, match=r"at least \d+ bytes, more than limits.max_command_bytes"):
+        CommandEncoder(CommandCodec(kind), None, Timeouts(), most_bytes=20_000).at_once(value)

@@ -1,0 +1,85 @@
+"""What the members can read, during and after a rolling upgrade.
+
+Each member tells its ``Feature`` bits in every handshake.  For a member that is down, a server goes by what it has
+heard last, also before its own restart, and otherwise by what the log proves.
+
+House rule: nothing enters the log that a member would read differently, or not at all.
+"""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from trio_raft._command_codec import EXACT, CommandCodec
+from trio_raft._entry import COMMAND_ID_BYTES, EntryKind
+from trio_raft._environment import Environment, Worker
+from trio_raft._errors import StorageError, StorageFull
+from trio_raft._messages import Feature, ServerId
+from trio_raft._server.notes import Notes
+from trio_raft._transport.handshake import FEATURES
+
+_COMMAND = EntryKind.COMMAND
+
+_OTHERS = ServerId("")
+"""Stands for the members that this server has never met."""
+
+MOST_KEPT = 256
+"""Members, present and former, whose features outlast a restart."""
+
+
+class MemberFeatures:
+    """The features of the members, as this server knows them."""
+
+    def __init__(self, own_id: ServerId) -> None:
+        self.codec = CommandCodec[Any](bytes)
+        """The one that decodes the log."""
+        self._told = {own_id: FEATURES}
+
+    def use(self, codec: CommandCodec[Any]) -> None:
+        """This codec decodes the log."""
+        self.codec = codec
+        # A leader wrote the exact form only when all members could read it.
+        codec.note_exact_entry = partial(self._told.setdefault, _OTHERS, Feature.EXACT_VALUES.value)
+
+    def note(self, member: ServerId, features: int) -> None:
+        """A member told in a handshake what it can read."""
+        self._told[member] = features
+
+    def lacking(self, feature: Feature, members: Iterable[ServerId]) -> list[ServerId]:
+        """Those of these members that are not known to have the feature."""
+        assumed, bit = self._told.get(_OTHERS, 0), feature.value
+        return [member for member in members if not self._told.get(member, assumed) & bit]
+
+    async def keep(self, notes: Notes, environment: Environment, interval: float) -> None:
+        """Load what was known before the start, and save changes until cancelled."""
+        saved: dict[ServerId, int] = {}
+        # Without the notes, this server only refuses some commands while a member is down.
+        with suppress(StorageError):
+            saved = dict(await environment.run_blocking(Worker.READ, notes.read))
+        self._told.update(saved | self._told)
+        while True:
+            # It looks from time to time, because entries may be decoded in a thread, which cannot wake it.
+            await environment.clock.sleep(interval)
+            if (told := self._told.copy()) != saved:
+                with suppress(StorageError, StorageFull):
+                    await environment.run_blocking(Worker.READ, notes.replace, list(told.items())[-MOST_KEPT:])
+                    saved = told
+
+    def readable(self, members: Iterable[ServerId], data: bytes, kind: EntryKind) -> bytes:
+        """The data of an entry in a form that means the same to all these members.  Raises ValueError."""
+        start = 0 if kind is _COMMAND else COMMAND_ID_BYTES
+        if data[start : start + 4] == EXACT and (old := self.lacking(Feature.EXACT_VALUES, members)):
+            return data[:start] + downgraded(self.codec, data[start:], old)
+        return data
+
+
+def downgraded(codec: CommandCodec[Any], data: bytes, readers: Iterable[str]) -> bytes:
+    """A command or query for members without ``Feature.EXACT_VALUES``.  Raises ValueError."""
+    basic = codec.downgrade(data)
+    if basic is None:
+        raise ValueError(
+            f"an earlier version of trio_raft would read this value differently, because it combines flags or its "
+            f"constructor changes it. First start {', '.join(sorted(readers))} with this version"
+        )
+    return basic

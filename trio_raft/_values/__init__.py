@@ -1,0 +1,9 @@
+"""The program's values as plain data that msgpack can encode, and back.
+
+* ``hints.py``: what an annotation means.
+* ``classes.py``: the fields of a class, and instances without their constructor.
+* ``plain.py``: primitives, scalars and JSON, and the budget that bounds the work.
+* ``containers.py``, ``records.py``: collections and unions, and classes with fields.
+* ``shapes.py``: puts these together for a declared type.
+* ``untyped.py``: values without a declared type.
+"""

@@ -1,0 +1,202 @@
+"""Records: attrs classes, dataclasses, named tuples and pydantic models.  Their fields, and their instances' state."""
+
+import dataclasses
+import functools
+import sys
+import types
+import weakref
+from collections.abc import Callable
+from typing import Any, cast
+
+import attrs
+
+from trio_raft._errors import fields_of
+
+_HASH_CACHE = "_attrs_cached_hash"
+_classes: "weakref.WeakValueDictionary[tuple[str, str], type]" = weakref.WeakValueDictionary()
+
+
+@attrs.frozen
+class Field:
+    """One field of a record."""
+
+    name: str
+    kind: Any
+    parameter: str | None
+    """Its name in the constructor, if that takes it."""
+    default: Callable[[dict[str, Any]], Any] | None
+    """Makes its default value, given the other fields."""
+
+
+def type_of(value: object) -> Any:
+    """``type``, for values of which type checkers know nothing."""
+    return type(value)
+
+
+def is_model(kind: Any) -> bool:
+    """Is this a pydantic model?  A program that has one has imported pydantic."""
+    return "pydantic" in sys.modules and hasattr(kind, "model_construct") and hasattr(kind, "__pydantic_private__")
+
+
+def is_named_tuple(kind: Any) -> bool:
+    """Is this class a named tuple?"""
+    return hasattr(kind, "_fields") and issubclass(kind, tuple)
+
+
+def is_typed_dict(kind: Any) -> bool:
+    """Is this a TypedDict, of typing or typing_extensions?"""
+    return hasattr(kind, "__required_keys__")
+
+
+def is_record(kind: Any) -> bool:
+    """Is this a class whose fields ``declared_fields`` knows?"""
+    return isinstance(kind, type) and (
+        attrs.has(kind) or dataclasses.is_dataclass(kind) or is_named_tuple(kind) or is_model(kind)
+    )
+
+
+def declared_fields(kind: Any) -> list[Field]:
+    """The fields of a record, in their order."""
+    if hasattr(kind, "__attrs_attrs__"):
+        return [_attrs_field(kind, field) for field in attrs.fields(kind)]
+    if is_model(kind):
+        return [_model_field(name, field) for name, field in kind.model_fields.items()]
+    if is_named_tuple(kind):
+        hints = next(base for base in kind.__mro__ if "_fields" in vars(base)).__annotations__
+        defaults = {name: _constant(value) for name, value in kind._field_defaults.items()}
+        return [Field(name, hints.get(name, Any), name, defaults.get(name)) for name in kind._fields]
+    return [_dataclass_field(field) for field in dataclasses.fields(kind)]
+
+
+def _constant(value: Any) -> Callable[[dict[str, Any]], Any]:
+    return lambda _: value
+
+
+def _attrs_field(kind: Any, field: Any) -> Field:
+    if field.type is None:
+        raise TypeError(f"{kind.__name__}.{field.name} needs a type annotation, for example {field.name}: int")
+
+    def default(others: dict[str, Any]) -> Any:
+        value, convert, instance = field.default, field.converter, restorer(kind)(others)
+        if isinstance(value, cast("Any", attrs.Factory)):
+            value = value.factory(instance) if value.takes_self else value.factory()
+        if hasattr(convert, "takes_field"):
+            return convert.converter(value, *[instance] * convert.takes_self, *[field] * convert.takes_field)
+        return value if convert is None else convert(value)
+
+    parameter = field.alias if field.init else None
+    return Field(field.name, field.type, parameter, None if field.default is attrs.NOTHING else default)
+
+
+def _dataclass_field(field: Any) -> Field:
+    def default(_: dict[str, Any]) -> Any:
+        return field.default_factory() if field.default is dataclasses.MISSING else field.default
+
+    is_required = field.default is field.default_factory is dataclasses.MISSING
+    return Field(field.name, field.type, field.name if field.init else None, None if is_required else default)
+
+
+def _model_field(name: str, field: Any) -> Field:
+    def default(others: dict[str, Any]) -> Any:
+        return field.get_default(call_default_factory=True, validated_data=others)
+
+    return Field(name, field.annotation, name, None if field.is_required() else default)
+
+
+def only_stores(kind: Any) -> bool:
+    """Does the constructor of this attrs class or dataclass store all fields, and run no code of the program?"""
+    code, fields = getattr(kind.__init__, "__code__", None), declared_fields(kind)
+    if code is None or not (code.co_filename.startswith("<attrs gen") or code.co_qualname.startswith("__create_fn__")):
+        return False
+    setter = getattr(kind.__setattr__, "__code__", None)
+    descriptors = [vars(base).get(field.name) for base in kind.__mro__ for field in fields]
+    return (
+        set(code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount]) == {field.parameter for field in fields}
+        and kind.__new__ is object.__new__
+        and type_of(kind).__call__ is type.__call__
+        and not any(hasattr(kind, hook) for hook in ("__post_init__", "__attrs_pre_init__", "__attrs_post_init__"))
+        and not any(field.converter or field.validator for field in getattr(kind, "__attrs_attrs__", ()))
+        and not any(hasattr(each, "__set__") and type(each) is not types.MemberDescriptorType for each in descriptors)
+        and (setter is None or setter.co_qualname.startswith(("__create_fn__", "_frozen_", "_ClassBuilder")))
+    )
+
+
+def state_of(record: Any) -> dict[str, Any]:
+    """All attributes of a record, except for caches."""
+    kind = type_of(record)
+    if is_named_tuple(kind):
+        return dict(zip(kind._fields, record, strict=True))
+    state = fields_of(record)
+    for name in _caches(kind):
+        state.pop(name, None)
+    return state
+
+
+@functools.lru_cache(1024)
+def _caches(kind: type) -> list[str]:
+    members = [member for base in kind.__mro__ for member in vars(base).items()]
+    return [_HASH_CACHE, "__orig_class__", *(name for name, each in members if type(each) is functools.cached_property)]
+
+
+def restorer(kind: Any) -> Callable[[dict[str, Any]], Any]:
+    """The function that makes a record from its state.  It runs no code of the program."""
+    if is_named_tuple(kind):
+        return lambda state: cast("Any", tuple).__new__(kind, [state[name] for name in kind._fields])
+    new = next(base.__new__ for base in kind.__mro__ if isinstance(base.__new__, types.BuiltinFunctionType))
+    members = {name: each for base in reversed(kind.__mro__) for name, each in vars(base).items()}
+    slots = {name: each.__set__ for name, each in members.items() if type(each) is types.MemberDescriptorType}
+    caches_hash = hasattr(kind.__hash__, "__code__") and _HASH_CACHE in kind.__hash__.__code__.co_names
+
+    def restore(state: dict[str, Any]) -> Any:
+        record = new(kind)
+        for name, value in state.items():
+            if name in slots:
+                slots[name](record, value)
+            else:
+                record.__dict__[name] = value
+        if caches_hash:
+            object.__setattr__(record, _HASH_CACHE, None)
+        return record
+
+    return restore
+
+
+def are_alike(one: Any, other: Any) -> bool:
+    """Do these have the same types and state, whatever the ``__eq__`` of records leaves out?"""
+    kind = type_of(one)
+    if one is other or kind is not type(other):
+        return one is other or ({kind, type_of(other)} == {int, float} and one == other)
+    if kind in (list, tuple):
+        return len(one) == len(other) and all(map(are_alike, one, other))
+    if kind is dict:
+        return one.keys() == other.keys() and all(are_alike(item, other[key]) for key, item in one.items())
+    if kind in (set, frozenset):
+        twins = {item: item for item in other}
+        return len(one) == len(other) and all(item in twins and are_alike(item, twins[item]) for item in one)
+    if is_record(kind):
+        return are_alike(state_of(one), state_of(other))
+    # Something like a lock has no value to compare.  NaN is not equal to itself.
+    is_opaque = type_of(one).__eq__ is object.__eq__ and not hasattr(kind, "__members__")
+    return is_opaque or repr(one) == repr(other) or bool(one == other)
+
+
+def class_name(kind: type) -> tuple[str, str]:
+    """The arguments with which ``find_class`` finds this class."""
+    name = kind.__module__, kind.__qualname__
+    _classes[name] = kind  # A function that is called twice defines two classes of one name.
+    return name
+
+
+def find_class(module: str, name: str, base: type = object) -> Any:
+    """The loaded subclass of ``base`` with this name, or None.  It imports nothing."""
+    found: Any = _classes.get((module, name))
+    if found is not None and issubclass(found, base):
+        return found
+    classes, seen = [base], set[int]()
+    for kind in classes:
+        children = [child for child in cast("Any", type).__subclasses__(kind) if id(child) not in seen]
+        seen.update(map(id, children))
+        classes += children
+    known = {kind.__module__: kind for kind in classes if kind.__qualname__ == name}
+    # The program that runs as a script elsewhere may be a module here.
+    return known.get(module) or (next(iter(known.values())) if len(known) == 1 else None)

@@ -1,0 +1,118 @@
+"""The shapes of collections and unions."""
+
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgpack
+
+from trio_raft._strict import require
+from trio_raft._values.plain import BULK, OTHER_PROGRAM, PRIMITIVES, UPGRADE, Budget, OtherCode, Shape
+from trio_raft._values.records import Misfit
+
+
+def sequence_shape(kind: Any, item: Shape) -> Shape:
+    """A list, set, frozenset, or tuple of any length."""
+    encode_item, structure_item, primitives = item.encode, item.structure, item.primitives
+    is_set = kind in (set, frozenset)
+
+    def encode(value: Any, budget: Budget) -> Any:
+        require(value, kind)
+        if is_set:
+            budget.spend(0, 2 * len(value))
+        plain = value if budget.spend_on(value, primitives) else [encode_item(each, budget) for each in value]
+        # Sorted, so that equal sets have equal bytes; their own order is arbitrary.
+        return sorted(plain, key=msgpack.Packer().pack) if is_set else plain
+
+    def structure(value: Any, _: Any) -> Any:
+        require(value, list)
+        if len(value) <= BULK or not primitives.issuperset(map(type, value)):
+            value = [structure_item(each, None) for each in value]
+        return value if kind is list else kind(value)
+
+    return Shape(encode, structure)
+
+
+def tuple_shape(parts: list[Shape]) -> Shape:
+    """A tuple of fixed length."""
+
+    def paired(value: Any, kind: type) -> "zip[tuple[Shape, Any]]":
+        require(value, kind)
+        if len(value) != len(parts):
+            raise ValueError(f"expected {len(parts)} items, got {len(value)}")
+        return zip(parts, value, strict=True)
+
+    def encode(value: Any, budget: Budget) -> Any:
+        budget.spend(len(parts), len(parts) + 2)
+        return [part.encode(item, budget) for part, item in paired(value, tuple)]
+
+    return Shape(encode, lambda value, _: tuple([part.structure(item, None) for part, item in paired(value, list)]))
+
+
+def mapping_shape(keys: Shape, items: Shape) -> Shape:
+    """A dict.  It keeps its order."""
+
+    def encode(value: Any, budget: Budget) -> Any:
+        require(value, dict)
+        budget.spend(2 * len(value), 2 * len(value) + 2)
+        return {keys.encode(key, budget): items.encode(item, budget) for key, item in value.items()}
+
+    def structure(value: Any, _: Any) -> Any:
+        require(value, dict)
+        return {keys.structure(key, None): items.structure(item, None) for key, item in value.items()}
+
+    return Shape(encode, structure)
+
+
+class Member(NamedTuple):
+    """One alternative of a union."""
+
+    name: str
+    kind: Any
+    """The type of its values."""
+    shape: Shape
+
+
+def union_shape(members: list[Member]) -> Shape:
+    """The type of a value chooses the member, whose name is stored with it, except for primitives."""
+    names = [member.name for member in members]
+    if len(set(names)) != len(names):
+        listed = ", ".join(sorted(names))
+        raise TypeError(f"the members of a union must be of classes with different names, not {listed}")
+    encoders = {kind: (None if kind in PRIMITIVES else name, shape.encode) for name, kind, shape in members}
+    if float in encoders:
+        encoders.setdefault(int, encoders[float])
+    tagged = {name: shape.structure for name, kind, shape in members if kind not in PRIMITIVES}
+    plain = {kind: shape.structure for _, kind, shape in members if kind in PRIMITIVES}
+    # The values of all TypedDicts have one type, so they are tried in turn.
+    dicts = [member for member in members if member.kind is dict][:-1]
+
+    def encode(value: Any, budget: Budget) -> Any:
+        kind = value.__class__
+        if kind not in encoders:
+            raise TypeError(f"expected {' or '.join(names)}, got {kind.__name__}")
+        budget.steps -= 1
+        if kind is dict:
+            for member in dicts:
+                size = budget.size
+                with suppress(TypeError, ValueError, Misfit):
+                    return [member.name, member.shape.encode(value, budget)]
+                budget.spend(budget.size - size, 8)
+        tag, encode_member = encoders[kind]
+        return encode_member(value, budget) if tag is None else [tag, encode_member(value, budget)]
+
+    def structure(value: Any, _: Any) -> Any:
+        kind = value.__class__
+        if tagged and kind is list:
+            tag, fields = value
+            if tag not in tagged:
+                require(tag, str)
+                raise OtherCode(
+                    f"the command has the class {tag!r}, but this node knows only {', '.join(tagged)}. {UPGRADE}. If "
+                    f"the class was renamed or removed, put it back. {OTHER_PROGRAM}"
+                )
+            return tagged[tag](fields, None)
+        if kind not in plain:
+            raise ValueError(f"{kind.__name__} is not a member of the union")
+        return plain[kind](value, None)
+
+    return Shape(encode, structure, frozenset(kind for member in members for kind in member.shape.primitives))

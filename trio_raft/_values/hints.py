@@ -1,0 +1,125 @@
+"""What an annotation means, behind aliases, quotes, type variables and qualifiers."""
+
+import dataclasses
+import sys
+import types
+import typing
+from collections import abc
+from typing import Annotated, Any, ForwardRef, NamedTuple, NewType, TypeVar, Union, get_args, get_origin
+
+from trio_raft._values.classes import find_class
+
+_ABSTRACT: dict[Any, tuple[Any, ...]] = {abc.Sequence: (list, tuple), abc.Set: (frozenset, set)}
+
+
+class Hint(NamedTuple):
+    """An annotation, and the place where it stands."""
+
+    kind: Any
+    owner: Any = None
+    """The class or alias in whose namespace quoted names are looked up."""
+    variables: "tuple[tuple[Any, Hint], ...]" = ()
+    """What the type variables stand for."""
+
+    @property
+    def origin(self) -> Any:
+        """The type without its arguments."""
+        return get_origin(self.kind) or self.kind
+
+    @property
+    def arguments(self) -> "list[Hint]":
+        """What stands in the brackets."""
+        return [self._replace(kind=argument) for argument in get_args(self.kind)]
+
+    def inside(self, kind: Any) -> "Hint":
+        """An annotation in the body of this class or alias."""
+        arguments = [each.bound() if isinstance(each.kind, TypeVar) else each for each in self.arguments]
+        return Hint(kind, self.origin, tuple(zip(getattr(self.origin, "__parameters__", ()), arguments, strict=False)))
+
+    def bound(self) -> "Hint":
+        """What this type variable stands for."""
+        return dict(self.variables).get(self.kind) or self._replace(kind=self.kind.__bound__ or Any)
+
+    def field(self, name: str, kind: Any) -> "Hint":
+        """The annotation of a field of this class, placed in the base class that declares it."""
+        declaring = [base for base in self.bases() if name in getattr(base.origin, "__annotations__", ())]
+        if issubclass(self.origin, dict):
+            declaring.reverse()  # A TypedDict repeats the annotations of its bases.
+        return (declaring[0] if declaring else self).inside(kind)
+
+    def bases(self) -> "abc.Iterator[Hint]":
+        """This class and all its base classes, with their arguments."""
+        yield self
+        for base in vars(self.origin).get("__orig_bases__", self.origin.__bases__):
+            if isinstance(get_origin(base) or base, type):
+                yield from self.inside(base).bases()
+
+    def unquoted(self) -> "Hint":
+        """The annotation that this one quotes; itself if it has no quotes.  Raises TypeError."""
+        if not isinstance(self.kind, str | ForwardRef):
+            return self
+        text, owner = self.kind if isinstance(self.kind, str) else self.kind.__forward_arg__, self.owner
+        module: Any = getattr(self.kind, "__forward_module__", None) or getattr(owner, "__module__", "")
+        names = {**getattr(owner, "__dict__", {}), **vars(sys.modules["builtins"])}
+        names |= getattr(sys.modules.get(module), "__dict__", {})
+        names |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
+        names.setdefault(getattr(owner, "__name__", ""), owner)
+        place = getattr(owner, "__qualname__", "").rpartition(".")[0]
+        while True:
+            try:
+                return self._replace(kind=eval(text, names)).unquoted()  # As ``typing.get_type_hints`` does.
+            except (NameError, AttributeError, SyntaxError) as error:
+                # It may be a class that is defined in the same function.
+                name = getattr(error, "name", "")
+                if name in names or (found := find_class(module, f"{place}.{name}")) is None:
+                    raise TypeError(f"cannot resolve {text!r}: {error}; define it at the top of the module") from None
+                names[name] = found
+
+
+class Resolver:
+    """Reduces annotations to the types that values have."""
+
+    def __init__(self) -> None:
+        self.is_extended = False
+        """Was there a type that versions without ``Feature.EXACT_VALUES`` refuse?"""
+
+    def members(self, hint: Hint) -> list[Hint]:
+        """The alternatives that an annotation permits: one, unless it is a union."""
+        hint = hint.unquoted()
+        kind, origin = hint.kind, hint.origin
+        if origin in (Union, types.UnionType):
+            inner = hint.arguments
+        elif isinstance(kind, NewType):
+            inner = [hint._replace(kind=kind.__supertype__)]
+        elif origin is Annotated and dataclasses.is_dataclass(hint.owner):
+            inner = hint.arguments[:1]
+        elif inner := _behind(hint):
+            self.is_extended = True
+        else:
+            return [hint if get_args(kind) else Hint(types.NoneType if kind is None else kind)]
+        found = [member for each in inner for member in self.members(each)]
+        return [member for place, member in enumerate(found) if member not in found[:place]]
+
+
+def _behind(hint: Hint) -> list[Hint]:
+    origin = hint.origin
+    if isinstance(origin, Hint):
+        return [origin]
+    if isinstance(origin, TypeVar):
+        return [hint.bound()]
+    # By name, because typing_extensions has its own.
+    if type(origin).__name__ == "TypeAliasType":
+        return [hint.inside(origin.__value__)]
+    if origin in (Annotated, typing.Final, typing.Required, typing.NotRequired) or str(origin).endswith(".ReadOnly"):
+        return hint.arguments[:1]
+    return [
+        hint._replace(kind=concrete[(item, ...) if concrete is tuple else item])
+        for item in get_args(hint.kind)
+        for concrete in _ABSTRACT.get(origin, ())
+    ]
+
+
+def name_of(kind: Any) -> str:
+    """A type as errors show it."""
+    kind = kind.kind if isinstance(kind, Hint) else kind
+    return kind.__name__ if isinstance(kind, type) and not get_args(kind) else str(kind)

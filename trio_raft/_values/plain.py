@@ -1,0 +1,266 @@
+"""Values without declared parts: primitives, scalars, enums and JSON.  And the budget that bounds encoding.
+
+What msgpack does not know becomes text or bytes (``SCALARS``).  cattrs has a converter for msgpack, too, but it stores
+a datetime as a float in seconds, and takes one without a time zone for local time, which differs between servers.
+"""
+
+import datetime
+import decimal
+import enum
+import reprlib
+import sys
+import types
+import uuid
+from collections.abc import Callable, Collection
+from operator import attrgetter
+from typing import Any
+
+import attrs
+
+from trio_raft._strict import Numbers, Structure, require, require_integer, strict_converter
+
+_LOWEST, _HIGHEST = -(1 << 63), (1 << 64) - 1
+_NUMBERS = Numbers(lowest=_LOWEST, highest=_HIGHEST, finite=False)
+
+UNLIMITED = sys.maxsize
+
+JSON_DEPTH = 100
+"""Lists and dicts inside each other, at most, in a value of type Any.  Deeper ones might not be decoded everywhere."""
+
+BULK = 16
+"""More primitives than this in one collection are checked together.  So many of them then count as one step."""
+
+UPGRADE = "If newer code wrote it, upgrade this node"
+OTHER_PROGRAM = "Or this is the data directory of another program"
+
+
+class OtherCode(ValueError):
+    """The command is valid, but other code wrote it.  The text is complete; the path of the field is not needed."""
+
+
+class Exhausted(Exception):
+    """The budget is used up."""
+
+
+@attrs.define
+class Budget:
+    """What the encoding of one value may still use, and what it has found."""
+
+    size: int = UNLIMITED
+    """Bytes.  Each part is charged the least that it can take."""
+    steps: int = UNLIMITED
+    """A measure of the CPU time of encoding and decoding: about one for each value."""
+    is_exact: bool = False
+    """Must the value be decoded without constructors?"""
+    has_new_flag: bool = False
+    """Does it have a combination of flags, which earlier versions cannot decode?"""
+    needs_constructor: str = ""
+    """Why an attribute cannot be encoded, so that only the constructor can make it."""
+
+    def spend(self, size: int, steps: int) -> None:
+        """Pay before the work is done.  Raises Exhausted."""
+        self.size -= size
+        self.steps -= steps
+        if self.size < 0 or self.steps < 0:
+            raise Exhausted
+
+    def spend_on(self, items: Collection[Any], primitives: frozenset[type]) -> bool:
+        """Pay for these items.  True if they need no further look, because all are of these types."""
+        count = len(items)
+        if BULK < count <= self.size and primitives:
+            self.spend(0, count // BULK)
+            if (kinds := set(map(type, items))) <= primitives:
+                if str in kinds or bytes in kinds:
+                    self.spend(0, count // 4)
+                    texts = items if len(kinds) == 1 else [item for item in items if type(item) in (str, bytes)]
+                    count += sum(map(len, texts))
+                self.spend(count, 4)
+                return True
+        self.spend(count, count + 2)
+        return False
+
+
+Encode = Callable[[Any, Budget], Any]
+
+
+@attrs.define(eq=False)
+class Shape:
+    """How the values of one type become plain data, and come back."""
+
+    encode: Encode
+    structure: Structure
+    """A hook for cattrs."""
+    primitives: frozenset[type] = frozenset()
+    """Values of these types are their own plain data."""
+    is_key: bool = False
+    """May it be the key of a dict?"""
+
+
+CONVERTER = strict_converter(_NUMBERS, detailed=True)
+
+
+def _encode_integer(value: Any, _: Budget) -> Any:
+    if type(value) is not int or not _LOWEST <= value <= _HIGHEST:
+        require_integer(value, _NUMBERS)
+    return value
+
+
+def _encode_real(value: Any, _: Budget) -> Any:
+    if type(value) is int:
+        require_integer(value, _NUMBERS)
+        if float(value) != value:
+            raise ValueError(f"expected a float, got {value}, for which there is no exact one")
+        return float(value)
+    require(value, float)
+    return value
+
+
+def _primitive(kind: type, encode: Encode | None = None) -> Shape:
+    has_length = kind in (str, bytes)
+
+    def check(value: Any, budget: Budget) -> Any:
+        if type(value) is not kind:
+            require(value, kind)
+        if has_length:
+            budget.size -= len(value)
+            if budget.size < 0:
+                raise Exhausted
+            if kind is str and not value.isascii():
+                value.encode()  # A lone surrogate must raise here, where the error gets the name of the field.
+        return value
+
+    def structure(value: Any, _: Any) -> Any:
+        if type(value) is not kind:
+            require(value, kind)
+        return value
+
+    return Shape(encode or check, structure, frozenset([kind]), is_key=has_length or kind is int)
+
+
+PRIMITIVES: dict[Any, Shape] = {kind: _primitive(kind) for kind in (str, bytes, bool, types.NoneType)}
+PRIMITIVES |= {int: _primitive(int, _encode_integer), float: _primitive(float, _encode_real)}
+
+
+def _scalar(kind: type, plain: type, to_plain: Callable[[Any], Any], from_plain: Callable[[Any], Any]) -> Shape:
+    def encode(value: Any, budget: Budget) -> Any:
+        require(value, kind)
+        encoded = to_plain(value)
+        budget.spend(len(encoded), 3)
+        return encoded
+
+    def structure(value: Any, _: Any) -> Any:
+        require(value, plain)
+        return from_plain(value)
+
+    return Shape(encode, structure, is_key=True)
+
+
+def _datetime_text(value: datetime.datetime) -> str:
+    if value.utcoffset() is None:
+        raise ValueError(f"{value} has no time zone: use, for example, datetime.now(UTC)")
+    return value.isoformat()
+
+
+def _time_text(value: datetime.time) -> str:
+    if value.tzinfo is not None and value.utcoffset() is None:
+        raise ValueError(f"the time zone of {value} has no fixed offset: send its name in a field of its own")
+    return value.isoformat()
+
+
+_MICROSECOND = datetime.timedelta(microseconds=1)
+
+SCALARS: dict[Any, Shape] = {
+    datetime.datetime: _scalar(datetime.datetime, str, _datetime_text, datetime.datetime.fromisoformat),
+    decimal.Decimal: _scalar(decimal.Decimal, str, str, decimal.Decimal),
+    uuid.UUID: _scalar(uuid.UUID, bytes, attrgetter("bytes"), lambda data: uuid.UUID(bytes=data)),
+    datetime.date: _scalar(datetime.date, str, datetime.date.isoformat, datetime.date.fromisoformat),
+    datetime.time: _scalar(datetime.time, str, _time_text, datetime.time.fromisoformat),
+    # As text, because the longest ones have more microseconds than 64 bits hold.
+    datetime.timedelta: _scalar(
+        datetime.timedelta, str, lambda value: str(value // _MICROSECOND), lambda text: int(text) * _MICROSECOND
+    ),
+}
+
+
+def enum_shape(kind: type[enum.Enum]) -> Shape:
+    """A member is stored as its value.  Only flags have values that no member declares."""
+    if any(type(member.value) not in (str, bytes, int) for member in kind):
+        raise TypeError(f"{kind.__name__}: the values of an enum must be str, bytes or int")
+    declared, is_flag = {member.value for member in kind}, issubclass(kind, enum.Flag)
+
+    def encode(value: Any, budget: Budget) -> Any:
+        require(value, kind)
+        plain = value.value
+        if plain not in declared:
+            if not is_flag:
+                raise ValueError(f"{value!r} is not a declared member of {kind.__name__}")
+            budget.is_exact = budget.has_new_flag = True
+        budget.steps -= 1
+        return plain
+
+    def structure_flag(value: Any, _: Any) -> Any:
+        require(value, int)
+        flag = kind(value)
+        require(flag, kind)
+        return flag
+
+    hook = CONVERTER.get_structure_hook(kind)
+    return Shape(encode, structure_flag if is_flag else lambda value, _: hook(value, kind), is_key=True)
+
+
+def literal_shape(values: list[Any], shape: Shape) -> Shape:
+    """Only these values of one type.  They are stored like all others of it."""
+
+    def checked(value: Any) -> Any:
+        if value not in values:
+            raise ValueError(f"expected {' or '.join(map(repr, values))}, got {reprlib.repr(value)}")
+        return value
+
+    return Shape(
+        lambda value, budget: shape.encode(checked(value), budget),
+        lambda value, _: checked(shape.structure(value, None)),
+        is_key=shape.is_key,
+    )
+
+
+_JSON_PRIMITIVES: frozenset[type] = frozenset(PRIMITIVES) - {bytes}
+_JSON_SHAPES: dict[Any, Shape] = {kind: PRIMITIVES[kind] for kind in _JSON_PRIMITIVES}
+_TEXT = PRIMITIVES[str]
+
+
+def _checked_json(value: Any, budget: Budget, depth: int = 0) -> Any:
+    """The value, if it is one that JSON has too: text, number, bool, None, or a list or dict of these."""
+    kind = value.__class__
+    if kind in _JSON_PRIMITIVES:
+        return PRIMITIVES[kind].encode(value, budget)
+    if kind is not list and kind is not dict:
+        raise TypeError(f"expected a JSON value, got {reprlib.repr(value)} ({kind.__name__})")
+    if value and depth >= JSON_DEPTH:
+        raise ValueError(f"expected a JSON value, got more than {JSON_DEPTH} lists and dicts inside each other")
+    items, count = value, len(value)
+    if kind is dict:
+        budget.spend(count, count)
+        items = value.values()
+        for key in value:
+            _TEXT.encode(key, budget)
+    if not budget.spend_on(items, _JSON_PRIMITIVES):
+        for item in items:
+            if shape := _JSON_SHAPES.get(item.__class__):
+                shape.encode(item, budget)
+            else:
+                _checked_json(item, budget, depth + 1)
+    return value
+
+
+def _structure_json(value: Any, _: Any, depth: int = 0) -> Any:
+    """What msgpack has unpacked needs fewer checks: its numbers and texts are valid."""
+    kind = value.__class__
+    if depth < JSON_DEPTH and (kind is list or (kind is dict and _TEXT.primitives.issuperset(map(type, value)))):
+        for item in value.values() if kind is dict else value:
+            if type(item) not in _JSON_PRIMITIVES:
+                _structure_json(item, None, depth + 1)
+        return value
+    return value if kind in _JSON_PRIMITIVES else _checked_json(value, Budget(), depth)
+
+
+JSON = Shape(_checked_json, _structure_json, _JSON_PRIMITIVES)

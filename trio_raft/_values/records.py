@@ -1,0 +1,241 @@
+"""The shapes of classes with fields.  An instance is a map of its constructor's fields by name.
+
+Decoding refuses fields that this version does not know: if a node with older code ignored them, its state would
+silently differ from the others'.  It stops instead, until it is upgraded.
+"""
+
+import types
+from collections.abc import Callable, Collection
+from typing import Any
+
+import attrs
+from cattrs.gen import make_dict_structure_fn_from_attrs, override
+
+from trio_raft._strict import Structure, require
+from trio_raft._values.classes import Field, are_alike, restorer, state_of
+from trio_raft._values.plain import CONVERTER, UPGRADE, Budget, Encode, OtherCode, Shape
+from trio_raft._values.untyped import BUILT_IN
+
+OTHER_ATTRIBUTES = None
+"""The key under which the exact form has the attributes that the constructor does not take.  No dict has this key."""
+
+_MODEL_STATE = b""
+"""The key for what a pydantic model has besides its fields."""
+
+Parts = dict[str, Shape]
+
+
+class Misfit(Exception):
+    """A field has a value that its type does not allow.  Each enclosing class adds its field to the path."""
+
+    def __init__(self, problem: Exception, kind: type, name: str) -> None:
+        here = f"{kind.__name__}.{name}"
+        super().__init__(f"{here} → {problem}" if isinstance(problem, Misfit) else f"{here}: {problem}")
+        self.error: type[Exception] = TypeError if isinstance(problem, TypeError) else ValueError
+        """What the caller gets."""
+        if isinstance(problem, Misfit):
+            self.error = problem.error
+
+
+def constructed_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
+    """A class that is decoded by calling its constructor."""
+    fields = [field for field in fields if field.parameter]
+    template: Any = attrs.fields(Field).kind
+    attributes = [
+        template.evolve(name=_free(field.name), alias=field.parameter, default=None if field.default else attrs.NOTHING)
+        for field in fields
+    ]
+    hooks: dict[str, Any] = {
+        _free(field.name): override(rename=field.name, struct_hook=parts[field.name].structure) for field in fields
+    }
+    variables: dict[str, Any] = {each.__name__: object for each in getattr(kind, "__parameters__", ())}
+    construct: Structure = make_dict_structure_fn_from_attrs(
+        attributes, kind, CONVERTER, variables, _cattrs_use_linecache=False, **hooks
+    )
+    known, required = frozenset(field.name for field in fields), [field.name for field in fields if not field.default]
+
+    def structure(value: Any, _: Any) -> Any:
+        if value.__class__ is not dict or value.keys() != known:
+            _check_names(kind, value, known, required)
+        return construct(value, kind)
+
+    return Shape(_fields_encoder(kind, fields, parts), structure)
+
+
+def _free(name: str) -> str:
+    """cattrs takes the hooks of fields as keyword arguments, beside its own."""
+    return f"{name}__" if name in ("attrs", "cl", "converter", "typevar_map") else name
+
+
+def exact_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
+    """A class whose constructor does more than store its arguments.  All its attributes are sent, and put back."""
+    encode_fields, read, restore = _fields_encoder(kind, fields, parts), _reader(kind, fields, parts), restorer(kind)
+    given = frozenset(field.name for field in fields if field.parameter)
+    slots = {
+        name for base in kind.__mro__ for name, each in vars(base).items() if type(each) is types.MemberDescriptorType
+    }
+    may_have_others = kind.__dictoffset__ or slots != given
+    hides_fields = any(hasattr(vars(base).get(name), "__set__") for base in kind.__mro__ for name in given - slots)
+    derived = [field for field in fields if not field.parameter and field.default]
+
+    def encode(value: Any, budget: Budget) -> Any:
+        plain = encode_fields(value, budget)
+        budget.is_exact = True
+        if may_have_others:
+            budget.steps -= 3
+            state = state_of(value)
+            if hides_fields and any(state[name] is not getattr(value, name) for name in given & state.keys()):
+                budget.needs_constructor = f"{kind.__name__} has a descriptor that changes the value of a field"
+            for name in sorted(state.keys() - given):
+                budget.spend(len(name), 3)
+                try:
+                    # The key says whether the type is declared, because the class may change.
+                    key, shape = (name, parts[name]) if name in parts else (name.encode(), BUILT_IN)
+                    plain.setdefault(OTHER_ATTRIBUTES, {})[key] = shape.encode(state[name], budget)
+                except (TypeError, ValueError, Misfit) as problem:
+                    budget.needs_constructor = str(Misfit(problem, kind, name))
+        return plain
+
+    def structure(value: Any, _: Any) -> Any:
+        require(value, dict)
+        others = value.pop(OTHER_ATTRIBUTES, {})
+        state = read(value)
+        for key, item in others.items():
+            if type(key) is bytes:
+                name = key.decode()
+                state[name] = BUILT_IN.structure(item, None)
+                if name in parts:
+                    parts[name].encode(state[name], Budget())  # It has become a field, and must have its type.
+            else:
+                _check_names(kind, {key: item}, parts, ())
+                state[key] = parts[key].structure(item, None)
+        if derived:
+            _add_defaults(kind, derived, state)
+        return restore(state)
+
+    return Shape(encode, structure)
+
+
+def named_tuple_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
+    """A named tuple.  Its fields are stored by name, so that it can change like any other class."""
+    read, restore = _reader(kind, fields, parts), restorer(kind)
+    return Shape(_fields_encoder(kind, fields, parts, steps=3), lambda value, _: restore(read(value)))
+
+
+def model_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
+    """A pydantic model.  Its validators, serializers and aliases are not used."""
+    encode_fields, read = _fields_encoder(kind, fields, parts, steps=8), _reader(kind, fields, parts)
+    restore, has_extra = restorer(kind), kind.model_config.get("extra") == "allow"
+
+    def encode(value: Any, budget: Budget) -> Any:
+        plain = encode_fields(value, budget)
+        others = sorted(parts.keys() - value.model_fields_set), value.__pydantic_extra__, value.__pydantic_private__
+        if any(others):
+            try:
+                plain[_MODEL_STATE] = BUILT_IN.encode(others, budget)
+            except (TypeError, ValueError) as problem:
+                raise Misfit(problem, kind, "(private and extra attributes)") from None
+        return plain
+
+    def structure(value: Any, _: Any) -> Any:
+        require(value, dict)
+        unset, extra, private = BUILT_IN.structure(value.pop(_MODEL_STATE, None), None) or ((), None, None)
+        state = read(value)
+        state["__pydantic_fields_set__"] = {*value, *(extra or ())} - set(unset)
+        if not kind.__pydantic_root_model__:
+            state["__pydantic_extra__"] = dict(extra or ()) if extra or has_extra else None
+        if kind.__private_attributes__ or not kind.__pydantic_root_model__:
+            state["__pydantic_private__"] = dict(private or ()) if kind.__private_attributes__ else None
+        return restore(state)
+
+    return Shape(encode, structure)
+
+
+def typed_dict_shape(kind: Any, parts: Parts, required: list[str]) -> Shape:
+    """A TypedDict.  It keeps the order of its keys."""
+
+    def encode(value: Any, budget: Budget) -> Any:
+        require(value, dict)
+        budget.spend(len(value), len(value) + 3)
+        plain: dict[str, Any] = {}
+        for name in required:
+            if name not in value:
+                raise TypeError(f"{kind.__name__} needs the key {name!r}")
+        for name, item in value.items():
+            if name not in parts:
+                raise TypeError(f"{kind.__name__} has no key {name!r}")
+            try:
+                plain[name] = parts[name].encode(item, budget)
+            except (TypeError, ValueError, Misfit) as problem:
+                raise Misfit(problem, kind, name) from None
+        return plain
+
+    def structure(value: Any, _: Any) -> Any:
+        _check_names(kind, value, parts, required)
+        return {name: parts[name].structure(item, None) for name, item in value.items()}
+
+    return Shape(encode, structure)
+
+
+def _fields_encoder(kind: type, fields: list[Field], parts: Parts, *, steps: int = 1) -> Encode:
+    encoders = [(field.name, parts[field.name].encode) for field in fields if field.parameter]
+    size, steps = sum(len(name) + 2 for name, _ in encoders), steps + len(encoders)
+
+    def encode(value: Any, budget: Budget) -> Any:
+        if type(value) is not kind:
+            require(value, kind)
+        budget.spend(size, steps)
+        plain: dict[str, Any] = {}
+        for name, encode_field in encoders:
+            try:
+                plain[name] = encode_field(getattr(value, name), budget)
+            except (TypeError, ValueError, AttributeError, Misfit) as problem:
+                raise Misfit(problem, kind, name) from None
+        return plain
+
+    return encode
+
+
+def _reader(kind: type, fields: list[Field], parts: Parts) -> Callable[[Any], dict[str, Any]]:
+    """The function that decodes the constructor's fields."""
+    fields = [field for field in fields if field.parameter]
+    hooks = {field.name: parts[field.name].structure for field in fields}
+    required = [field.name for field in fields if not field.default]
+
+    def read(value: Any) -> dict[str, Any]:
+        if value.__class__ is not dict or value.keys() != hooks.keys():
+            _check_names(kind, value, hooks, required)
+        state = {name: hooks[name](item, None) for name, item in value.items()}
+        if len(state) < len(fields):
+            _add_defaults(kind, fields, state)
+        return state
+
+    return read
+
+
+def _add_defaults(kind: type, fields: list[Field], state: dict[str, Any]) -> None:
+    for field in fields:
+        if field.default and field.name not in state:
+            value = field.default(state)
+            if not are_alike(value, field.default(state)):
+                raise OtherCode(
+                    f"the command lacks the field {field.name!r} of {kind.__name__}, because older code wrote it, and "
+                    f"its default would differ between servers; give it a constant default"
+                )
+            state[field.name] = value
+
+
+def _check_names(kind: type, value: Any, known: Collection[str], required: Collection[str]) -> None:
+    require(value, dict)
+    for name in value:
+        if name not in known:
+            raise OtherCode(
+                f"the command carries the field {name!r}, which {kind.__name__} does not have. {UPGRADE}. If the field "
+                f"was renamed or removed, put it back"
+            )
+    for name in required:
+        if name not in value:
+            raise OtherCode(
+                f"the command lacks the field {name!r} of {kind.__name__}, because older code wrote it; "
+                f"give every new field a default"
+            )

@@ -1,0 +1,132 @@
+"""The shape of a declared type.
+
+House rule: no type is guessed.  A type that is not listed here is refused when the codec is made.
+"""
+
+import datetime
+import enum
+from collections.abc import Mapping
+from typing import Annotated, Any, Literal, NotRequired, Required, get_args
+
+from trio_raft._values import classes, records
+from trio_raft._values.containers import Member, mapping_shape, sequence_shape, tuple_shape, union_shape
+from trio_raft._values.hints import Hint, Resolver, name_of
+from trio_raft._values.plain import JSON, PRIMITIVES, SCALARS, Budget, Shape, enum_shape, literal_shape
+
+
+class Shapes(Resolver):
+    """Makes the shapes of one type and of its parts.  Raises TypeError."""
+
+    def __init__(self, kind: Any, *, exact: bool) -> None:
+        """``exact``: decode without constructors.  It does not matter for encoding."""
+        super().__init__()
+        self.is_recursive = False
+        self.may_be_exact = False
+        self._exact = exact
+        self._made: list[tuple[Hint, list[Shape]]] = []
+        """No dict, because annotations need not be hashable.  The inner list is empty while the shape is being made."""
+        try:
+            self.root = self._of(Hint(kind), is_root=True)
+        except RecursionError:
+            raise TypeError(f"{name_of(kind)} cannot be encoded: its definition never ends") from None
+
+    def _of(self, hint: Hint, *, is_root: bool = False) -> Shape:
+        hints = self.members(hint)
+        if any(each.kind in (Any, object) for each in hints):
+            if len(hints) > 1:
+                raise TypeError("a union may not contain Any: write Any alone, which includes None")
+            return JSON
+        members = [self._member(each) for each in hints if each.origin is not Literal]
+        literals = [value for each in hints if each.origin is Literal for value in get_args(each.kind)]
+        for kind in dict.fromkeys(map(classes.type_of, literals)):
+            self.is_extended = True
+            if all(member.kind is not kind for member in members):
+                values = [value for value in literals if type(value) is kind]
+                members.append(Member(kind.__name__, kind, literal_shape(values, self._single(Hint(kind)))))
+        # A single class of commands is a union of one, so that it gets its name.
+        is_named = is_root and (classes.is_record(hints[0].origin) or classes.is_typed_dict(hints[0].origin))
+        return union_shape(members) if is_named or len(members) > 1 else members[0].shape
+
+    def _member(self, hint: Hint) -> Member:
+        shape, kind = self._once(hint), dict if hint.origin is Mapping else hint.origin
+        return Member(kind.__name__, dict if classes.is_typed_dict(kind) else kind, shape)
+
+    def _once(self, hint: Hint) -> Shape:
+        made = next((made for each, made in self._made if each == hint), None)
+        if made is None:
+            made, before = list[Shape](), len(self._made)
+            self._made.append((hint, made))
+            try:
+                made.append(self._single(hint))
+            except TypeError:
+                del self._made[before:]
+                raise
+        if made:
+            return made[0]
+        self.is_recursive = self.is_extended = True
+
+        def encode(value: Any, budget: Budget) -> Any:
+            budget.steps -= 3  # For the check of its depth.
+            return made[0].encode(value, budget)
+
+        return Shape(encode, lambda value, _: made[0].structure(value, None))
+
+    def _single(self, hint: Hint) -> Shape:
+        kind, arguments = hint.origin, hint.arguments
+        self.is_extended |= kind in (set, datetime.date, datetime.time, datetime.timedelta)
+        if shape := PRIMITIVES.get(kind) or SCALARS.get(kind):
+            return shape
+        if isinstance(kind, enum.EnumType):
+            self.may_be_exact |= issubclass(hint.kind, enum.Flag)
+            return enum_shape(hint.kind)
+        if classes.is_typed_dict(kind):
+            return self._typed_dict(hint)
+        if classes.is_record(kind):
+            return self._record(hint)
+        if kind is tuple and hint.kind is not tuple and get_args(hint.kind)[1:] != (...,):
+            return tuple_shape([self._of(argument) for argument in arguments])
+        if kind in (tuple, list, set, frozenset) and arguments:
+            return sequence_shape(kind, self._of(arguments[0]))
+        if kind in (dict, Mapping) and len(arguments) == 2:
+            keys = self._of(arguments[0])
+            if not keys.is_key:
+                raise TypeError(f"{name_of(hint.kind)}: keys must be str, bytes, int, enums, dates, Decimal or UUID")
+            self.is_extended |= not keys.primitives
+            return mapping_shape(keys, self._of(arguments[1]))
+        raise TypeError(
+            f"{name_of(hint.kind)} cannot be encoded: use attrs classes, dataclasses, NamedTuple, TypedDict, pydantic "
+            f"models, primitives, enums, dates and times, Decimal, UUID, or tuples, lists, sets and dicts of these, "
+            f"with their item types"
+        )
+
+    def _record(self, hint: Hint) -> Shape:
+        kind, parts = hint.origin, records.Parts()
+        fields = classes.declared_fields(kind)
+        for field in fields:
+            was_extended = self.is_extended
+            try:
+                parts[field.name] = self._of(hint.field(field.name, field.kind))
+            except TypeError as error:
+                if field.parameter:
+                    raise TypeError(f"{kind.__name__}.{field.name}: {error}") from None
+            if not field.parameter:
+                self.is_extended = was_extended  # Earlier versions do not look at this field.
+        if classes.is_model(kind) or classes.is_named_tuple(kind):
+            self.is_extended = True
+            return (records.model_shape if classes.is_model(kind) else records.named_tuple_shape)(kind, fields, parts)
+        constructed, exact = records.constructed_shape(kind, fields, parts), records.exact_shape(kind, fields, parts)
+        encode = constructed.encode if classes.only_stores(kind) else exact.encode
+        self.may_be_exact |= encode is exact.encode
+        return Shape(encode, exact.structure if self._exact else constructed.structure)
+
+    def _typed_dict(self, hint: Hint) -> Shape:
+        self.is_extended = True
+        kind, parts, required = hint.origin, records.Parts(), list[str]()
+        for name, annotation in kind.__annotations__.items():
+            field = hint.field(name, annotation).unquoted()
+            parts[name] = self._of(field)
+            # The class does not see a qualifier that stands in quotes.
+            qualifier = (field.arguments[0] if field.origin is Annotated else field).origin
+            if qualifier is Required or (name in kind.__required_keys__ and qualifier is not NotRequired):
+                required.append(name)
+        return records.typed_dict_shape(kind, parts, required)
