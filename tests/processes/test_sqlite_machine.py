@@ -1,0 +1,158 @@
+"""Three processes of examples/sqlite_machine.py survive ``kill -9``."""
+
+import itertools
+import re
+import signal
+import sqlite3
+from contextlib import closing
+from unittest.mock import ANY
+
+import pytest
+import trio
+from sqlite_machine import CLUSTER_ID, NODES, BoxOffice, Buy, Hold
+
+import trio_raft
+from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS, run_program, start_program
+from tests.support.ports import held_ports
+
+pytestmark = pytest.mark.processes
+
+EXAMPLE = ROOT / "examples" / "sqlite_machine.py"
+ROUNDS = 20
+
+
+async def until(condition):
+    with trio.fail_after(TIMEOUT_SECONDS):
+        while not condition():  # noqa: ASYNC110  # it depends on other processes
+            await trio.sleep(POLL_SECONDS)
+
+
+class Servers:
+    def __init__(self, nursery, directory, port):
+        self.nursery, self.directory, self.port = nursery, directory, port
+        self.members = {name: f"127.0.0.1:{port + place}" for place, name in enumerate(NODES)}
+        self.programs = {}
+        self.output = ""
+
+    async def start(self, names):
+        for name in names:
+            self.programs[name] = await self.nursery.start(self._run, name)
+        await until(lambda: all(re.search(r"leader of term \d+ is n\d", self.programs[name].output) for name in names))
+
+    async def _run(self, name, task_status):
+        arguments = (f"--port={self.port}", "serve", name, f"--directory={self.directory}")
+        async with start_program(EXAMPLE, *arguments, with_errors=True) as program:
+            task_status.started(program)
+            async for data in program.process.stdout:
+                program.output += data.decode()
+                self.output += data.decode()
+            assert await program.process.wait() in (0, -signal.SIGKILL), program.output
+
+    async def kill(self, names):
+        for name in names:
+            self.programs[name].process.kill()
+        for name in names:
+            await self.programs[name].process.wait()
+
+    def leader(self):
+        return max((int(term), name) for term, name in re.findall(r"leader of term (\d+) is (n\d)", self.output))[1]
+
+    def rows(self, table):
+        found = []
+        for name in NODES:
+            with closing(sqlite3.connect(self.directory / f"{name}.sqlite")) as db:
+                found.append(sorted(db.execute(f"select * from {table}")))
+        return found
+
+
+class Customers:
+    def __init__(self):
+        self.tickets = {}
+        self.lost_answers = 0
+        self.going_on = True
+
+    async def buy_seats(self, members, name):
+        async with trio_raft.open_client(members, CLUSTER_ID, BoxOffice) as client:
+            key = await client.new_key()
+
+            async def send(command):
+                nonlocal key
+                key, used = key.next(), key
+                try:
+                    return await client.propose(command, key=used)
+                except trio_raft.Rejected as rejection:
+                    return str(rejection)
+                except trio_raft.SessionExpired as error:
+                    # A kill between the machine's commit and the node's note loses the answer, not the command.
+                    if "certainly applied" not in str(error):
+                        raise
+                    self.lost_answers += 1
+                    return ANY
+
+            for number in itertools.takewhile(lambda _: self.going_on, itertools.count()):
+                seat = f"{name}-{number}"
+                # A command that was applied twice would be rejected.
+                assert await send(Hold(seat, name, 3600)) == f"{seat} is held for 3600 s"
+                assert await send(Hold(f"{seat}b", name, 0.05)) == f"{seat}b is held for 0.05 s"
+                assert await send(Hold(seat, "latecomer", 3600)) == f"{seat} is taken"
+                self.tickets[seat] = (await send(Buy(seat, name)), name)
+
+    async def wait_for_sales(self, count):
+        wanted = len(self.tickets) + count
+        await until(lambda: len(self.tickets) >= wanted)
+
+
+@pytest.fixture
+async def servers(nursery, tmp_path):
+    with held_ports(3) as ports:
+        servers = Servers(nursery, tmp_path, ports[0])
+        await servers.start(NODES)
+        yield servers
+
+
+async def test_kills_under_writes(servers):
+    """After kills of the leader, a follower and all, the databases are identical and hold each sale once (S8, C1)."""
+    customers = Customers()
+    async with trio.open_nursery() as nursery:
+        for name in ("ann", "bob", "cy"):
+            nursery.start_soon(customers.buy_seats, servers.members, name)
+        for number in range(ROUNDS):
+            await customers.wait_for_sales(3)
+            leader = servers.leader()
+            victims = ([leader], [NODES[NODES.index(leader) - 1]], NODES, [NODES[number % 3]])[number % 4]
+            await servers.kill(victims)
+            if number == 13:  # This follower must restore a snapshot.
+                for file in servers.directory.glob(f"{victims[0]}.sqlite*"):
+                    file.unlink()
+            await servers.start(victims)
+        await customers.wait_for_sales(3)
+        customers.going_on = False
+    await until(lambda: servers.rows("holds") == [[]] * 3)
+    # A restore may have stored the index of an entry without a command.  One more command makes the indexes equal.
+    async with trio_raft.open_client(servers.members, CLUSTER_ID, BoxOffice) as client:
+        await client.propose(Hold("last", "dan", 3600))
+    await until(lambda: all([seat for seat, *_ in rows] == ["last"] for rows in servers.rows("holds")))
+    await servers.kill(NODES)
+    assert {seat: (f"ticket {number}", name) for number, seat, name in servers.rows("tickets")[0]} == customers.tickets
+    assert customers.lost_answers <= ROUNDS
+    assert "restored the state machine" in servers.output
+    for table in ("tickets", "holds", "raft"):
+        first, second, third = servers.rows(table)
+        assert first == second == third
+
+
+async def test_key_outlives_all_servers(servers):
+    """The commands of the example's text work, and a key gets its first answer after all servers were killed (C1)."""
+
+    async def customer(*arguments):
+        return await run_program(EXAMPLE, f"--port={servers.port}", *arguments)
+
+    assert (await customer("hold", "A7", "alice")).output.endswith("A7 is held for 60 s\n")
+    bought = await customer("buy", "A7", "alice")
+    assert bought.output.endswith("ticket 1\n")
+    await servers.kill(NODES)
+    await servers.start(NODES)
+    assert await customer("buy", "A7", "alice", *re.findall(r"--key=\S+", bought.output)) == bought
+    refused = await customer("buy", "A7", "alice")
+    assert (refused.status, refused.errors) == (1, "alice does not hold A7\n")
+    assert await servers.programs["n1"].end_with(signal.SIGTERM) == 0
