@@ -8,7 +8,8 @@ applied in several ways, and all results and states must be equal:
 * in other processes with other hash seeds (``other_processes``).
 
 In addition, each snapshot is read after further commands were applied, as a node's thread does; a new machine must
-start empty; and a result must not change after it was returned.
+start empty; and a result must not change after it was returned.  Commands and results must survive their encoding
+(``round_trips``), and a machine with its own storage its crashes (``machine_restarts``).
 
 House rule: a machine that is correct passes.  So every difference that can be harmless is ignored, and each message
 names the mistake that probably causes the difference.
@@ -16,33 +17,24 @@ names the mistake that probably causes the difference.
 
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
+from pathlib import Path
 from typing import Any, TypeVar
 
-import attrs
-
-from trio_raft._command_codec import CommandCodec
-from trio_raft._entry import LogIndex, Term
 from trio_raft._errors import Rejected, error_text
-from trio_raft._machine_types import command_type
+from trio_raft._machine_types import result_type
+from trio_raft._outcome_codec import OutcomeCodec
 from trio_raft._server.apply import defines_snapshots
-from trio_raft.abc import Committed, StateMachine
+from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.history import shortened
+from trio_raft.testing._checks.machine_replica import SHOWN, Outcome, Replica, Replicas
+from trio_raft.testing._checks.machine_restarts import IN_MEMORY, RestartMistake, Restarts, check_threads
 from trio_raft.testing._checks.other_processes import Job, NotRepeatable, Report, is_repeating, repeat
-from trio_raft.testing._checks.state_comparison import (
-    DEFINE_EQUALITY,
-    AnyMachine,
-    MakeMachine,
-    defines_equality,
-    expire,
-    machine_parts,
-    restore_state,
-    same_state,
-    state_difference,
-)
+from trio_raft.testing._checks.round_trips import command_change, outcome_change, results_travel
+from trio_raft.testing._checks.state_comparison import DEFINE_EQUALITY, MakeMachine
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts, reorder_sets
 from trio_raft.testing._world.errors import without_libraries
-from trio_raft.testing._world.surroundings import Surroundings, replaced_clocks
+from trio_raft.testing._world.surroundings import replaced_clocks
 
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -53,17 +45,12 @@ LATER_COMMANDS = 8
 ROOM = (10, 100, 1000)
 """For ``reorder_sets``, in turn: each gives another order."""
 
-FIRST_TIME = 1_800_000_000.0
-"""The log time of the first command.  Each further one comes a second later."""
-
-SHOWN = 300
-"""Longer texts of exceptions are cut."""
-
 LAZY = (
     "Probably snapshot() reads the live state lazily: it returns a generator, or shares lists, dicts or objects that "
     "apply() changes. Copy them, or build all pieces, before you return: a thread reads the pieces later."
 )
 FORGOTTEN = "Probably snapshot() leaves this out, or rounds or converts it, or restore() does not set it."
+RESTORED_INDEX = "If this is the applied index, restore() does not store state.index."
 CHANGING = "Members take snapshots at different times, so snapshot() must not change anything."
 HIDDEN = (
     "Probably apply() uses something that snapshot() leaves out, or the order of a set or a dict, which a restore may "
@@ -91,6 +78,11 @@ IDENTITY = (
     "Probably the machine uses id(), the hash of an object, uuid4(), os.urandom() or the exact time. Put such a value "
     "into the command."
 )
+NOT_ENCODED = "Only the declared fields of a command are in the log, with their declared types."
+UNSEEN = (
+    "check_machine saw no command change the state, so it compared only results. It sees attributes and SQLite tables; "
+    "for other storage, define __eq__."
+)
 UNKNOWN_CAUSE = "apply() may use nothing but the state and the command."
 
 
@@ -105,7 +97,7 @@ class MachineCheckFailed(AssertionError):
 
 
 def check_machine(
-    machine: Callable[[], StateMachine[CommandT, ResultT]],
+    machine: Callable[[], StateMachine[CommandT, ResultT]] | Callable[[Path], StateMachine[CommandT, ResultT]],
     commands: Iterable[CommandT],
 ) -> None:
     """Test a state machine without a cluster: apply these commands in several ways, and compare results and states.
@@ -114,7 +106,14 @@ def check_machine(
     of a module: other processes import it.  If they cannot, a warning says why, and hash seeds are not checked.  A few
     dozen commands that use every feature of the machine are best.
 
-    States are compared by the machine's ``__eq__`` if its class defines one, otherwise by all attributes.
+    For a machine with its own storage (``applied_index``), pass a class or function that requires one argument: a path
+    in a temporary directory, where the machine creates its file or directory, or finds it after a restart.  Then it is
+    also restarted, as after ``kill -9``, after and during each command, expiry and restore.
+
+    States are compared by the machine's ``__eq__`` if its class defines one, otherwise by all attributes, and by the
+    rows of its SQLite databases if it has got a path.
+
+    A warning names the first result or rejection that would not reach a session or a client unchanged.
 
     Raises MachineCheckFailed, whose message names the first command with a wrong result or state, and the probable
     mistake; TypeError and ValueError if a command cannot be encoded, or if there is none; ConfigurationError if the
@@ -131,9 +130,10 @@ def check_machine(
     except Exception as error:
         raise error.with_traceback(without_libraries(error.__traceback__))  # noqa: B904  # It is the same exception.
     try:
-        with replaced_clocks():
-            check.compare_runs()
-        check.compare_processes()
+        with closing(check.replicas):
+            with replaced_clocks():
+                check.compare_runs()
+            check.compare_processes()
     except NotRepeatable as problem:
         warnings.warn(f"check_machine did not check other hash seeds: {problem}", stacklevel=2)
     except MachineCheckFailed as failure:
@@ -142,83 +142,32 @@ def check_machine(
         if cause is not None:
             cause.__traceback__ = without_libraries(cause.__traceback__)
         raise failure.with_traceback(None) from cause
-
-
-@attrs.frozen
-class _Outcome:
-    """What ``apply`` did with one command."""
-
-    value: Any
-    """The result or the exception."""
-    parts: Parts
-    """Its description, made before anything else happened."""
-
-    @property
-    def failed(self) -> bool:
-        return isinstance(self.value, Exception) and "raised" in self.parts
-
-
-class _Replica:
-    """A state machine in its surroundings."""
-
-    def __init__(self, make_machine: MakeMachine, decode: Callable[[bytes], Any], here: Surroundings) -> None:
-        self._decode = decode
-        self.here = here
-        with here.entered():
-            self.machine = make_machine()
-
-    def apply(self, number: int, data: bytes) -> _Outcome:
-        """Apply a command, as a node does."""
-        with self.here.entered():
-            try:
-                time = FIRST_TIME + number
-                expire(self.machine, time)
-                result = self.machine.apply(Committed(LogIndex(number), Term(1), self._decode(data), time))
-                expire(self.machine, time)
-            except Rejected as rejection:
-                return _Outcome(rejection, {"refused": str(rejection)})
-            except Exception as error:
-                return _Outcome(error, {"raised": error_text(error)[:SHOWN]})
-            return _Outcome(result, parts(result, "result"))
-
-    def read_snapshot(self, pieces: Iterable[bytes] | None = None) -> list[bytes]:
-        """All pieces of a snapshot that was captured earlier, or of one that is captured now."""
-        with self.here.entered():
-            found: list[Any] = list(self.machine.snapshot() if pieces is None else pieces)
-        wrong = next((piece for piece in found if not isinstance(piece, bytes)), None)
-        if wrong is not None:
-            raise TypeError(f"snapshot() gave {type(wrong).__name__}, not bytes")
-        return found
-
-    def restore(self, pieces: Iterable[bytes], number: int) -> None:
-        with self.here.entered():
-            restore_state(self.machine, pieces, index=number)
+    if check.warning:
+        warnings.warn(check.warning, stacklevel=2)
 
 
 class _Check:
     """The check of one state machine."""
 
-    def __init__(self, make_machine: MakeMachine, commands: list[Any]) -> None:
+    def __init__(self, make_machine: Callable[..., Any], commands: list[Any]) -> None:
         if not commands:
             raise ValueError("check_machine needs commands: pass a few dozen that use every feature of the machine")
-        first, second = make_machine(), make_machine()
-        if first is second:
+        self.replicas = Replicas(make_machine)
+        self.warning = ""
+        first = self.replicas.new().machine
+        if first is self.replicas.new().machine:
             raise TypeError("the function must make a new machine in each call, but it returned the same one twice")
-        codec = CommandCodec[Any](command_type(first))
         self._name = type(first).__name__
-        self._make = make_machine
         self._commands = commands
-        self._encoded = [codec.encode(command) for command in commands]
-        self._decode = codec.decode
+        self._encoded = [self.replicas.codec.encode(command) for command in commands]
+        self._outcomes = OutcomeCodec[Any](result_type(first))
+        self._results_travel = results_travel(result_type(first))
         self._has_snapshots = defines_snapshots(first)
-        self._hint = "" if defines_equality(first) else DEFINE_EQUALITY
+        self._hint = "" if self.replicas.equality_decides else DEFINE_EQUALITY
         self._empty: Parts = {}
         """The state of a new machine, before any command."""
-        self._repeated: list[_Replica] = []
+        self._repeated: list[Replica] = []
         """Those that looked for a cause.  Kept, because a new object may get the ``id`` of one that is gone."""
-
-    def _replica(self, **surroundings: int) -> _Replica:
-        return _Replica(self._make, self._decode, Surroundings(**surroundings))
 
     def _fail(self, number: int, problem: str, *details: str) -> MachineCheckFailed:
         command = self._commands[number - 1]
@@ -229,43 +178,67 @@ class _Check:
 
     def compare_runs(self) -> None:
         """Apply the commands to several machines, one command after the other."""
-        self._empty = machine_parts(self._replica().machine)
-        plain, other, restored = self._replica(), self._replica(clock=1, draws=1), self._replica()
-        used = self._replica()
-        results: list[tuple[int, _Outcome]] = []
+        self._empty = self.replicas.new().state()
+        plain, other, restored = self.replicas.new(), self.replicas.new(clock=1, draws=1), self.replicas.new()
+        used = self.replicas.new()
+        results: list[tuple[int, Outcome]] = []
+        restarts = Restarts(self.replicas) if self.replicas.have_files else None
+        sees_state = restarts is None or self.replicas.equality_decides
         for number, data in enumerate(self._encoded, start=1):
+            if difference := command_change(self.replicas.codec, self._commands[number - 1], data):
+                raise self._fail(number, "apply() gets another command than was proposed", difference, NOT_ENCODED)
             outcome = plain.apply(number, data)
             if outcome.failed:
                 raise self._fail(number, f"apply() raised {outcome.parts['raised']}", STOPS_CLUSTER) from outcome.value
+            sees_state = sees_state or plain.state() != self._empty
+            self._check_travel(number, outcome)
             self._check_new_machine(number)
             results.append((number, outcome))
             self._check_results(results[-2:-1])
-            with other.here.entered():
-                reorder_sets(other.machine, room=ROOM[number % len(ROOM)])
-            names = ("in one run", "in another")
-            difference = compare(outcome.parts, other.apply(number, data).parts, names=names)
-            if difference:
-                raise self._fail(number, "two runs differ", difference, self._find_cause(number))
-            difference = self._state_difference(plain, other, names)
-            if difference:
-                raise self._fail(number, "two runs differ", difference, self._find_cause(number), self._hint)
-            if self._has_snapshots:
-                restored, pieces = self._check_snapshots(number, data, plain, outcome, restored)
-                self._restore_otherwise(number, plain, used, pieces)
+            self._check_other_run(number, data, plain, outcome, other)
+            try:
+                if restarts:
+                    restarts.check_command(number, data)
+                if self._has_snapshots:
+                    restored, pieces = self._check_snapshots(number, data, plain, outcome, restored)
+                    self._restore_otherwise(number, plain, used, pieces)
+                    if restarts:
+                        restarts.check_restore(pieces)
+                if restarts and number == 1:
+                    check_threads(self.replicas, data)
+            except RestartMistake as mistake:
+                hint = self._hint if IN_MEMORY in mistake.args else ""
+                raise self._fail(number, *mistake.args, hint) from mistake.__cause__
         self._check_results(results)
+        if not sees_state:
+            self.warning = UNSEEN
 
-    def _state_difference(self, one: _Replica, other: _Replica, names: tuple[str, str]) -> str:
-        with one.here.entered():
-            return state_difference(one.machine, other.machine, names=names)
+    def _check_other_run(self, number: int, data: bytes, plain: Replica, outcome: Outcome, other: Replica) -> None:
+        """Apply the command in other surroundings.  ``plain`` has applied it."""
+        with other.here.entered():
+            reorder_sets(other.machine, room=ROOM[number % len(ROOM)])
+        names = ("in one run", "in another")
+        difference = compare(outcome.parts, other.apply(number, data).parts, names=names)
+        if difference:
+            raise self._fail(number, "two runs differ", difference, self._find_cause(number))
+        difference = plain.difference(other, names)
+        if difference:
+            raise self._fail(number, "two runs differ", difference, self._find_cause(number), self._hint)
+
+    def _check_travel(self, number: int, outcome: Outcome) -> None:
+        """Only a warning: ``Node.propose`` returns any result as it is, and that may be all that the program uses."""
+        travels = self._results_travel or isinstance(outcome.value, Rejected)
+        if travels and not self.warning and (difference := outcome_change(self._outcomes, outcome.value)):
+            self.warning = str(self._fail(number, "sessions and clients get another outcome", difference))
 
     def _check_new_machine(self, number: int) -> None:
         """A new machine starts empty, whatever other machines have applied."""
-        found, again = (machine_parts(self._replica().machine) for _ in range(2))
+        found, again = (self.replicas.new().state() for _ in range(2))
         if found != self._empty and found == again:
             difference = compare(found, self._empty, names=("in a machine made after it", "in one made before"))
             raise self._fail(number, "it has changed machines that did not apply it", difference, SHARED)
 
-    def _check_results(self, results: Iterable[tuple[int, _Outcome]]) -> None:
+    def _check_results(self, results: Iterable[tuple[int, Outcome]]) -> None:
         """A result is still what it was when ``apply`` returned it."""
         for number, outcome in results:
             now = outcome.parts if isinstance(outcome.value, Exception) else parts(outcome.value, "result")
@@ -288,20 +261,20 @@ class _Check:
 
     def _history(self, end: int, *, room: int = 0, **surroundings: int) -> list[Parts]:
         """All results, and the last state."""
-        replica = self._replica(**surroundings)
+        replica = self.replicas.new(**surroundings)
         self._repeated.append(replica)
         found: list[Parts] = []
         for number, data in enumerate(self._encoded[:end], start=1):
             if room:
                 reorder_sets(replica.machine, room=room)
             found.append(replica.apply(number, data).parts)
-        return [*found, machine_parts(replica.machine)]
+        return [*found, replica.state()]
 
     # ------------------------------------------------------------------------------------ snapshots
 
     def _check_snapshots(
-        self, number: int, data: bytes, plain: _Replica, outcome: _Outcome, replica: _Replica
-    ) -> tuple[_Replica, list[bytes]]:
+        self, number: int, data: bytes, plain: Replica, outcome: Outcome, replica: Replica
+    ) -> tuple[Replica, list[bytes]]:
         """Apply the command to a machine that was restored after the last one.  Returns one that is restored now, and
         its snapshot.
 
@@ -309,7 +282,7 @@ class _Check:
         """
         names = ("after a restore", "without")
         difference = compare(replica.apply(number, data).parts, outcome.parts, names=names)
-        difference = difference or self._state_difference(replica, plain, names)
+        difference = difference or replica.difference(plain, names)
         if difference:
             raise self._fail(number, "it has another effect after a restore", difference, HIDDEN)
         doing = "snapshot()"
@@ -317,44 +290,50 @@ class _Check:
             pieces = replica.read_snapshot()
             with replica.here.entered():
                 captured = [(count, replica.machine.snapshot()) for count in (1, LATER_COMMANDS)]
-            changed = self._state_difference(replica, plain, ("after snapshot()", "without"))
+            changed = replica.difference(plain, ("after snapshot()", "without"))
             doing = "restore()"
             restored = self._restore(pieces, number)
         except Exception as error:
             raise self._fail(number, f"{doing} after it raised {error_text(error)[:SHOWN]}") from error
         if changed:
             raise self._fail(number, "snapshot() after it changes the state", changed, CHANGING, self._hint)
-        difference = self._state_difference(restored, plain, names)
+        difference = restored.difference(plain, names)
         if difference:
             problem = "a snapshot after it does not hold the whole state"
-            raise self._fail(number, problem, difference, FORGOTTEN, self._hint)
+            index = RESTORED_INDEX if self.replicas.have_files and not self.replicas.position_places else ""
+            raise self._fail(number, problem, difference, FORGOTTEN, index, self._hint)
         self._read_late(number, replica, pieces, captured)
         return restored, pieces
 
-    def _restore_otherwise(self, number: int, plain: _Replica, used: _Replica, pieces: list[bytes]) -> None:
+    def _restore_otherwise(self, number: int, plain: Replica, used: Replica, pieces: list[bytes]) -> None:
         """Restore the same snapshot as nodes do: with its bytes in other pieces, and into an older state.
 
         ``used`` holds the state before this command.
         """
         for replica, state, problem, advice in (
-            (self._replica(), _cut(pieces), "restore() after it needs the pieces as snapshot() cut them", OTHER_PIECES),
+            (
+                self.replicas.new(),
+                _cut(pieces),
+                "restore() after it needs the pieces as snapshot() cut them",
+                OTHER_PIECES,
+            ),
             (used, pieces, "restore() after it keeps a part of the older state", OLDER_STATE),
         ):
             try:
                 replica.restore(state, number)
-                difference = self._state_difference(replica, plain, ("after this restore", "without"))
+                difference = replica.difference(plain, ("after this restore", "without"))
             except Exception as error:
                 difference = f"  restore() raised {error_text(error)[:SHOWN]}"
             if difference:
                 raise self._fail(number, problem, difference, advice)
 
-    def _restore(self, pieces: Iterable[bytes], number: int) -> _Replica:
-        replica = self._replica()
+    def _restore(self, pieces: Iterable[bytes], number: int) -> Replica:
+        replica = self.replicas.new()
         replica.restore(pieces, number)
         return replica
 
     def _read_late(
-        self, number: int, replica: _Replica, pieces: list[bytes], captured: list[tuple[int, Iterable[bytes]]]
+        self, number: int, replica: Replica, pieces: list[bytes], captured: list[tuple[int, Iterable[bytes]]]
     ) -> None:
         """Read captured snapshots after further commands.  They must still hold the state at their capture."""
         # After the last command, the first ones follow again.
@@ -369,7 +348,7 @@ class _Check:
                 if b"".join(late) == b"".join(pieces):
                     continue
                 states = self._restore(late, number), self._restore(pieces, number)
-                difference = self._state_difference(*states, ("if it is read later", "if it is read at once"))
+                difference = states[0].difference(states[1], ("if it is read later", "if it is read at once"))
             except Exception as error:
                 difference = f"  reading it later raised {error_text(error)[:SHOWN]}"
             if difference:
@@ -379,7 +358,8 @@ class _Check:
 
     def compare_processes(self) -> None:
         """Apply the commands in processes with other hash seeds.  Raises NotRepeatable."""
-        job = Job(self._make, self._encoded)
+        temporary = str(self.replicas.directory({}).path) if self.replicas.have_files else None
+        job = Job(self.replicas.make_machine, self._encoded, temporary)
         for number, reports in enumerate(repeat(job), start=1):
             for other in reports[1:]:
                 names = ("in one process", "in another")
@@ -391,25 +371,23 @@ class _Check:
     def _compare_states(self, number: int, one: Report, other: Report, names: tuple[str, str]) -> str:
         if one.state == other.state:
             return ""
-        if not (self._has_snapshots and defines_equality(self._replica().machine)):
+        if not (self._has_snapshots and self.replicas.equality_decides):
             return compare(one.state, other.state, names=names)
-        machines = [self._restore([report.snapshot], number).machine for report in (one, other)]
-        return "" if same_state(*machines) else state_difference(machines[0], machines[1], names=names)
+        return self._restore([one.snapshot], number).difference(self._restore([other.snapshot], number), names)
 
 
 def report_commands(make_machine: MakeMachine, encoded: Iterable[bytes]) -> Iterator[Report]:
     """Apply the commands to one machine, and report each result and state.  Called in the other processes."""
-    with replaced_clocks():
-        machine: AnyMachine = make_machine()
-        replica = _Replica(lambda: machine, CommandCodec[Any](command_type(machine)).decode, Surroundings())
-        with_snapshot = defines_equality(machine) and defines_snapshots(machine)
+    with replaced_clocks(), closing(Replicas(make_machine)) as replicas:
+        replica = replicas.new()
+        with_snapshot = replicas.equality_decides and defines_snapshots(replica.machine)
         for number, data in enumerate(encoded, start=1):
             outcome = replica.apply(number, data).parts
             snapshot = b""
             if with_snapshot:
                 with suppress(Exception):  # the check of snapshots reports it
                     snapshot = b"".join(replica.read_snapshot())
-            yield Report(outcome, machine_parts(machine), snapshot)
+            yield Report(outcome, replica.state(), snapshot)
 
 
 def _cut(pieces: list[bytes]) -> list[bytes]:

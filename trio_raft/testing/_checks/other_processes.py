@@ -66,6 +66,8 @@ class Job:
 
     make_machine: Callable[[], Any]
     commands: list[bytes]
+    temporary: str | None
+    """A directory for the files of the machines: a killed process cannot remove them."""
 
 
 @attrs.frozen
@@ -92,7 +94,7 @@ def repeat(job: Job) -> Iterator[list[Report]]:
         }
     ).encode()
     with contextlib.ExitStack() as stack:
-        answers = [stack.enter_context(_process(seed, question)) for seed in HASH_SEEDS]
+        answers = [stack.enter_context(_process(seed, question, job.temporary)) for seed in HASH_SEEDS]
         for _ in job.commands:
             yield [_read(answer) for answer in answers]
 
@@ -130,11 +132,11 @@ def _find_caller(module: ModuleType, name: str) -> Callable[[], Any] | None:
 
 
 @contextlib.contextmanager
-def _process(hash_seed: str, question: bytes) -> Iterator[IO[bytes]]:
+def _process(hash_seed: str, question: bytes, temporary: str | None) -> Iterator[IO[bytes]]:
     """A process that works on this question.  It is killed at the end of the block."""
     process = subprocess.Popen(
         [sys.executable, "-c", PROGRAM],
-        env={**os.environ, "PYTHONHASHSEED": hash_seed},
+        env={**os.environ, "PYTHONHASHSEED": hash_seed, **({"TMPDIR": temporary} if temporary else {})},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,

@@ -160,19 +160,21 @@ def reorder_sets(value: Any, *, room: int) -> None:
     The order of a set depends on the size of its table.  The table grows with ``room`` more members, and does not
     shrink when they are removed one by one.
     """
-    _reorder_sets(value, room, set())
+    for each in objects_in(value):
+        if issubclass(type(each), set):
+            fillers = [object() for _ in range(room)]
+            each.update(fillers)
+            for filler in fillers:
+                each.discard(filler)
 
 
-def _reorder_sets(value: Any, room: int, seen: set[int]) -> None:
-    if isinstance(value, _PLAIN) or id(value) in seen or len(seen) >= MOST_PARTS:
-        return
-    seen.add(id(value))
-    if issubclass(type(value), set):
-        fillers = [object() for _ in range(room)]
-        value.update(fillers)
-        for filler in fillers:
-            value.discard(filler)
-        return
-    _, inner = _look_into(value)
-    for _, each in inner:
-        _reorder_sets(each, room, seen)
+def objects_in(value: object) -> list[Any]:
+    """The value and the objects in it, each once.  Plain values and the members of sets are left out."""
+    found: dict[int, Any] = {}
+    waiting = [value]
+    while waiting and len(found) < MOST_PARTS:
+        each = waiting.pop()
+        if not isinstance(each, _PLAIN) and id(each) not in found:
+            found[id(each)] = each
+            waiting.extend(inner for _, inner in _look_into(each)[1])
+    return list(found.values())
