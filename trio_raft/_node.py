@@ -767,9 +767,9 @@ def _assemble(
     return Node(server, services, machine, codec, snapshot_taker, history=history), services
 
 
-def _worker_threads(config: Config, machine: object) -> WorkerThreads:
+def _worker_threads(config: Config, machine: StateMachine[Any, Any]) -> WorkerThreads:
     with start_errors(), storage_errors(config.data_directory, "preparing to read and write"):
-        return WorkerThreads(machine)
+        return WorkerThreads(machine if machine.runs_in_thread else None)
 
 
 def _open_ring(config: Config) -> tuple[Ring | None, str]:
