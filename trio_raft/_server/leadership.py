@@ -168,6 +168,7 @@ class Leadership:
         """May ``queue_with_ticket`` be called?"""
         return self.pending_bytes + self.queued_bytes < self.most_pending_bytes
 
+    @trio.lowlevel.enable_ki_protection
     def queue_with_ticket(self, data: bytes) -> Ticket[Any]:
         """Queue a command whose caller cannot wait.  The ticket gets its index when the command is appended."""
         ticket: Ticket[Any] = Ticket(LogIndex(0), self.term)
@@ -178,6 +179,7 @@ class Leadership:
         self.queued_bytes += record_size(len(data))
         return ticket
 
+    @trio.lowlevel.enable_ki_protection
     def begin_round(self) -> int:
         """Send heartbeats at once.  Returns the round whose confirmation proves that this server leads now."""
         self.heartbeat_lot.unpark_all()
