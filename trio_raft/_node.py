@@ -21,14 +21,16 @@ from typing import Any, Generic, Literal, TypeVar, cast, overload
 import trio
 
 from trio_raft._command_codec import CommandCodec
+from trio_raft._command_encoder import CommandEncoder
 from trio_raft._config import Config
 from trio_raft._entry import EntryKind, LogIndex, Term
 from trio_raft._environment import Environment, Worker, refuse_simulated_time
 from trio_raft._errors import ConfigurationError, RaftError, SessionExpired, StorageFull, leaves
 from trio_raft._event_hub import EventReceiver
 from trio_raft._events import LogWayChosen, LoopBlocked
-from trio_raft._machine_types import command_type
+from trio_raft._machine_types import command_type, result_type
 from trio_raft._messages import ServerId
+from trio_raft._outcome_codec import OutcomeCodec
 from trio_raft._server.apply import Applier, defines_snapshots
 from trio_raft._server.changes import Changes, Feed
 from trio_raft._server.client_service import CallCodecs, ClientService
@@ -108,9 +110,16 @@ class Node(Generic[MachineT_co]):
         self._services = services
         self._clock = server.environment.clock
         self._machine = machine
-        self._encode_value = codec.encode
         self._decode_value = codec.decode
-        self._max_command_bytes = server.config.limits.max_command_bytes
+        config = server.config
+        self._encoder = CommandEncoder(
+            codec,
+            self._clock,
+            config.timeouts,
+            most_bytes=config.limits.max_command_bytes,
+            note_blocked=server.note_blocked,
+        )
+        self._result_problem = OutcomeCodec[Any](result_type(cast("Any", machine))).problem
         self._calls = 0
 
     def __repr__(self) -> str:
@@ -206,7 +215,8 @@ class Node(Generic[MachineT_co]):
         Cancelled: if the command is not in the log yet, and not on its way to the leader, it never will be in the log.
         Otherwise it may still be committed.
         """
-        data = self._encode(command)
+        if (data := self._encoder.if_quick(command)) is None:
+            data = await self._encoder.in_turn(command)
         await trio.lowlevel.checkpoint_if_cancelled()
         ticket: Ticket[ResultT] = self._server.submit_if_possible(data) or await submit(self._server, data)
         if not ticket.settled:
@@ -231,7 +241,8 @@ class Node(Generic[MachineT_co]):
 
         Cancelled: the command is not in the log, and never will be.
         """
-        data = self._encode(command)
+        if (data := self._encoder.if_quick(command)) is None:
+            data = await self._encoder.in_turn(command)
         self._calls += 1
         if self._calls % CALLS_BETWEEN_YIELDS == 0:
             await trio.lowlevel.checkpoint()
@@ -248,7 +259,7 @@ class Node(Generic[MachineT_co]):
 
         A refusal by ``StateMachine.check`` is raised here on a leader that has a lease, and else by ``ticket.wait()``.
         """
-        return self._server.submit_nowait(self._encode(command), is_current)
+        return self._server.submit_nowait(self._encoder.at_once(command), is_current)
 
     @asynccontextmanager
     async def session(
@@ -270,11 +281,13 @@ class Node(Generic[MachineT_co]):
         session = Session[CommandT, ResultT](
             self._server.submit_if_possible,
             partial(submit, self._server),
-            self._encode,
+            self._encoder.if_quick,
             self._clock,
             lifetime=lifetime,
             pause=pause,
             cluster_id=self._server.config.cluster_id,
+            encode_in_turn=self._encoder.in_turn,
+            result_problem=self._result_problem,
         )
         await trio.lowlevel.checkpoint()
         try:
@@ -284,13 +297,6 @@ class Node(Generic[MachineT_co]):
                 with suppress(StorageFull, SessionExpired):
                     # If this fails, the session expires.
                     self._server.submit_if_possible(session.closing_command(), EntryKind.SESSION_COMMAND)
-
-    def _encode(self, command: object) -> bytes:
-        data = self._encode_value(command)
-        limit = self._max_command_bytes
-        if len(data) > limit:
-            raise ValueError(f"the command encodes to {len(data)} bytes, more than limits.max_command_bytes, {limit}")
-        return data
 
     # ------------------------------------------------------------------------------------ reads
 
@@ -711,6 +717,7 @@ async def open_node(
         finally:
             _close(workers, ring)
         raise
+    server.features.use(codec)
     if checks:
         server.command_check = CommandCheck(machine, codec.decode)
     node, services = _assemble(server, stores, listeners, machine, codec, history=history, notes=notes)

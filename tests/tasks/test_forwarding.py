@@ -682,7 +682,7 @@ async def test_new_member_is_no_server(autojump_clock: MockClock, nursery: trio.
 
 
 async def test_long_errors(autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An error of the leader that is too long for a reply arrives shortened (A5)."""
+    """An error of the leader that is too long for a reply arrives shortened, and a rejection in chunks (A5)."""
     server, network = await make_leader(nursery)
     channel = await connect(network, server, Purpose.FORWARD)
     await channel.send(ForwardedCall(encode_call(AddMember("n4" * 20_000, "nowhere", True, None))), request_id=1)
@@ -691,11 +691,14 @@ async def test_long_errors(autojump_clock: MockClock, nursery: trio.Nursery, mon
     assert "n4n4" in str(decode_outcome(reply.result))
 
     def refuse(*_: object, **__: object) -> None:
-        raise Rejected("no" * 50_000)
+        raise Rejected("no" * 40_000)
 
     monkeypatch.setattr(server, "submit_if_possible", refuse)
     answer = await ask(channel, ForwardedCommands(1, b"\x01", [b"a"]))
-    assert "nono" in str(decode_outcome(answer.error))
+    rest = (await channel.receive()).message
+    assert isinstance(rest, CommandsReply)
+    assert (answer.count, rest.count) == (0, 1)
+    assert str(decode_outcome(answer.error + rest.error)) == "no" * 40_000
 
 
 class Mistaken(Exception):

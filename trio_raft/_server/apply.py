@@ -49,6 +49,7 @@ from trio_raft._errors import (
 )
 from trio_raft._events import StateRestored
 from trio_raft._machine_types import result_type
+from trio_raft._messages import Feature
 from trio_raft._outcome_codec import OutcomeCodec, is_result
 from trio_raft._server.expiry import Expiry
 from trio_raft._server.history import History
@@ -105,8 +106,11 @@ class Applier(Generic[CommandT, ResultT]):
         self._stored_through = LogIndex(0) if notes is None else notes.stored_through
         """The machine had applied the entries up to this one before the start.  They only rebuild the table of sessions
         (S8)."""
-        self._decode = None if codec.is_identity else codec.decode
-        self._outcomes = OutcomeCodec[ResultT](result_type(machine))
+        self._decode = None if codec.is_identity else codec.decode_entry
+        self._outcomes = OutcomeCodec[ResultT](
+            result_type(machine),
+            has_old_readers=lambda: server.features.lacking(Feature.EXACT_VALUES, server.state.configuration.members),
+        )
         has_expiry = defines_both(machine, "next_expiry", "expire")
         self._expiry = Expiry(machine, self._history, notes) if has_expiry else None
         self._apply = machine.apply if self._expiry is None else self._expiry.apply

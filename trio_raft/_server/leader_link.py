@@ -30,9 +30,10 @@ from trio_raft._config import Limits
 from trio_raft._entry import EntryKind, LogIndex, Term, record_size
 from trio_raft._errors import LeadershipLost, NotLeader, OutcomeUnknown, ProtocolError
 from trio_raft._messages import CommandsReply, ForwardedCall, ForwardedCommands, ServerId
+from trio_raft._server.features import MemberFeatures
 from trio_raft._server.leader_calls import LeaderCall, ReadIndex, Result, decode_outcome, encode_call
 from trio_raft._server.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommand, wait_for_room
-from trio_raft._transport.codec import MAX_FORWARDED_COMMANDS, encode_frame
+from trio_raft._transport.codec import MAX_FORWARDED_COMMANDS, MAX_HEADER_BYTES, encode_frame
 
 MOST_UNANSWERED = 4 * MAX_FORWARDED_COMMANDS
 """Commands, at most, that the leader has not answered.  The leader keeps those for which it has no room."""
@@ -63,7 +64,10 @@ class ForwardedTicket(Ticket[Any]):
 class LeaderLink:
     """See the top of this module."""
 
-    def __init__(self, leader: ServerId, limits: Limits) -> None:
+    def __init__(self, leader: ServerId, limits: Limits, features: MemberFeatures | None = None) -> None:
+        self._features = features
+        self._error_chunks = bytearray()
+        """The beginning of an error that is too long for one reply."""
         self.leader = leader
         self._limits = limits
         self.retired = trio.Event()
@@ -130,7 +134,10 @@ class LeaderLink:
             if not self._has_room():
                 return
             command, _ = self.waiting.popitem(last=False)
-            command.admit(self._submit(command.data, command.kind))
+            try:
+                command.admit(self._submit(command.data, command.kind))
+            except ValueError as error:
+                command.admit(None, error)
 
     def _has_room(self) -> bool:
         return (
@@ -140,6 +147,9 @@ class LeaderLink:
         )
 
     def _submit(self, data: bytes, kind: EntryKind) -> Ticket[Any]:
+        if self._features is not None:
+            # A leader of an earlier version would append what it cannot read.
+            data = self._features.readable((self.leader,), data, kind)
         size = record_size(len(data))
         self._last_number += 1
         ticket = ForwardedTicket(*_NOWHERE, data=data, kind=kind, size=size, number=self._last_number)
@@ -153,7 +163,14 @@ class LeaderLink:
     @trio.lowlevel.enable_ki_protection
     def note_reply(self, reply: CommandsReply, *, last_applied: LogIndex) -> None:
         """The leader has appended these commands, or never will.  Raises ProtocolError."""
-        error = decode_outcome(reply.error) if reply.error else None
+        error = None
+        if reply.error:
+            self._error_chunks += reply.error
+            if len(self._error_chunks) > max(self._limits.max_frame_body, MAX_HEADER_BYTES):
+                raise ProtocolError(self.leader, "it sent an error that is longer than limits.max_frame_body")
+            if reply.count:
+                error = decode_outcome(bytes(self._error_chunks))
+                self._error_chunks.clear()
         self.is_over |= reply.count > 0 and not reply.index and error is None
         for number in range(reply.first, reply.first + reply.count):
             ticket = self._unanswered.pop(number, None)

@@ -15,9 +15,10 @@ import attrs
 import trio
 
 from trio_raft._entry import COMMAND_ID_BYTES, EntryKind
-from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError
+from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError, Rejected
 from trio_raft._messages import (
     CommandsReply,
+    Feature,
     ForwardedCall,
     ForwardedCallReply,
     ForwardedCommands,
@@ -203,7 +204,11 @@ class _Service:
     def _note(self, number: int, ticket: Ticket[Any] | None, refusal: Exception | None = None) -> None:
         index, term = (ticket.index, ticket.term) if ticket is not None else (LogIndex(0), Term(0))
         if refusal is not None:
-            self._runs.append(_Run(number, 1, term, index, encode_error(refusal, longest=LONGEST_ERROR)))
+            in_chunks = isinstance(refusal, Rejected) and self._channel.peer_features & Feature.EXACT_VALUES
+            error = encode_error(refusal, longest=self._channel.max_frame_body if in_chunks else LONGEST_ERROR)
+            for start in range(0, len(error), LONGEST_ERROR):
+                self._runs.append(_Run(number, 0, term, index, error[start : start + LONGEST_ERROR]))
+            self._runs[-1].count = 1
             return
         last = self._runs[-1] if self._runs else None
         if (

@@ -43,6 +43,7 @@ from trio_raft._server.joining import keep_membership
 from trio_raft._server.leader import lead
 from trio_raft._server.listening import watch_names
 from trio_raft._server.membership import end_if_removed
+from trio_raft._server.notes import Notes
 from trio_raft._server.peer_service import PeerService
 from trio_raft._server.server import Server
 from trio_raft._server.snapshot_receiving import SnapshotInstaller
@@ -192,6 +193,10 @@ class Services:
                     nursery.start_soon(connect_to_leaders, server, name="forwarding")
                     nursery.start_soon(end_if_removed, server, name="removal")
                     nursery.start_soon(trio.serve_listeners, service.serve, self._listeners, name="peers")
+                    if server.features.codec.may_be_exact:
+                        notes = Notes(self._stores.log, "features", server.state.incarnation)
+                        interval = server.config.timeouts.heartbeat_interval
+                        nursery.start_soon(server.features.keep, notes, server.environment, interval, name="features")
                     if self.keep_certificates is not None:
                         nursery.start_soon(
                             self.keep_certificates, server.environment, server.events, name="certificates"

@@ -33,6 +33,7 @@ from typing import cast
 import attrs
 import msgpack
 
+from trio_raft._command_codec import basic_form
 from trio_raft._entry import (
     NO_TIME,
     CommandId,
@@ -214,7 +215,7 @@ class Sessions:
         if found is None:
             return None
         first, outcome = found
-        if first not in (command, zlib.crc32(command)):
+        if first not in (basic := basic_form(command), zlib.crc32(basic)):
             raise SessionExpired(f"number {sequence} was used for two different commands")
         if outcome == NO_RESULT:
             raise SessionExpired("it was certainly applied: its first copy was applied, but the result is lost")
@@ -250,6 +251,7 @@ class Sessions:
     def keep(self, command_id: tuple[int, int, int, int], command: bytes, outcome: bytes) -> None:
         """The command was applied with this outcome."""
         index, _, sequence, _ = command_id
+        command = basic_form(command)  # A copy from before an upgrade has this form.
         # Computing a checksum takes as long as all the rest here.
         first = command if len(command) <= SHORT_COMMAND else zlib.crc32(command)
         self._sessions[index].outcomes[sequence] = first, outcome
@@ -298,7 +300,8 @@ class Sessions:
         if self._outcome_bytes + size > MOST_OUTCOME_BYTES:
             self._keep_one_by_one(series)
             return
-        firsts = [each if len(each) <= SHORT_COMMAND else zlib.crc32(each) for each in series.commands[: len(outcomes)]]
+        commands = map(basic_form, series.commands[: len(outcomes)])
+        firsts = [each if len(each) <= SHORT_COMMAND else zlib.crc32(each) for each in commands]
         session.used = self.time
         session.extend(series.sequences[0], firsts, outcomes)
         self._outcomes += len(outcomes)

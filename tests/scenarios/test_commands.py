@@ -1,0 +1,141 @@
+"""Commands, results and rejections on every path, also while members run an earlier version."""
+
+import contextlib
+from decimal import Decimal
+
+import attrs
+import pytest
+
+import trio_raft
+from tests.support.cluster import SavedJournal, running_cluster
+from trio_raft import Rejected
+from trio_raft._messages import Feature
+from trio_raft._transport import handshake
+from trio_raft.testing._world.environment import test_environment as make_environment
+
+
+@attrs.frozen
+class Pay:
+    cents: int = attrs.field(converter=lambda euros: round(euros * 100))
+
+
+@attrs.frozen
+class Greet:
+    name: str = attrs.field(converter=str.lower)
+
+
+@attrs.define
+class Refused(Rejected):
+    details: tuple[Decimal, bytes]
+
+
+DETAILS = (Decimal(1), bytes(100_000))
+
+
+class Echo(SavedJournal):
+    command_type = result_type = Pay | Greet | str | list[list[int]]
+
+    def check(self, command):
+        if command == "check":
+            raise Refused(DETAILS)
+
+    def apply(self, entry):
+        if entry.command == "apply":
+            raise Refused(DETAILS)
+        return entry.command
+
+    def query(self, question: Pay) -> Pay:
+        if not question.cents:
+            raise Refused(DETAILS)
+        return question
+
+
+@contextlib.asynccontextmanager
+async def every_path(machine=Echo):
+    """Yields the cluster, and its leader, a follower, a session and a client."""
+    async with running_cluster(start=False, forwarding=True) as cluster:
+        cluster.machine = machine
+        await cluster.start()
+        leader = await cluster.elected()
+        follower = cluster.node(cluster.others(leader)[0])
+        members = {name: cluster.address(name) for name in cluster.ids}
+        outside = {"transport": cluster.network.transport("client"), "environment": make_environment(9)}
+        async with (
+            follower.session() as session,
+            trio_raft.open_client(members, "scenario", machine, **outside) as client,
+        ):
+            yield cluster, [leader, follower, session, client]
+
+
+async def test_values_arrive_unchanged(autojump_clock):
+    """So do large rejections by ``check``, ``apply`` and ``query`` (W5)."""
+    async with every_path() as (_, paths):
+        for path in paths:
+            for command in (Pay(1.5), [[1]] * 4000):
+                assert await path.propose(command) == command
+            for command in ("check", "apply"):
+                with pytest.raises(Refused) as caught:
+                    await path.propose(command)
+                assert caught.value.details == DETAILS
+        assert await paths[-1].query(Pay(2)) == Pay(2)
+        with pytest.raises(Refused):
+            await paths[-1].query(Pay(0))
+
+
+async def test_too_many_values(autojump_clock):
+    """A command that fits in bytes, but would take too long to decode, is refused (K1)."""
+    async with every_path() as (_, paths):
+        for path in paths:
+            with pytest.raises(ValueError, match="too many values"):
+                await path.propose([[]] * 1_000_000)
+
+
+async def test_result_that_cannot_travel(autojump_clock):
+    """Sessions and clients refuse before the command is applied; ``Node.propose`` works."""
+    applied = set()
+
+    class Local(Echo):
+        result_type = list[complex]
+
+        def apply(self, entry):
+            applied.add(entry.command)
+            return [1j]
+
+    async with every_path(Local) as (_, paths):
+        for path in paths[2:]:
+            with pytest.raises(TypeError, match=r"not proposed.*complex"):
+                await path.propose("refused")
+        for path in paths[:2]:
+            assert await path.propose("local") == [1j]
+    assert applied == {"local"}
+
+
+async def test_rolling_upgrade(autojump_clock, monkeypatch):
+    """What an old member would misread is refused until the last is upgraded; keys outlive the upgrade (C1, W5)."""
+    monkeypatch.setattr(handshake, "FEATURES", handshake.FEATURES - Feature.EXACT_VALUES)
+    async with every_path() as (cluster, paths):
+        client = paths[-1]
+        key = await client.new_key()
+        assert await client.propose(Greet("A"), key=key) == Greet("a")
+        for path in paths:
+            assert await path.propose(Greet("B")) == Greet("b")
+            with pytest.raises(ValueError, match="earlier version"):
+                await path.propose(Pay(1))
+        monkeypatch.undo()
+        await cluster.crash(*cluster.ids)
+        await cluster.start("n1", "n2")
+        with pytest.raises(ValueError, match="start n3 with this version"):
+            await (await cluster.elected()).propose(Pay(1))
+        await cluster.start("n3")
+        await cluster.settle(3)
+        assert await client.propose(Pay(1)) == Pay(1)
+        assert await client.propose(Greet("A"), key=key) == Greet("a")
+
+
+async def test_restart_without_a_member(autojump_clock):
+    """The others remember what it can read."""
+    async with every_path() as (cluster, _):
+        await cluster.settle(3)
+        await cluster.crash(*cluster.ids)
+        await cluster.start("n1", "n2")
+        assert await (await cluster.elected()).propose(Pay(1)) == Pay(1)
