@@ -11,12 +11,12 @@ import trio
 
 from trio_raft._command_codec import CommandCodec
 from trio_raft._config import Timeouts
-from trio_raft._environment import Clock
+from trio_raft._environment import Clock, sleep_until_due
 from trio_raft._values.plain import Budget, Exhausted
 
 T = TypeVar("T")
 
-MOST_STEPS = 600_000
+MOST_STEPS = 1 << 19
 """Steps of one command, for each second of a ``heartbeat_timeout`` of one second or more."""
 
 QUICK_STEPS = 10_000
@@ -57,7 +57,9 @@ class Turns:
 
     async def _rest(self) -> None:
         if self._pause > 0.001:  # No sleep is shorter.
-            await self._clock.sleep(self._pause)
+            # If another slow call takes up the pause, this sleeps once more.
+            ends = self._clock.now() + self._pause
+            await sleep_until_due(self._clock, lambda: ends, interval=self._timeouts.heartbeat_interval)
 
 
 class CommandEncoder:

@@ -416,8 +416,10 @@ class Server:
     def _checks_wait(self, leadership: Leadership) -> bool:
         if self.state.last_applied < leadership.no_op_index:
             return True
+        if not self._check_was_slow or self.is_alone:
+            return False
         # Slow calls must not add up (K1).  The reply to a later heartbeat admits the commands.
-        return self._check_was_slow and self.environment.clock.now() < self._rests_until and not self.is_alone
+        return self.state.last_applied < self.state.log.last_index or self.environment.clock.now() < self._rests_until
 
     def _check(self, check: CommandCheck, data: bytes, kind: EntryKind) -> None:
         stopwatch = self.environment.clock.stopwatch

@@ -13,7 +13,7 @@ from cattrs.gen import make_dict_structure_fn_from_attrs, override
 
 from trio_raft._strict import Structure, require
 from trio_raft._values.classes import Field, are_alike, restorer, state_of
-from trio_raft._values.plain import CONVERTER, UPGRADE, Budget, Encode, OtherCode, Shape
+from trio_raft._values.plain import CONVERTER, UPGRADE, Budget, Encode, Exhausted, OtherCode, Shape
 from trio_raft._values.untyped import BUILT_IN
 
 OTHER_ATTRIBUTES = None
@@ -184,7 +184,10 @@ def _fields_encoder(kind: type, fields: list[Field], parts: Parts, *, steps: int
     def encode(value: Any, budget: Budget) -> Any:
         if type(value) is not kind:
             require(value, kind)
-        budget.spend(size, steps)
+        budget.size -= size  # This is ``spend``, without a call for each object.
+        budget.steps -= steps
+        if budget.size < 0 or budget.steps < 0:
+            raise Exhausted
         plain: dict[str, Any] = {}
         for name, encode_field in encoders:
             try:
