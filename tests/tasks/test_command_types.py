@@ -8,7 +8,7 @@ import random
 import re
 import uuid
 from decimal import Decimal
-from typing import Any, Literal, NotRequired, TypedDict, TypeVar
+from typing import Any, Final, Literal, NotRequired, Optional, TypedDict, TypeVar
 
 import attrs
 import msgpack
@@ -150,6 +150,20 @@ def test_depth_is_bounded(depth):
     assert round_trip(chain(70), Tree[int]) == chain(70)
     with pytest.raises(ValueError, match="levels"):
         CommandCodec(Tree[int]).encode(chain(depth))
+
+
+Nested = int | list["Nested"] | dict[str, Optional["Nested"]]
+
+
+@dataclasses.dataclass
+class Document:
+    body: "Final[Nested]"
+
+
+def test_recursive_alias():
+    """An alias may name itself in quotes."""
+    document = Document([{"a": [[{"b": None}], 1]}])
+    assert round_trip(document) == document
 
 
 class Get(TypedDict):

@@ -107,6 +107,11 @@ class Server:
     machine_thread: MachineThread | None = None
     """Present if the state machine is too slow for the event loop."""
 
+    _rests_until = -math.inf
+    """A heartbeat interval after the last slow call."""
+    _check_was_slow = False
+    """Did the last command take long to decode for ``check``?  Then the next one may, too."""
+
     clients = 0
     """Programs outside the cluster that are connected to this server."""
 
@@ -175,10 +180,6 @@ class Server:
         self.election_timer = ElectionTimer(environment, config.timeouts, restarted=bootstrap.done)
         self._patient_until = -math.inf
         """Until then the silence of another server may come from a slow call (``excused_until``)."""
-        self._rests_until = -math.inf
-        """A heartbeat interval after the last slow call."""
-        self._check_was_slow = False
-        """Did the last command take long to decode for ``check``?  Then the next one may, too."""
         self.role_scope: trio.CancelScope | None = None
         """Scope of the task of the current role."""
         self.leadership: Leadership | None = None
@@ -187,8 +188,7 @@ class Server:
         self.links = LeaderLinks(self.ended_calls)
         self.log_clock = LogClock(config.node_id, environment.clock, trusted_for=config.timeouts.heartbeat_timeout)
         self._timer = environment.clock.now_for_leases
-        self.sessions = Sessions()
-        self.features = MemberFeatures(config.node_id)
+        self.sessions, self.features = Sessions(), MemberFeatures(config.node_id)
 
         self.apply_lot = trio.lowlevel.ParkingLot()
         """Where the apply task waits while there is nothing to apply."""

@@ -65,9 +65,10 @@ class Hint(NamedTuple):
         names |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
         names.setdefault(getattr(owner, "__name__", ""), owner)
         place = getattr(owner, "__qualname__", "").rpartition(".")[0]
+        holder = type("Holder", (), {"__annotations__": {"it": text}})
         while True:
             try:
-                return self._replace(kind=eval(text, names)).unquoted()  # As ``typing.get_type_hints`` does.
+                return self._replace(kind=typing.get_type_hints(holder, {}, names, include_extras=True)["it"])
             except (NameError, AttributeError, SyntaxError) as error:
                 # It may be a class that is defined in the same function.
                 name = getattr(error, "name", "")
