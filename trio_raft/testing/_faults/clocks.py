@@ -2,6 +2,9 @@
 
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 
+LONGEST_SECONDS = 2.5
+"""How long one of these faults lasts, at most."""
+
 DATE_ERRORS = (-600.0, -20.0, -3.0, 3.0, 20.0, 600.0)
 """Seconds by which a wandering date is ahead, at most."""
 
@@ -10,7 +13,7 @@ async def wandering_dates(nemesis: Nemesis) -> None:
     """The dates of some members, perhaps of all, go wrong in one step or in several, and are corrected."""
     cluster, random = nemesis.cluster, nemesis.random
     victims = nemesis.sample(cluster.ids, random.randint(1, len(cluster.ids)))
-    error, steps, seconds = random.choice(DATE_ERRORS), random.choice((1, 10)), nemesis.draw_duration()
+    error, steps, seconds = random.choice(DATE_ERRORS), random.choice((1, 10)), random.uniform(0.1, LONGEST_SECONDS)
     nemesis.record("wandering dates", f"{', '.join(victims)} get {error} s ahead in {steps} steps")
     for step in range(1, steps + 1):
         for victim in victims:
@@ -22,7 +25,7 @@ async def wandering_dates(nemesis: Nemesis) -> None:
 
 async def pause_all(nemesis: Nemesis) -> None:
     """All processes are stopped together, as on one frozen host.  So the leader may still lead afterwards."""
-    victims, seconds = nemesis.free(), nemesis.draw_duration()
+    victims, seconds = nemesis.free(), nemesis.random.uniform(0.1, LONGEST_SECONDS)
     if victims:
         with nemesis.reserve(*victims):
             nemesis.record("pause all", f"{', '.join(victims)} for {seconds:.2f} s")

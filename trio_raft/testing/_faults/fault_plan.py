@@ -92,15 +92,13 @@ WEIGHTS: Final = {
     "transfer": 5,
     "wrong certificate": 2,
     "false claim": 4,
-    "wandering dates": 8,
-    "pause all": 8,
-    "firewall": 5,
-    "lagging leader": 8,
-    "kill at expiry": 8,
     "replace member": 2,
     "change members": 2,
 }
 """How much more often than others these faults are chosen, because more can follow from them."""
+
+IN_TURNS: Final = ("wandering dates", "pause all", "firewall", "lagging leader", "kill at expiry")
+"""Short faults for runs with locks.  Among all others they would be too rare, so they take turns beside them."""
 
 DISK_LOSSES: Final = ("bit flip", "wiped disk", "snapshot flip", "restored disk")
 """Faults that damage a disk.  After them, the member may refuse to take part until others have repaired it, or for the
@@ -118,7 +116,7 @@ class FaultPlan:
     fault_pause: float
     """Average time between two faults, in virtual seconds."""
     most_faults: int
-    """How many faults may be active at the same time."""
+    """How many faults may be active at the same time, beside one of ``IN_TURNS``."""
     damaged_disks: int
     """How many members may lose their disk for good, or have it damaged."""
 

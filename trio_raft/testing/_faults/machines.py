@@ -21,7 +21,7 @@ async def lagging_leader(nemesis: Nemesis) -> None:
     if leader is None or leader not in nemesis.free():
         return
     with nemesis.reserve(leader):
-        workers, seconds = nemesis.cluster.workers[leader], 1 + nemesis.draw_duration()
+        workers, seconds = nemesis.cluster.workers[leader], 1 + nemesis.random.random()
         nemesis.record("lagging leader", f"{leader} for {seconds:.2f} s")
         workers.latency = Latency(8 * (settings.disk.typical + settings.link.typical))
         await nemesis.wait(seconds)

@@ -10,6 +10,7 @@ A fault must be possible on real machines, and Raft must promise to survive it.
 House rule: every fault undoes itself, at the latest when ``stop`` is called.
 """
 
+import itertools
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
@@ -22,7 +23,7 @@ from trio_raft._rules.state import Role
 from trio_raft._server.server import Server
 from trio_raft.testing._checks.majorities import voter_sets
 from trio_raft.testing._cluster import Cluster
-from trio_raft.testing._faults.fault_plan import WEIGHTS, FaultPlan
+from trio_raft.testing._faults.fault_plan import IN_TURNS, WEIGHTS, FaultPlan
 from trio_raft.testing._world.determinism import Latency, divide
 from trio_raft.testing._world.member import WIPED, Member
 
@@ -95,16 +96,27 @@ class Nemesis:
     async def run(self) -> None:
         """Inject faults until ``stop`` is called.  Returns when the last fault has undone itself."""
         plan = self.plan
+        faults = [fault for fault in plan.faults if fault not in IN_TURNS]
         async with trio.open_nursery() as nursery:
-            while plan.faults:
+            if in_turns := [fault for fault in plan.faults if fault in IN_TURNS]:
+                nursery.start_soon(self._take_turns, in_turns)
+            while faults:
                 await self.wait(self.random.expovariate(1 / plan.fault_pause))
                 if self._stopped.is_set():
                     return
                 if self._active < plan.most_faults:
                     # Count it here and not in the task, so that two faults cannot take the last free place together.
                     self._active += 1
-                    [fault] = self.random.choices(plan.faults, [WEIGHTS.get(fault, 1) for fault in plan.faults])
+                    [fault] = self.random.choices(faults, [WEIGHTS.get(fault, 1) for fault in faults])
                     nursery.start_soon(self._strike, fault)
+
+    async def _take_turns(self, faults: list[str]) -> None:
+        for fault in itertools.cycle(self.sample(faults)):
+            await self.wait_until(lambda: self.leader() is not None, within=max(DURATIONS))
+            await self.wait(self.random.random())
+            if self.stopped:
+                return
+            await self._functions[fault](self)
 
     def stop(self) -> None:
         """Inject no more faults, and let all active ones undo themselves at once."""

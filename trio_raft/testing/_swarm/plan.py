@@ -13,7 +13,7 @@ from typing import Final
 import attrs
 
 from trio_raft._config import Limits, Snapshots, Timeouts
-from trio_raft.testing._faults.fault_plan import FAULTS, FaultPlan
+from trio_raft.testing._faults.fault_plan import FAULTS, IN_TURNS, FaultPlan
 from trio_raft.testing._swarm.lock_machines import LockMachine
 from trio_raft.testing._swarm.workload import Workload
 from trio_raft.testing._world.determinism import Latency, Random, divide
@@ -38,11 +38,8 @@ MEMBERSHIP: Final = (
 
 MEMBERSHIP_SHARE = 0.4
 
-WITH_LOCKS: Final = ("wandering dates", "pause all", "firewall", "lagging leader", "kill at expiry")
-"""Faults that are drawn only for runs with locks."""
-
 LOCKS_SHARE = 0.5
-"""Share of the seeds with a ``LockStore`` and its ``Programs``."""
+"""Share of the seeds with a ``LockStore`` and its ``Programs``, except those of ``UNDISTURBED``."""
 
 UNDISTURBED: Final = ("former leader", "overtaken", "restored disk")
 """Faults with several steps, which other faults usually interrupt.  So in some runs, one of them is the only kind."""
@@ -185,7 +182,7 @@ def _draw_freely(seed: int) -> Plan:
     draws = {**dict.fromkeys(LATER, later), **{fault: divide(seed, "fault", fault) for fault in NEWEST}}
     size = random.choices((1, 3, 4, 5, 7), weights=(1, 10, 2, 4, 1))[0]
     calm = random.random() < 0.05
-    others = [fault for fault in FAULTS if fault not in MEMBERSHIP + WITH_LOCKS]
+    others = [fault for fault in FAULTS if fault not in MEMBERSHIP + IN_TURNS]
     faults = () if calm else tuple(fault for fault in others if draws.get(fault, random).random() < 0.5)
     alone = (later.choice(UNDISTURBED),) if faults and size > 1 and later.random() < UNDISTURBED_SHARE else ()
     damaged_disks = max(random.randrange((size - 1) // 2 + 1), int(alone == ("restored disk",)))
@@ -222,7 +219,7 @@ def _draw_freely(seed: int) -> Plan:
 
 def _draw_locks(plan: Plan) -> Plan:
     random, workload = divide(plan.seed, "locks"), plan.workload
-    if random.random() >= LOCKS_SHARE:
+    if random.random() >= LOCKS_SHARE or len(plan.faults) == 1:
         return plan
     return attrs.evolve(
         plan,
@@ -231,7 +228,7 @@ def _draw_locks(plan: Plan) -> Plan:
         ),
         # The programs take over a part of the load.  And only in a quiet log is an expiry often the last change.
         workload=attrs.evolve(workload, pause=workload.pause * random.choice((2, 10)), jobs=True),
-        faults=plan.faults + tuple(fault for fault in WITH_LOCKS if len(plan.faults) > 1 and random.random() < 0.7),
+        faults=plan.faults + tuple(fault for fault in IN_TURNS if plan.faults and random.random() < 0.8),
     )
 
 
@@ -258,7 +255,7 @@ def _plan_for_measuring(seed: int, *, idle: bool) -> Plan:
             heals=False,
         ),
         workload=Workload(clients=0 if idle else 5, pause=0.25, read_share=0.0),
-        faults=() if idle else tuple(fault for fault in FAULTS if fault not in MEMBERSHIP + WITH_LOCKS),
+        faults=() if idle else tuple(fault for fault in FAULTS if fault not in MEMBERSHIP + IN_TURNS),
         fault_pause=1.5,
         most_faults=2,
         damaged_disks=1,

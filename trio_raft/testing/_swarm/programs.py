@@ -104,13 +104,13 @@ class Programs:
         """Run until cancelled."""
         per_second: dict[Step, float] = {
             self._acquire: 2.0,
-            self._replace: 3.0,
+            self._replace: 1.5,
             self._count_with_key: 1.0,
-            self._submit_in_order: 2.0,
+            self._submit_in_order: 1.0,
             self._read_changes: 0.5,
         }
         if self._machine.checks:
-            per_second[self._poison] = 1.0
+            per_second[self._poison] = 1.5
         members = self._cluster.members.values()
         async with trio.open_nursery() as nursery:
             for member, (step, rate) in itertools.product(members, per_second.items()):
@@ -140,7 +140,11 @@ class Programs:
             self._count("locks refused")
 
     async def _replace(self, node: Node[Any], random: Random) -> None:
-        """Compare and set, mostly with the newest value, which a replaced leader does not know."""
+        """Compare and set, twice.  A leader that lags or was replaced does not know the newest value."""
+        for _ in range(2):
+            await self._replace_once(node, random)
+
+    async def _replace_once(self, node: Node[Any], random: Random) -> None:
         command = Replace(self._register if random.random() < 0.8 else -1, next(self._numbers))
         call = self.history.begin(f"beside {node.node_id}", "register", command)
         try:
