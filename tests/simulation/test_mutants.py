@@ -128,6 +128,28 @@ def test_mutant_of_leases_is_caught(name: str, fault: str, first_seed: int, monk
     assert any(MUTANTS[name].is_caught_by(report.check) for report in reports)
 
 
+@pytest.mark.parametrize(
+    ("name", "fault"),
+    [
+        ("new-session-unchecked", "lagging leader"),
+        ("refusal-from-old-state", "lagging leader"),
+        ("rejection-replayed-after-expiry", "kill at expiry"),
+        ("expiry-covers-next-command", "kill at expiry"),
+        ("results-lost-by-restart", "kill at expiry"),
+        ("snapshot-during-replay", "kill at expiry"),
+        ("log-time-steps", "wandering dates"),
+        ("log-time-stale-after-pause", "pause all"),
+        ("job-during-earlier-lease", "firewall"),
+        ("returned-commands-overtaken", "transfer"),
+    ],
+)
+def test_mutant_is_caught_in_runs_with_locks(name, fault):
+    """Mistakes about checks, stored state, leases and order show in runs that have them (C1, C2, C4, Q5, S8, T3)."""
+    overrides = attrs.evolve(OVERRIDES, faults=(fault,))
+    seeds = (seed for seed in range(3 * ENOUGH) if plan.draw_plan(seed).locks)
+    assert any(MUTANTS[name].is_caught_by(run_seed(seed, mutant=name, overrides=overrides).check) for seed in seeds)
+
+
 def test_mutant_is_gone_afterwards() -> None:
     """After its run, a mutant has left no changes."""
     before = Server.answer_vote

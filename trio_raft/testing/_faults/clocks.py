@@ -25,7 +25,7 @@ async def wandering_dates(nemesis: Nemesis) -> None:
 
 async def pause_all(nemesis: Nemesis) -> None:
     """All processes are stopped together, as on one frozen host.  So the leader may still lead afterwards."""
-    victims, seconds = nemesis.free(), nemesis.random.uniform(0.1, LONGEST_SECONDS)
+    victims, seconds = nemesis.free(), nemesis.random.uniform(1.0, LONGEST_SECONDS)
     if victims:
         with nemesis.reserve(*victims):
             nemesis.record("pause all", f"{', '.join(victims)} for {seconds:.2f} s")

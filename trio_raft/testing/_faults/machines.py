@@ -18,14 +18,15 @@ PATIENCE_SECONDS = 3.0
 async def lagging_leader(nemesis: Nemesis) -> None:
     """The leader has the slowest disk, so the followers apply entries before it does."""
     leader, settings = nemesis.leader(), nemesis.plan.settings
-    if leader is None or leader not in nemesis.free():
+    if leader is None:
         return
-    with nemesis.reserve(leader):
-        workers, seconds = nemesis.cluster.workers[leader], 1 + nemesis.random.random()
-        nemesis.record("lagging leader", f"{leader} for {seconds:.2f} s")
-        workers.latency = Latency(8 * (settings.disk.typical + settings.link.typical))
-        await nemesis.wait(seconds)
-        workers.latency = settings.disk
+    nemesis.record("lagging leader", leader)
+    workers, seconds = nemesis.cluster.workers[leader], 0.1 + 8 * (settings.disk.typical + settings.link.typical)
+    workers.latency = Latency(seconds)
+    for _ in range(3):
+        nemesis.write_now()
+        await nemesis.wait(2 * seconds)
+    workers.latency = settings.disk
 
 
 @on_member
@@ -36,11 +37,12 @@ async def kill_at_expiry(nemesis: Nemesis, victim: str) -> None:
 
     def is_the_moment(node: Node[Any]) -> bool:
         nonlocal expiry
-        before, expiry = expiry, node.machine.next_expiry()
-        if expiry <= before:
-            return False
-        outcomes = (slot.outcome[1] for slot in committed[node.last_applied :: -1] if slot.outcome)
-        return "refused" in next(outcomes, ())
+        if node.machine.next_expiry() > expiry:
+            outcomes = (slot.outcome[1] for slot in committed[node.last_applied :: -1] if slot.outcome)
+            if "refused" in next(outcomes, ()):
+                return True
+        expiry = node.machine.next_expiry()
+        return False
 
     if node is None:
         return

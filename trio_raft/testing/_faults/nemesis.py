@@ -35,6 +35,9 @@ DURATIONS = (0.02, 0.2, 1.0, 3.0, 8.0)
 LEADER_SHARE = 0.5
 """How often the leader is chosen when any member would do."""
 
+LEADER_SECONDS = 3.0
+"""How long a fault of ``IN_TURNS`` waits for a leader that can serve."""
+
 POLL_SECONDS = 0.02
 """Virtual seconds between two looks at the members."""
 
@@ -112,7 +115,7 @@ class Nemesis:
 
     async def _take_turns(self, faults: list[str]) -> None:
         for fault in itertools.cycle(self.sample(faults)):
-            await self.wait_until(lambda: self.leader() is not None, within=max(DURATIONS))
+            await self.wait_until(lambda: self.cluster.leader() is not None, within=LEADER_SECONDS)
             await self.wait(self.random.random())
             if self.stopped:
                 return

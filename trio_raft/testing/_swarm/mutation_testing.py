@@ -43,6 +43,7 @@ FOCUSED: Mapping[str, Overrides] = {
     "successor-of-any-leader": _only("transfer"),
     "check-without-a-clock": _only("former leader"),
     "lease-without-end": _only("former leader"),
+    "returned-commands-overtaken": _only("transfer"),
     "log-time-of-the-leader": _only("wrong date"),
     "change-before-own-commit": _only("abandoned change", "remove member"),
     "configuration-counts-once-committed": _only("add voter"),

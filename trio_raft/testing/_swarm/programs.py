@@ -104,13 +104,13 @@ class Programs:
         """Run until cancelled."""
         per_second: dict[Step, float] = {
             self._acquire: 2.0,
-            self._replace: 1.5,
-            self._count_with_key: 1.0,
-            self._submit_in_order: 1.0,
+            self._replace: 1.0,
+            self._count_with_key: 0.7,
+            self._submit_in_order: 0.1,
             self._read_changes: 0.5,
         }
         if self._machine.checks:
-            per_second[self._poison] = 1.5
+            per_second[self._poison] = 0.5
         members = self._cluster.members.values()
         async with trio.open_nursery() as nursery:
             for member, (step, rate) in itertools.product(members, per_second.items()):
@@ -119,7 +119,10 @@ class Programs:
     async def _repeat(self, home: Member[Any], step: Step, per_second: float) -> None:
         random = divide(self._cluster.seed, "program", home.id, step.__name__)
         while True:
-            await self._clock.sleep(random.expovariate(per_second))
+            with self._clock.move_on_after(random.expovariate(per_second)):
+                await self._write_now.park()
+                while step != self._eager_step():
+                    await self._write_now.park()
             life = home.life
             if life is not None and life.node is not None and await home.wait_resumed(life) and not life.is_ending:
                 with self._clock.move_on_after(CALL_SECONDS) as scope, suppress(*NO_RESULT):
@@ -128,6 +131,11 @@ class Programs:
                         await step(life.node, random)
                     except StateMachineError:
                         return  # The node fails with it, and that fails the run.
+
+    def _eager_step(self) -> Step:
+        """The step that begins on all members if a fault asks for writes now.  Several would delay each other."""
+        steps: list[Step] = [self._poison, self._replace, self._submit_in_order]
+        return divide(self._cluster.seed, "eager step", str(self._clock.now())).choice(steps)
 
     async def _acquire(self, node: Node[Any], random: Random) -> None:
         lock = random.choice("ab")
@@ -167,28 +175,25 @@ class Programs:
             except Rejected:
                 self._count("refusals in new sessions")
 
-    async def _count_with_key(self, node: Node[Any], random: Random) -> None:
-        """Repeat the command of the stored key, also one of an earlier life.  Now and then go on to the next key."""
+    async def _count_with_key(self, node: Node[Any], _: Random) -> None:
+        """Repeat the command of the stored key, which may be of an earlier life.  Then use the next key."""
         async with node.session() as session:
             if node.node_id not in self._keys:
                 valid_until = self._committed[-1].time + KEY_LIFETIME
                 self._keys[node.node_id] = _StoredKey(await session.new_key(lifetime=KEY_LIFETIME), valid_until)
             stored = self._keys[node.node_id]
             try:
-                result = await session.propose(Count(), key=stored.key)
+                if stored.result is not None:
+                    result = await session.propose(Count(), key=stored.key)
+                    self._count("keys repeated")
+                    if result != stored.result:
+                        self._fail("A key gets its first result (C1, S8)", f"{stored} now gets {result}")
+                    stored.key, stored.result = stored.key.next(), None
+                stored.result = await session.propose(Count(), key=stored.key)
             except SessionExpired as error:
                 if self._committed[-1].time < stored.valid_until and not self._may_lose_result(error):
                     self._fail("A key is valid for its lifetime (C1, S8)", f"{stored.key} on {node.node_id}: {error}")
                 del self._keys[node.node_id]
-                return
-        if stored.result is None:
-            stored.result = result
-            return
-        self._count("keys repeated")
-        if result != stored.result:
-            self._fail("A key gets its first result (C1, S8)", f"{stored.key} got {stored.result}, and then {result}")
-        if random.random() < 0.5:
-            stored.key, stored.result = stored.key.next(), None
 
     def _may_lose_result(self, error: SessionExpired) -> bool:
         """A machine has stored a command, but its node could not note the result: a crash or the disk prevented it."""
@@ -199,8 +204,7 @@ class Programs:
         return self._machine.stored and "certainly applied" in error.reason and (was_interrupted or disk_failed)
 
     async def _submit_in_order(self, node: Node[Any], random: Random) -> None:
-        """Submit a series when a fault, such as a transfer, asks for writes."""
-        await self._write_now.park()
+        """Submit a series that lasts about as long as a transfer."""
         clock, settings = self._cluster.clocks[node.node_id], self._cluster.settings
         tickets: list[Ticket[int]] = []
         for _ in range(SUBMITS):
