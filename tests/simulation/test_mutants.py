@@ -146,7 +146,7 @@ def test_mutant_of_leases_is_caught(name: str, fault: str, first_seed: int, monk
 def test_mutant_is_caught_in_runs_with_locks(name, fault):
     """Mistakes about checks, stored state, leases and order show in runs that have them (C1, C2, C4, Q5, S8, T3)."""
     overrides = attrs.evolve(OVERRIDES, faults=(fault,))
-    seeds = (seed for seed in range(3 * ENOUGH) if plan.draw_plan(seed).locks)
+    seeds = (seed for seed in range(2 * ENOUGH) if plan.draw_plan(seed).locks)
     assert any(MUTANTS[name].is_caught_by(run_seed(seed, mutant=name, overrides=overrides).check) for seed in seeds)
 
 

@@ -6,10 +6,12 @@ from typing import Any
 
 import trio
 
-from trio_raft._errors import IncarnationRefused
+from trio_raft._errors import IncarnationRefused, SnapshotUnavailable
 from trio_raft._node import Node
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis, on_member
 from trio_raft.testing._world.determinism import Latency
+
+NODE_ENDED = (trio.ClosedResourceError, IncarnationRefused)
 
 PATIENCE_SECONDS = 3.0
 """How long ``kill_at_expiry`` waits for its moment."""
@@ -46,11 +48,21 @@ async def kill_at_expiry(nemesis: Nemesis, victim: str) -> None:
 
     if node is None:
         return
-    with nemesis.cluster.clock.move_on_after(PATIENCE_SECONDS), suppress(trio.ClosedResourceError, IncarnationRefused):
+    with nemesis.cluster.clock.move_on_after(PATIENCE_SECONDS), suppress(*NODE_ENDED):
         await node.wait_for(is_the_moment)
     nemesis.record("kill at expiry", victim)
     await nemesis.random.choice((nemesis.cluster.kill, nemesis.cluster.crash))(victim)
     await nemesis.cluster.start(victim)
+    await _snapshot_during_replay(nemesis, victim)
+
+
+async def _snapshot_during_replay(nemesis: Nemesis, member: str) -> None:
+    """Right after a start, a stored state is ahead of what the node has applied."""
+    node = nemesis.cluster.nodes[member]
+    if node is not None and nemesis.plan.settings.snapshots.threshold_entries:
+        with nemesis.cluster.clock.move_on_after(PATIENCE_SECONDS), suppress(SnapshotUnavailable, *NODE_ENDED):
+            await node.wait_for(lambda node: node.last_applied > 0)
+            await node.snapshot()
 
 
 MACHINE_FAULTS: dict[str, FaultFunction] = {"lagging leader": lagging_leader, "kill at expiry": kill_at_expiry}
