@@ -34,6 +34,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
             "_configuration",
             "_command_codec",
             "_outcome_codec",
+            *("_command_encoder", "_machine_types", "_rejection_codec", "_values", "_values.*"),
         ),
         *("_config", "abc", "_events", "_event_hub"),
     ),
@@ -95,6 +96,8 @@ SEAM = (
     "_transport.names",
     # For programs without Trio, which no simulation runs.
     "_sync_client",
+    # Calls a user's machine in a real thread, outside any simulation.
+    "testing._checks.machine_restarts",
     *(
         f"testing._world.{name}"
         for name in ("determinism", "environment", "network", "streams", "disk", "surroundings")
@@ -124,7 +127,8 @@ ONLY_IN_THE_SEAM = (
 
 # Only one module uses files, so that a simulated disk can replace it. The configuration and the certificates may be
 # read from real files, because no simulation needs them.
-FILES = ("_storage.files", "_storage.uring")
+# check_machine copies the real files of a user's machine.
+FILES = ("_storage.files", "_storage.uring", "testing._checks.machine_files")
 FILE_READERS = ("_config", "_transport.credentials")
 FILE_READS = ("builtins.open", "io.open", ".read_bytes", ".read_text")
 OS_FILE_FUNCTIONS = (

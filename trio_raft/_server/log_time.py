@@ -22,6 +22,7 @@ from trio_raft._configuration import Configuration
 from trio_raft._entry import NO_TIME, LogTime, log_time, seconds_of
 from trio_raft._environment import Clock
 from trio_raft._messages import Feature, ServerId
+from trio_raft._server.features import MemberFeatures
 
 SLEW = 0.05
 """The share by which log time runs faster or slower than the leader's timer, to meet the date."""
@@ -36,10 +37,11 @@ AGREEMENT = 0.25
 class LogClock:
     """The log time and the dates of the members, as this server knows them.  Timer values are ``now_for_leases``."""
 
-    def __init__(self, own_id: ServerId, clock: Clock, *, trusted_for: float) -> None:
+    def __init__(self, own_id: ServerId, clock: Clock, features: MemberFeatures, *, trusted_for: float) -> None:
         """``trusted_for``: seconds for which the timer is believed without new dates."""
         self._own_id = own_id
         self._clock = clock
+        self._features = features
         self._trusted_for = trusted_for
         self.newest = NO_TIME
         """No entry that this server ever had in its log is later."""
@@ -52,17 +54,8 @@ class LogClock:
         """The last date that each member told, and the timer when it was asked."""
         self._undecided_since = math.inf
         """Since when ``read`` waits for a date that decides between others."""
-        self._able = {own_id}
-        """The members that can read log time and sessions."""
         self.next_expiry: Callable[[], float] = lambda: math.inf
         """The log time, in seconds, at which the next session or lease expires.  The apply task sets this."""
-
-    def note_features(self, member: ServerId, features: int) -> None:
-        """A member told in a handshake what it can read."""
-        if features & Feature.LOG_TIME:
-            self._able.add(member)
-        else:
-            self._able.discard(member)
 
     def note_date(self, member: ServerId, seconds: float, *, asked_at: float) -> None:
         """The clock of this member showed so many seconds since 1970 when it replied; 0 if it did not say."""
@@ -95,7 +88,7 @@ class LogClock:
 
         The log gets its first time only when every member can read it.
         """
-        if self.newest == NO_TIME and not all(member in self._able for member in configuration.members):
+        if self.newest == NO_TIME and self._features.lacking(Feature.LOG_TIME, configuration.members):
             return NO_TIME
         now = self._clock.now_for_leases()
         dates, elapsed = self._dates_at(now), now - self._set_at

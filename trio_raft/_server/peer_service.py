@@ -175,7 +175,6 @@ class PeerService:
             if is_member:
                 note_tls(server, channel, dialled=False)
             if is_member or channel.peer in server.bootstrap.members:
-                server.log_clock.note_features(channel.peer, channel.peer_features)
                 server.features.note(channel.peer, channel.peer_features)
             bootstrap = server.bootstrap
             if channel.peer_is_established and not bootstrap.done:

@@ -56,7 +56,6 @@ async def dial_peer(server: Server, peer: ServerId, purpose: Purpose) -> Channel
         server.addresses.note_failed(peer, address)
         raise
     server.bootstrap.meet(channel.peer, channel.peer_boot_id)
-    server.log_clock.note_features(channel.peer, channel.peer_features)
     server.features.note(channel.peer, channel.peer_features)
     note_tls(server, channel, dialled=True)
     return channel

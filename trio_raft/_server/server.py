@@ -111,6 +111,8 @@ class Server:
     """A heartbeat interval after the last slow call."""
     _check_was_slow = False
     """Did the last command take long to decode for ``check``?  Then the next one may, too."""
+    only_loopback: OnlyLoopback | None = None
+    """Set if members on other machines cannot connect to this server."""
 
     clients = 0
     """Programs outside the cluster that are connected to this server."""
@@ -175,8 +177,6 @@ class Server:
         """How the last campaign went, in words."""
         self.no_majority: NoMajority | None = None
         """The last ``NoMajority`` event since this server became a candidate."""
-        self.only_loopback: OnlyLoopback | None = None
-        """Set if members on other machines cannot connect to this server."""
         self.election_timer = ElectionTimer(environment, config.timeouts, restarted=bootstrap.done)
         self._patient_until = -math.inf
         """Until then the silence of another server may come from a slow call (``excused_until``)."""

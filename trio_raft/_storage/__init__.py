@@ -7,7 +7,7 @@ operations of a disk) and ``uring`` (durable writes without a thread).
 
 Reading order for snapshots: ``snapshot_format`` (the bytes), ``snapshot_store``, ``snapshot_files``.
 
-``memory`` has both stores in memory, for tests.
+``note_files`` keeps notes beside the log.  ``memory`` has both stores in memory, for tests.
 
 Ids such as (S5) or (N4) name the rules of correctness in ``docs/rules.md``.
 """

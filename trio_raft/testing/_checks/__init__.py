@@ -12,5 +12,7 @@ and ``restart_checks``.  ``majorities`` counts votes for them.  ``violations`` r
 results are correct, ``linearizability`` searches for an order that explains them.
 
 **State machines**: ``state_comparison`` compares the states of the user's machines, and ``value_comparison`` single
-values.  ``machine_check`` tests a machine without a cluster, also in ``other_processes``.
+values.  ``machine_check`` tests a machine without a cluster, also in ``other_processes``.  ``machine_replica`` calls it
+as a node does, ``machine_restarts`` crashes it with copies from ``machine_files``, and ``round_trips`` encodes its
+commands and outcomes.
 """
