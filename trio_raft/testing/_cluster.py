@@ -138,8 +138,9 @@ class Cluster(Generic[MachineT_co]):
         # The machine is on, and its process is not stopped.
         self.network.resume(node_id)
         self.network.thaw(node_id)
-        if isinstance(self.make_machine, OwnStorage) and node_id not in self._on_storage:
-            self._on_storage[node_id] = cast("OwnStorage[Any]", self.make_machine).on_new_storage()
+        passed = cast("object", self.make_machine)
+        if isinstance(passed, OwnStorage) and node_id not in self._on_storage:
+            self._on_storage[node_id] = cast("OwnStorage[MachineT_co]", passed).on_new_storage()
         make_machine = self._on_storage.get(node_id, self.make_machine)
         await self._nursery.start(
             run_life, member, config, make_machine, transport, self.checker, name=f"{node_id}, life {member.lives}"

@@ -117,6 +117,9 @@ class CommitChecks:
 
     def before_apply(self, entry: Committed[object]) -> None:
         """The state machine is about to receive this command."""
+        if self._life.received_before:
+            # The notes about a stored machine may have raised the commit index during the start.  Check that, too.
+            self.after_commit_or_disk_moved(None)
         if self._last_result is not None:
             self._result_before = parts(self._last_result[1], "result")
         slot = self._life.slots[entry.index] if 0 < entry.index < len(self._life.slots) else ROOT

@@ -162,9 +162,3 @@ class Replay:
     def _expire(self, time: float, *, covered: Slot) -> None:
         if self.machine.next_expiry() <= time:
             expire_of(self.machine)(time, LogIndex(covered.index), Term(covered.term))
-
-
-def expire(machine: AnyMachine, time: float) -> None:
-    """Let the machine remove what has expired at this log time, as a node does before and after each command."""
-    if machine.next_expiry() <= time:
-        machine.expire(time)

@@ -34,9 +34,9 @@ def _expire_by_own_clock(original: Any) -> Any:
 
 
 def _follow_the_clocks_back(original: Any) -> Any:
-    def read(self: LogClock, configuration: Configuration) -> LogTime:
-        self.newest = LogTime(min(self.newest, 1 << 16))
-        return original(self, configuration)  # type: ignore[no-any-return]
+    def read(self: LogClock, configuration: Configuration) -> LogTime | None:
+        time: LogTime | None = original(self, configuration)
+        return time and min(time, log_time(self._clock.wall_time()))  # pyright: ignore[reportPrivateUsage]
 
     return read
 
@@ -87,7 +87,7 @@ SESSIONS = (
     mutant(
         "log-time-goes-back",
         "C2",
-        "the log time follows the clocks when they are set back",
+        "the log time follows the clock of the leader when that is set back",
         LogClock,
         "read",
         _follow_the_clocks_back,
