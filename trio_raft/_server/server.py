@@ -186,9 +186,10 @@ class Server:
         """Present exactly while this server leads."""
         self.jobs, self.ended_calls = Jobs(), EndedCalls()
         self.links = LeaderLinks(self.ended_calls)
-        self.log_clock = LogClock(config.node_id, environment.clock, trusted_for=config.timeouts.heartbeat_timeout)
-        self._timer = environment.clock.now_for_leases
         self.sessions, self.features = Sessions(), MemberFeatures(config.node_id)
+        trusted_for = config.timeouts.heartbeat_timeout
+        self.log_clock = LogClock(config.node_id, environment.clock, self.features, trusted_for=trusted_for)
+        self._timer = environment.clock.now_for_leases
 
         self.apply_lot = trio.lowlevel.ParkingLot()
         """Where the apply task waits while there is nothing to apply."""
