@@ -111,25 +111,25 @@ def test_mutant_is_caught_by_its_fault(name: str, faults: tuple[str, ...]) -> No
 
 
 @pytest.mark.parametrize(
-    ("name", "fault", "first_seed"),
+    ("name", "fault"),
     [
-        ("job-outlives-leadership", "transfer", 0),
-        ("token-begins-anew", "transfer", 0),
-        ("check-without-a-clock", "former leader", 4),
-        ("lease-after-handover", "transfer", 0),
+        ("job-outlives-leadership", "transfer"),
+        ("token-begins-anew", "transfer"),
+        ("check-without-a-clock", "pause"),
+        ("lease-after-handover", "transfer"),
     ],
 )
-def test_mutant_of_leases_is_caught(name: str, fault: str, first_seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mutant_of_leases_is_caught(name: str, fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Mistakes about jobs on the leader and about lease reads show in runs that have them (O2, Q2, Q5)."""
     monkeypatch.setattr(plan, "JOBS_SHARE", 1.0)
     monkeypatch.setattr(plan, "LEASES_SHARE", 1.0)
     overrides = attrs.evolve(OVERRIDES, faults=(fault,), snapshots=False)
-    reports = (run_seed(seed, mutant=name, overrides=overrides) for seed in range(first_seed, ENOUGH))
+    reports = (run_seed(seed, mutant=name, overrides=overrides) for seed in range(ENOUGH))
     assert any(MUTANTS[name].is_caught_by(report.check) for report in reports)
 
 
 @pytest.mark.parametrize(
-    ("name", "fault"),
+    ("name", "faults"),
     [
         ("new-session-unchecked", "lagging leader"),
         ("refusal-from-old-state", "lagging leader"),
@@ -140,12 +140,12 @@ def test_mutant_of_leases_is_caught(name: str, fault: str, first_seed: int, monk
         ("log-time-steps", "wandering dates"),
         ("log-time-stale-after-pause", "pause all"),
         ("job-during-earlier-lease", "firewall"),
-        ("returned-commands-overtaken", "transfer"),
+        ("returned-commands-overtaken", "transfer,wandering dates"),
     ],
 )
-def test_mutant_is_caught_in_runs_with_locks(name, fault):
+def test_mutant_is_caught_in_runs_with_locks(name, faults):
     """Mistakes about checks, stored state, leases and order show in runs that have them (C1, C2, C4, Q5, S8, T3)."""
-    overrides = attrs.evolve(OVERRIDES, faults=(fault,))
+    overrides = attrs.evolve(OVERRIDES, faults=tuple(faults.split(",")))
     seeds = (seed for seed in range(2 * ENOUGH) if plan.draw_plan(seed).locks)
     assert any(MUTANTS[name].is_caught_by(run_seed(seed, mutant=name, overrides=overrides).check) for seed in seeds)
 

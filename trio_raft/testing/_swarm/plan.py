@@ -147,10 +147,13 @@ def draw_plan(seed: int, overrides: Overrides = Overrides()) -> Plan:
     if overrides.profile not in PROFILES:
         raise ValueError(f"seed {seed}: unknown profile {overrides.profile!r}. Known: {', '.join(PROFILES)}")
     plan = (
-        _draw_locks(_draw_freely(seed))
+        _draw_freely(seed)
         if overrides.profile == "swarm"
         else _plan_for_measuring(seed, idle=overrides.profile == "idle")
     )
+    # A run that aims at other faults needs the full load of the plain clients.
+    if overrides.profile == "swarm" and (overrides.faults is None or set(overrides.faults) & set(IN_TURNS)):
+        plan = _draw_locks(plan)
     size = plan.settings.size if overrides.size is None else overrides.size
     snapshots = plan.settings.snapshots
     if overrides.snapshots is not None:
