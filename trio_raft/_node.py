@@ -624,7 +624,7 @@ class Node(Generic[MachineT_co]):
         knows its effect; ``trio.ClosedResourceError`` when the node ends; IncarnationRefused; StorageError and
         LogCorrupt.  Cancelled: no entry is lost, and you may go on.
         """
-        return Changes(
+        return Changes[Any](
             self._server, self._history, self._decode_value, after, expiries=expiries, require_leader=require_leader
         )
 

@@ -351,7 +351,9 @@ def _check_states(cluster: AnyCluster, contents: Mapping[str, DiskContents]) -> 
         return
     committed = cluster.invariants.truth.committed
     reference = cluster.make_machine()
-    may_share_storage = reference.applied_index() is not None and not isinstance(cluster.make_machine, OwnStorage)
+    may_share_storage = reference.applied_index() is not None and not isinstance(
+        cast("object", cluster.make_machine), OwnStorage
+    )
     if may_share_storage or any(reference is machine for machine in cluster.machines.values()):
         # The machine keeps its state on a disk of its own, or is in use: a new one does not start empty.
         return

@@ -10,7 +10,7 @@ from trio_raft._server.sessions import NO_RESULT, Sessions
 from trio_raft._server.snapshot_taking import SnapshotTaker
 from trio_raft.testing._mutants.mutant import mutant, node_fails_with, replace_with, returning
 
-DIVERGES = dict.fromkeys(
+DIVERGES: dict[str, str] = dict.fromkeys(
     ("A command has the same result", "The same commands lead to the same state"), "one member has another state"
 )
 

@@ -8,7 +8,7 @@ House rule: a machine does the least that the documentation asks for.  For examp
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import attrs
 
@@ -153,5 +153,5 @@ class LockMachine:
     def factory(self, leases: LeaseLengths) -> Callable[[], LockStore]:
         """The argument for ``running_cluster``."""
         bases = _Checking if self.checks else _InThread, _ExpiringAtIndex if self.expire_gets_index else LockStore
-        make: Callable[..., Any] = partial(type("LockStore", bases, {}), leases)
+        make = partial(cast("Callable[..., LockStore]", type("LockStore", bases, {})), leases)
         return OwnStorage(make, Database) if self.stored else make
