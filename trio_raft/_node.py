@@ -622,7 +622,8 @@ class Node(Generic[MachineT_co]):
 
         Raises, when you ask for the next entry: LogCompacted if the log no longer has it, or this server no longer
         knows its effect; ``trio.ClosedResourceError`` when the node ends; IncarnationRefused; StorageError and
-        LogCorrupt.  Cancelled: no entry is lost, and you may go on.
+        LogCorrupt; ValueError in place of a command that no longer fits its type.  Cancelled: no entry is lost, and you
+        may go on.
         """
         return Changes[Any](
             self._server, self._history, self._decode_value, after, expiries=expiries, require_leader=require_leader

@@ -247,3 +247,21 @@ async def test_changes_require_a_leader(autojump_clock, leads):
         await cluster.start(*others)
         await cluster.write(await cluster.elected(), b"a")
         assert (await anext(changes)).command == b"a"
+
+
+async def test_changes_go_on_after_an_undecodable_command(autojump_clock):
+    """The error takes the place of the command, and the expiry that followed it still comes."""
+
+    class Retyped(Lock):
+        command_type = tuple[str, float]
+
+    async with running(Retyped) as (cluster, _):
+        node = await restarted(cluster)
+        index = await node.propose(("past", -1.0))
+        await node.snapshot()
+        Retyped.command_type = int
+        changes = (await restarted(cluster)).changes(after=0, expiries=True)
+        with pytest.raises(ValueError, match="not a command"):
+            await anext(changes)
+        with trio.fail_after(1):
+            assert (await anext(changes)).index == index

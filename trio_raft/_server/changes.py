@@ -106,9 +106,12 @@ class Feed(Generic[ChangeT]):
         if index > self._done_through:
             self._done_through = index
             self._found.extend(before)
-            if data is not None and was_applied:
-                self._found.append(Committed(index, term, self._decode(data), seconds_of(time_in(record))))
-            self._found.extend(after)
+            try:
+                if data is not None and was_applied:
+                    self._found.append(Committed(index, term, self._decode(data), seconds_of(time_in(record))))
+            finally:
+                # A command that cannot be decoded raises once, so that the reader can go on.
+                self._found.extend(after)
 
     def _expiries(self, index: LogIndex, *, after_command: bool) -> list[Expired]:
         found = self._history.expiries.get((index, after_command)) if self._wants_expiries else None
