@@ -16,6 +16,7 @@ busy until that thread returns.  So a call may hold only immutable plans and cou
 
 import contextvars
 import socket
+import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -35,6 +36,10 @@ Ts = TypeVarTuple("Ts")
 
 USER_CODE = frozenset({Worker.SNAPSHOT, Worker.MACHINE, Worker.RESTORE})
 """Workers that run code of the state machine."""
+
+_FROM_THREAD: Any = getattr(sys.modules.get("trio._threads"), "PARENT_TASK_DATA", threading.local())
+"""Where ``trio.from_thread`` finds a thread's run and cancellation.  Trio has no public way to set them for each call.
+If it drops this name, the thread stays with its first run, and sees no caller's cancellation."""
 
 
 class WorkerThreads:
@@ -106,7 +111,9 @@ class _PinnedThread:
     def _serve(self) -> None:
         while (call := self._calls.get()) is not None:
             call()
-            del call  # It refers to the machine, whose end is the end of this thread.
+            # Both refer to the machine, whose end is the end of this thread.
+            _FROM_THREAD.cancel_register = [None]
+            del call
 
     async def run(self, function: Callable[[], T]) -> T:
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -116,8 +123,10 @@ class _PinnedThread:
             raise self._failure
         future, done = Future[T](), trio.Event()
         context, token = contextvars.copy_context(), trio.lowlevel.current_trio_token()
+        raise_cancel: list[Callable[[], None] | None] = [None]
 
         def call() -> None:
+            _FROM_THREAD.token, _FROM_THREAD.cancel_register = token, raise_cancel
             if future.set_running_or_notify_cancel():
                 try:
                     future.set_result(context.run(function))
@@ -128,6 +137,9 @@ class _PinnedThread:
         self._calls.put(call)
         try:
             await done.wait()
+        except trio.Cancelled as cancelled:
+            raise_cancel[0] = partial(_raise, cancelled)
+            raise
         finally:
             future.cancel()
         return future.result()
@@ -147,6 +159,10 @@ def end_thread_of(machine: object) -> None:
     """No node will call this machine again.  Without this call, its thread ends when it is garbage."""
     if id(machine) in _pinned:
         _pinned[id(machine)].end()
+
+
+def _raise(error: BaseException) -> None:
+    raise error
 
 
 def _set_soon(token: trio.lowlevel.TrioToken, event: trio.Event) -> None:

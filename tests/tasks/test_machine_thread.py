@@ -130,3 +130,56 @@ def test_signatures_of_expire():
     machine.expire = lambda time, position: None
     with pytest.raises(trio_raft.ConfigurationError, match="position"):
         expire_of(machine)
+
+
+def test_from_thread_in_a_second_run(config):
+    """``trio.from_thread`` reaches the run of the present call, and the end of an earlier run cancels nothing."""
+
+    def token(_):
+        trio.from_thread.check_cancelled()
+        return trio.from_thread.run_sync(trio.lowlevel.current_trio_token)
+
+    async def use():
+        async with trio_raft.open_node(config, machine) as node:
+            assert await node.read(token) is trio.lowlevel.current_trio_token()
+
+    machine = Watched()
+    trio.run(use)
+    trio.run(use)
+
+
+async def test_read_sees_its_cancellation(config):
+    """A long read that polls ``check_cancelled`` frees the thread when its caller gives up."""
+    gave_up, went_on = threading.Event(), []
+
+    def scan(_):
+        trio.from_thread.run_sync(scope.cancel)
+        gave_up.wait()
+        trio.from_thread.check_cancelled()
+        went_on.append(True)
+
+    async with trio_raft.open_node(config, Watched()) as node:
+        with trio.CancelScope() as scope:
+            await node.read(scan)
+        gave_up.set()
+        await node.propose(1)
+    assert not went_on
+
+
+@pytest.mark.parametrize("culprit", ["machine", "notes"])
+async def test_storage_errors_name_their_cause(config, monkeypatch, culprit):
+    """A StorageError of ``apply`` is an error of the machine, and one of the node's own files is not (X4)."""
+
+    def fail(*_, **__):
+        raise trio_raft.StorageError(config.data_directory, "writing", "broken")
+
+    class Failing(Watched):
+        def apply(self, entry):
+            if culprit == "machine":
+                fail()
+            monkeypatch.setattr("trio_raft._storage.log_store.FileLogStore.write_notes", fail)
+            return super().apply(entry)
+
+    with pytest.raises(trio_raft.StateMachineError if culprit == "machine" else trio_raft.StorageError):
+        async with trio_raft.open_node(config, Failing()) as node:
+            await node.propose(1)

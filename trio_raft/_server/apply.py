@@ -519,7 +519,7 @@ class Applier(Generic[CommandT, ResultT]):
             for link in self._server.links.open:
                 link.note_applied(index, term, None, outcome)
             return
-        if isinstance(error, StorageError) and self._notes is not None:
+        if isinstance(error, StorageError) and self._notes is not None and self._notes.has_failed:
             raise error
         if isinstance(error, StateMachineError):
             failure = error

@@ -15,7 +15,7 @@ House rule: notes are written where the machine is called, like the machine's ow
 from contextlib import suppress
 
 from trio_raft._entry import LogIndex
-from trio_raft._errors import StorageFull
+from trio_raft._errors import StorageError, StorageFull
 from trio_raft._server.history import MOST_EXPIRIES, ExpiryArguments, ExpiryPlace, History
 from trio_raft._server.notes import Notes
 from trio_raft._server.server import Server
@@ -43,6 +43,8 @@ class MachineNotes:
         self._room = 0
         """Bytes that may be appended.  0 at the start and after a failure, because the last note may be torn."""
         self._is_synced = True
+        self.has_failed = False
+        """Has a write ever failed?  Otherwise a StorageError is the machine's own (X4)."""
         self.applied_index = LogIndex(0)
         """What the machine said at the start."""
         self.stored_through = LogIndex(0)
@@ -117,10 +119,14 @@ class MachineNotes:
 
     def _write(self, *notes: object, sync: bool) -> None:
         room, self._room = self._room, 0
-        if room > 0:
-            self._room = room - self._notes.append(*notes, sync=sync)
-        else:
-            self._room = SPARE_BYTES + self._notes.replace([*self._still_needed(), *notes])
+        try:
+            if room > 0:
+                self._room = room - self._notes.append(*notes, sync=sync)
+            else:
+                self._room = SPARE_BYTES + self._notes.replace([*self._still_needed(), *notes])
+        except (StorageError, StorageFull):
+            self.has_failed = True
+            raise
         self._is_synced |= sync
 
     def _still_needed(self) -> list[object]:
