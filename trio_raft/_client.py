@@ -90,7 +90,7 @@ class Client(Generic[MachineT_co]):
             pause=members.timeouts.retry_backoff,
             cluster_id=members.cluster_id,
             encode_in_turn=encoder.in_turn,
-            result_problem=codecs.results.problem,
+            check_result_type=codecs.results.check_type,
         )
 
     async def propose(

@@ -6,15 +6,19 @@ fields by name.  The command itself, and each value whose type is a union, also 
 
 There are two forms:
 
-* The *basic form* is decoded by calling constructors.  It is written if these only store their arguments.  Versions
-  without ``Feature.EXACT_VALUES`` know no other, and their entries keep the meaning that they had.
-* The *exact form* begins with ``EXACT``.  It also has the attributes that constructors do not take, and is decoded
-  without any code of the program.
+* The *basic form* is decoded by calling constructors.  Versions without ``Feature.EXACT_VALUES`` know no other, and
+  their entries keep the meaning that they had.
+* The *exact form* begins with one of ``PREFIXES``.  It also has the attributes that constructors do not take, and is
+  decoded without any code of the program.
+
+If constructors only store their arguments, both mean the same, and ``encode`` writes the basic form.  But a class may
+change while the log holds it, so ``CommandEncoder`` puts ``PLAIN`` before such a command.
 
 House rule: encoding checks each field without coercion.  A value of a wrong type raises at the caller of ``propose``,
 and does not stop every server when the entry is applied.
 """
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
@@ -36,6 +40,14 @@ T = TypeVar("T")
 EXACT = b"\xc1ex1"
 """No msgpack begins with this byte."""
 
+PLAIN = b"\xc1ex0"
+"""In place of ``EXACT``, if the rest is also the basic form of the same value."""
+
+PREFIXES = (PLAIN, EXACT)
+
+_OTHER_ATTRIBUTES = re.compile(rb"\xc0[\x80-\x8f\xde\xdf]")
+"""The key ``OTHER_ATTRIBUTES`` and the start of a map, in msgpack."""
+
 DEPTH = 150
 """Lists and maps inside each other, at most, for a type that contains itself.  Every server has the stack for that."""
 
@@ -55,8 +67,9 @@ class CommandCodec(Generic[T]):
         self._encode, self._structure = shapes.root.encode, shapes.root.structure
         self._packers: list[Callable[[Any], bytes]] = []
         """Those that no thread is using.  Making one takes longer than packing a command."""
-        self.may_be_exact = shapes.may_be_exact
-        """False if ``encode`` never writes the exact form."""
+        self.has_classes = shapes.has_classes
+        self.may_be_exact = shapes.has_classes or shapes.has_flags
+        """False if no command has the exact form."""
         self.note_exact_entry: Callable[[], object] = bool
         """Called when ``decode_entry`` is given the exact form."""
         # Commands of type bytes have a short path, because this runs for each command.
@@ -104,11 +117,17 @@ class CommandCodec(Generic[T]):
 
     def downgrade(self, data: bytes) -> bytes | None:
         """Bytes that mean the same to versions without ``Feature.EXACT_VALUES``; None if there are none."""
-        if self.is_identity or not data.startswith(EXACT):
+        if self.is_identity or not data.startswith(PREFIXES):
             return data
+        if data.startswith(PLAIN):
+            return data[4:]
         value, budget = self._decode(data), Budget()
         self.encode_within(value, budget)
         return self._faithful_basic_form(data, value, budget)
+
+    def fit(self, data: bytes, limit: int) -> bytes:
+        """The command, downgraded if only its prefix exceeds the limit.  A frame may have no room for more."""
+        return (self.downgrade(data) or data) if limit < len(data) <= limit + len(EXACT) else data
 
     def _faithful_basic_form(self, data: bytes, value: T, budget: Budget) -> bytes | None:
         basic = basic_form(data)
@@ -127,7 +146,7 @@ class CommandCodec(Generic[T]):
     def decode_entry(self, data: bytes, *, is_logged: bool = True) -> T:
         """``decode`` for a committed command, unless ``is_identity``."""
         structure = self._structure
-        if data[:4] == EXACT:
+        if data[:4] in PREFIXES:
             structure, data = self._structure_exact, data[4:]
             if is_logged:
                 self.note_exact_entry()
@@ -151,7 +170,9 @@ class CommandCodec(Generic[T]):
 
 def basic_form(data: bytes) -> bytes:
     """The bytes that earlier versions write for this value.  They identify it, but may decode to another one."""
-    if data[:4] == EXACT:
+    if (prefix := data[:4]) in PREFIXES:
+        if prefix == PLAIN or not _OTHER_ATTRIBUTES.search(data):
+            return data[4:]
         # A command of type bytes may begin with anything.
         with suppress(ValueError, TypeError):
             return msgpack.packb(msgpack.unpackb(data[4:], strict_map_key=False, object_hook=_only_fields))

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from trio_raft._command_codec import CommandCodec
+from trio_raft._command_codec import PLAIN, CommandCodec
 from trio_raft._config import Timeouts
 from trio_raft._environment import Clock, sleep_until_due
 from trio_raft._values.plain import Budget, Exhausted
@@ -92,7 +92,9 @@ class CommandEncoder:
                 if budget.size >= 0:
                     return None
                 raise self._too_large(f"at least {limit - budget.size}") from None
-        if len(data) > limit:
+            if codec.has_classes and not budget.is_exact:
+                data = PLAIN + data
+        if len(data) > limit and len(data := codec.fit(data, limit)) > limit:
             raise self._too_large(len(data))
         return data
 

@@ -329,17 +329,23 @@ class LeadershipLost(OutcomeUnknown):
         self.reason = reason
 
 
+RESULT_LOST = "it was certainly applied: its first copy was applied, but the result is lost"
+"""The one ``reason`` of SessionExpired that leaves no doubt."""
+
+
 class SessionExpired(RaftError):
     """The cluster refuses a command of a session, and has not applied this copy of it.  ``reason`` says why.
 
     Usually the session was not used for its lifetime.  If the command was sent before, it is unknown whether it was
-    applied then.  Next step: read the state, then go on in a new session.
+    applied then, unless ``reason`` says so.  Next step: read the state, then go on in a new session.
     """
 
     def __init__(self, reason: str) -> None:
         super().__init__(
-            f"the command was refused: {reason}. If it was sent before, it may have been applied then. Read the state, "
-            f"then go on in a new session."
+            f"do not repeat the command, because {reason}. Read the state to see its effect."
+            if reason == RESULT_LOST
+            else f"the command was refused: {reason}. If it was sent before, it may have been applied then. Read the "
+            f"state, then go on in a new session."
         )
         self.reason = reason
 

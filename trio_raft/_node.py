@@ -119,7 +119,7 @@ class Node(Generic[MachineT_co]):
             most_bytes=config.limits.max_command_bytes,
             note_blocked=server.note_blocked,
         )
-        self._result_problem = OutcomeCodec[Any](result_type(cast("Any", machine))).problem
+        self._results = OutcomeCodec[Any](result_type(cast("Any", machine)))
         self._calls = 0
 
     def __repr__(self) -> str:
@@ -287,7 +287,7 @@ class Node(Generic[MachineT_co]):
             pause=pause,
             cluster_id=self._server.config.cluster_id,
             encode_in_turn=self._encoder.in_turn,
-            result_problem=self._result_problem,
+            check_result_type=self._results.check_type,
         )
         await trio.lowlevel.checkpoint()
         try:

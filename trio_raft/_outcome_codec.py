@@ -10,6 +10,7 @@ House rule: encoding never raises, because the command is applied already.  A re
 becomes a TypeError that says so: a caller who took it for a refused command would propose the command again.
 """
 
+import logging
 import math
 import types
 from collections.abc import Callable
@@ -22,7 +23,7 @@ from trio_raft._command_codec import EXACT, CommandCodec, basic_form
 from trio_raft._errors import Rejected
 from trio_raft._rejection_codec import decode_rejection, encode_rejection
 from trio_raft._values.classes import is_typed_dict
-from trio_raft._values.hints import Hint, Resolver
+from trio_raft._values.hints import Hint, Resolver, name_of
 from trio_raft._values.plain import Budget
 
 ResultT = TypeVar("ResultT")
@@ -47,12 +48,18 @@ class OutcomeCodec(Generic[ResultT]):
         self.subject = subject
         self.problem = ""
         """Why results of this type cannot travel; empty if some can."""
+        self._warning = ""
         self._has_old_readers = has_old_readers
         try:
             self._codec = CommandCodec[ResultT](kind)
         except TypeError as error:
             self._codec = _JSON
-            if not _may_be_json(Hint(kind)):
+            if _may_be_json(Hint(kind)):
+                self._warning = (
+                    f"sessions and clients get a result of type {name_of(kind)} only if it is None or plain JSON. "
+                    f"With any other, the command is applied and then raises TypeError. Change the type: {error}"
+                )
+            else:
                 self.problem = f"the command was not proposed, because its result could not be stored or sent: {error}"
         self._usual = types.NoneType if kind is None else kind if kind in (int, types.NoneType) else None
         # Making a packer for each result would take most of the time.
@@ -60,6 +67,14 @@ class OutcomeCodec(Generic[ResultT]):
         none = self.encode(cast("ResultT", None))
         self.of_none = none if is_result(none) else None
         """The outcome of the result None, if the declared type permits this result."""
+
+    def check_type(self) -> None:
+        """Call before a command is sent.  Raises TypeError if no result can travel; warns once if only some can."""
+        if self.problem:
+            raise TypeError(self.problem)
+        if self._warning:
+            logging.getLogger("trio_raft").warning("%s", self._warning)
+            self._warning = ""
 
     def encode(self, result: ResultT) -> bytes:
         """The outcome of a command that was applied with this result."""

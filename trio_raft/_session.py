@@ -59,16 +59,16 @@ class Session(Generic[CommandT, ResultT]):
         pause: float,
         cluster_id: str,
         encode_in_turn: Callable[[CommandT], Awaitable[bytes]] | None = None,
-        result_problem: str = "",
+        check_result_type: Callable[[], object] = bool,
     ) -> None:
-        """``encode`` may leave a command to ``encode_in_turn``.  ``result_problem``: ``OutcomeCodec.problem``."""
+        """``encode`` may leave a command to ``encode_in_turn``.  ``check_result_type`` may refuse it."""
         _check_lifetime(lifetime)
         self._cluster_id = cluster_id
         self._submit_now = submit_now
         self._submit = submit
         self._encode = encode
         self._encode_in_turn = cast("Callable[[CommandT], Awaitable[bytes]]", encode_in_turn)
-        self._result_problem = result_problem
+        self._check_result_type = check_result_type
         self._clock = clock
         self._lifetime = lifetime
         self._pause = pause
@@ -120,8 +120,7 @@ class Session(Generic[CommandT, ResultT]):
 
         Cancelled: if the command is not in the log yet, it never will be.  Otherwise it may still be applied, once.
         """
-        if self._result_problem:
-            raise TypeError(self._result_problem)
+        self._check_result_type()
         if (data := self._encode(command)) is None:
             data = await self._encode_in_turn(command)
         await trio.lowlevel.checkpoint_if_cancelled()

@@ -4,6 +4,7 @@ import contextlib
 from decimal import Decimal
 
 import attrs
+import msgpack
 import pytest
 
 import trio_raft
@@ -108,6 +109,67 @@ async def test_result_that_cannot_travel(autojump_clock):
         for path in paths[:2]:
             assert await path.propose("local") == [1j]
     assert applied == {"local"}
+
+
+async def test_result_that_travels_in_part(autojump_clock, caplog):
+    """A node's sessions and a client each warn once, before their first command is applied."""
+    warnings_before = {}
+
+    class Partial(Echo):
+        result_type = complex | None
+
+        def apply(self, entry):
+            warnings_before.setdefault(entry.command, caplog.text.count("result of type complex | None"))
+
+    async with every_path(Partial) as (_, paths):
+        for number, path in enumerate(paths * 2):
+            assert await path.propose(str(number)) is None
+    assert list(warnings_before.values()) == [0, 0, 1, 2, 2, 2, 2, 2]
+
+
+@attrs.frozen
+class Note:
+    text: str
+
+
+class Notebook(Echo):
+    command_type, result_type = Note, int
+
+    def apply(self, entry):
+        return len(entry.command.text)
+
+
+async def test_constructor_added_later(autojump_clock):
+    """It does not run on the entries that were logged while the class was plain (W5)."""
+    replayed = []
+
+    class Later(Notebook):
+        command_type = attrs.make_class("Note", {"text": attrs.field(type=str, converter=str.upper)})
+
+        def apply(self, entry):
+            replayed.append(entry.command.text)
+            return 1
+
+    async with every_path(Notebook) as (cluster, paths):
+        for path in paths:
+            await path.propose(Note("a"))
+        await cluster.crash(*cluster.ids)
+        cluster.machine = Later
+        await cluster.start()
+        await cluster.elected()
+        await cluster.settle(3)
+    assert replayed == ["a"] * 12
+
+
+async def test_command_of_the_largest_size(autojump_clock):
+    """The prefix of the exact form does not count against the limit."""
+    async with every_path(Notebook) as (_, paths):
+        limit = paths[0]._server.config.limits.max_command_bytes
+        length = 2 * limit - len(msgpack.packb(["Note", {"text": "a" * limit}]))
+        for path in paths:
+            assert await path.propose(Note("a" * length)) == length
+            with pytest.raises(ValueError, match="max_command_bytes"):
+                await path.propose(Note("a" * (length + 1)))
 
 
 async def test_rolling_upgrade(autojump_clock, monkeypatch):

@@ -4,8 +4,10 @@ import dataclasses
 import datetime
 import enum
 import functools
+import itertools
 import random
 import re
+import time
 import uuid
 from decimal import Decimal
 from typing import Any, Final, Literal, NotRequired, Optional, TypedDict, TypeVar
@@ -14,14 +16,16 @@ import attrs
 import msgpack
 import pydantic
 import pytest
+import trio
 
 from tests.support.generated_types import Colour, Rights, Tree, draw_record
 from trio_raft import Rejected, StateMachine, Timeouts
-from trio_raft._command_codec import EXACT, CommandCodec
+from trio_raft._command_codec import EXACT, CommandCodec, basic_form
 from trio_raft._command_encoder import CommandEncoder
 from trio_raft._machine_types import declared_command_type, query_types, result_type
 from trio_raft._outcome_codec import OutcomeCodec
 from trio_raft._server.leader_calls import decode_outcome, encode_error
+from trio_raft.testing._world.environment import test_environment as make_environment
 
 T = TypeVar("T")
 
@@ -111,17 +115,76 @@ def test_entries_of_earlier_versions():
     assert CommandCodec(Rights).decode(msgpack.packb(3)) == Rights.READ | Rights.WRITE
 
 
-def test_field_added_with_a_factory():
-    """An entry in the exact form gets the default, unless servers would get different ones."""
-    data = CommandCodec(Pay).encode(Pay(1))
+@attrs.frozen
+class Put:
+    number: int = 1
 
-    def later(kind, factory):
-        fields = {"cents": attrs.field(type=int), "new": attrs.field(type=kind, factory=factory)}
-        return CommandCodec(attrs.make_class("Pay", fields))
 
-    assert attrs.astuple(later(list[int], list).decode(data)) == (100, [])
-    with pytest.raises(ValueError, match="constant default"):
-        later(uuid.UUID, uuid.uuid4).decode(data)
+@attrs.frozen
+class Stamp:
+    day: datetime.date = attrs.Factory(datetime.date.today)
+
+
+def logged(command):
+    return CommandEncoder(CommandCodec(type(command)), None, Timeouts(), most_bytes=1000).at_once(command)
+
+
+def later_versions(factory):
+    """Codecs of ``Put`` with one more field."""
+    kinds = (
+        attrs.make_class("Put", {"number": attrs.field(type=int), "today": attrs.field(type=Any, factory=factory)}),
+        dataclasses.make_dataclass(
+            "Put", [("number", int), ("today", Any, dataclasses.field(default_factory=factory))]
+        ),
+        pydantic.create_model("Put", number=(int, ...), today=(Any, pydantic.Field(default_factory=factory))),
+    )
+    return [CommandCodec(kind) for kind in kinds]
+
+
+@pytest.mark.parametrize("factory", [list, dict[str, int], Put, lambda: ["a", Colour.RED, Decimal(1)]])
+def test_field_added_with_a_constant_factory(factory):
+    """An older entry gets the default (W5)."""
+    for codec in later_versions(factory):
+        assert codec.decode(logged(Put())).today == factory()
+
+
+@pytest.mark.parametrize("factory", [uuid.uuid4, datetime.date.today, lambda: int(time.time()), lambda: [Stamp()]])
+def test_field_added_with_a_varying_factory(factory, caplog):
+    """An older entry is refused; one of an earlier version still opens, with one warning (W5)."""
+    codecs = later_versions(factory)
+    for codec in codecs:
+        with pytest.raises(ValueError, match=r"'today' of Put.*constant default"):
+            codec.decode(logged(Put()))
+    for _ in range(2):
+        assert codecs[0].decode(basic_form(logged(Put()))).number == 1
+    assert caplog.text.count("constant default") == 1
+
+
+def test_plain_command_for_earlier_versions(monkeypatch):
+    """It gets their bytes without being unpacked."""
+    monkeypatch.delattr(msgpack, "unpackb")
+    data = logged(Put())
+    assert CommandCodec(Put | Pay).downgrade(data) == basic_form(data) == msgpack.packb(["Put", {"number": 1}])
+    assert basic_form(logged(Pay(1))) == msgpack.packb(["Pay", {"cents": 100}])
+
+
+async def test_large_commands_leave_time_for_heartbeats(autojump_clock, monkeypatch):
+    """Between two slow encodings, time passes in which the loop is free (K1)."""
+    codec, starts = CommandCodec(list[int]), []
+    encode = codec.encode_within
+
+    def slowly(command, budget):
+        starts.append(trio.current_time())
+        autojump_clock.jump(0.5)
+        return encode(command, budget)
+
+    monkeypatch.setattr(codec, "encode_within", slowly)
+    encoder = CommandEncoder(codec, make_environment(1).clock, Timeouts(), most_bytes=1000)
+    async with trio.open_nursery() as nursery:
+        for _ in range(4):
+            nursery.start_soon(encoder.in_turn, [1])
+    pauses = [later - earlier - 0.5 for earlier, later in itertools.pairwise(starts)]
+    assert pauses == pytest.approx([2 * Timeouts().heartbeat_interval] * 3)
 
 
 def test_enum_member_that_is_not_declared():

@@ -157,7 +157,7 @@ def test_memory_of_outcomes_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     sessions.expire(at(1))
     apply(sessions, 2, 1, bytes(5000))
     assert apply(sessions, 2, 1, bytes(5000)).startswith(b"first")
-    with pytest.raises(SessionExpired, match="its first copy was applied"):
+    with pytest.raises(SessionExpired, match=r"its first copy was applied(?!.*may have been)"):
         apply(sessions, 1, 1, bytes(5000))
     assert apply(sessions, 1, 2, b"a") == b"new"
 

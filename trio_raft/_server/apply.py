@@ -175,6 +175,7 @@ class Applier(Generic[CommandT, ResultT]):
         records = log.records(first, last, max_bytes=server.config.limits.max_batch_bytes)
         if records is not None and log.term_at(last) == term:
             self._context.run(self._apply_batch, records, term)
+            server.features.save_soon()
 
     async def _run(self) -> NoReturn:
         server, snapshots = self._server, self._server.snapshots
@@ -197,6 +198,7 @@ class Applier(Generic[CommandT, ResultT]):
                         self._apply_batch(records, term)
                     else:
                         await self._apply_in_thread(server.machine_thread, records, term)
+                    server.features.save_soon()
                 if server.state.last_applied < server.applicable_index:
                     # Let other tasks run.  If there is nothing more to apply, parking does that.
                     await trio.lowlevel.checkpoint()

@@ -18,7 +18,7 @@ import trio
 
 from trio_raft._command_codec import CommandCodec
 from trio_raft._command_encoder import QUICK_BYTES, Turns
-from trio_raft._entry import EntryKind, split_session_command
+from trio_raft._entry import COMMAND_ID_BYTES, EntryKind, split_session_command
 from trio_raft._errors import (
     IncarnationRefused,
     NoLeader,
@@ -121,7 +121,11 @@ class ClientService:
     async def _submit(self, data: bytes) -> Ticket[Any]:
         """Submit a command of a session, and return its ticket."""
         command_id, command = split_session_command(data)
-        if len(command) > self._server.config.limits.max_command_bytes:
+        limit = self._server.config.limits.max_command_bytes
+        if len(command) > limit:
+            command = self._codecs.commands.fit(command, limit)
+            data = data[:COMMAND_ID_BYTES] + command
+        if len(command) > limit:
             raise ValueError(f"the command has {len(command)} bytes, more than limits.max_command_bytes")
         if command_id.sequence:
             if self._codecs.results.problem:

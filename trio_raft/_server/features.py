@@ -11,7 +11,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from trio_raft._command_codec import EXACT, CommandCodec
+import trio
+
+from trio_raft._command_codec import PREFIXES, CommandCodec
 from trio_raft._entry import COMMAND_ID_BYTES, EntryKind
 from trio_raft._environment import Environment, Worker
 from trio_raft._errors import StorageError, StorageFull
@@ -35,6 +37,8 @@ class MemberFeatures:
         self.codec = CommandCodec[Any](bytes)
         """The one that decodes the log."""
         self._told = {own_id: FEATURES}
+        self._saved: dict[ServerId, int] = {}
+        self._change_lot = trio.lowlevel.ParkingLot()
 
     def use(self, codec: CommandCodec[Any]) -> None:
         """This codec decodes the log."""
@@ -45,6 +49,12 @@ class MemberFeatures:
     def note(self, member: ServerId, features: int) -> None:
         """A member told in a handshake what it can read."""
         self._told[member] = features
+        self.save_soon()
+
+    def save_soon(self) -> None:
+        """Wake ``keep`` if there is news.  Decoding an entry cannot, because it may run in a thread."""
+        if self._change_lot and self._told != self._saved:
+            self._change_lot.unpark_all()
 
     def lacking(self, feature: Feature, members: Iterable[ServerId]) -> list[ServerId]:
         """Those of these members that are not known to have the feature."""
@@ -53,23 +63,24 @@ class MemberFeatures:
 
     async def keep(self, notes: Notes, environment: Environment, interval: float) -> None:
         """Load what was known before the start, and save changes until cancelled."""
-        saved: dict[ServerId, int] = {}
         # Without the notes, this server only refuses some commands while a member is down.
         with suppress(StorageError):
-            saved = dict(await environment.run_blocking(Worker.READ, notes.read))
-        self._told.update(saved | self._told)
+            self._saved = dict(await environment.run_blocking(Worker.READ, notes.read))
+        self._told.update(self._saved | self._told)
         while True:
-            # It looks from time to time, because entries may be decoded in a thread, which cannot wake it.
+            if self._told == self._saved:
+                await self._change_lot.park()
+            # One write for several handshakes, and a pause after a failed one.
             await environment.clock.sleep(interval)
-            if (told := self._told.copy()) != saved:
-                with suppress(StorageError, StorageFull):
-                    await environment.run_blocking(Worker.READ, notes.replace, list(told.items())[-MOST_KEPT:])
-                    saved = told
+            told = self._told.copy()
+            with suppress(StorageError, StorageFull):
+                await environment.run_blocking(Worker.READ, notes.replace, list(told.items())[-MOST_KEPT:])
+                self._saved = told
 
     def readable(self, members: Iterable[ServerId], data: bytes, kind: EntryKind) -> bytes:
         """The data of an entry in a form that means the same to all these members.  Raises ValueError."""
         start = 0 if kind is _COMMAND else COMMAND_ID_BYTES
-        if data[start : start + 4] == EXACT and (old := self.lacking(Feature.EXACT_VALUES, members)):
+        if data[start : start + 4] in PREFIXES and (old := self.lacking(Feature.EXACT_VALUES, members)):
             return data[:start] + downgraded(self.codec, data[start:], old)
         return data
 

@@ -176,8 +176,10 @@ class _Service:
             return None
         try:
             limit = self._server.config.limits.max_command_bytes
-            size = len(data) if kind is EntryKind.COMMAND else len(data) - COMMAND_ID_BYTES
-            if size > limit:
+            start = 0 if kind is EntryKind.COMMAND else COMMAND_ID_BYTES
+            if len(data) - start > limit:
+                data = data[:start] + self._server.features.codec.fit(data[start:], limit)
+            if (size := len(data) - start) > limit:
                 raise ValueError(f"the command has {size} bytes, but {self._server.node_id} accepts only {limit}")
             ticket = self._server.submit_if_possible(data, kind, in_turn=True)
         except Exception as error:

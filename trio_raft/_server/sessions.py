@@ -47,7 +47,7 @@ from trio_raft._entry import (
     session_commands_in,
     time_in,
 )
-from trio_raft._errors import SessionExpired
+from trio_raft._errors import RESULT_LOST, SessionExpired
 
 MOST_SESSIONS = 10_000
 """Part of the replicated rules, like the next two: all servers must have the same numbers."""
@@ -218,7 +218,7 @@ class Sessions:
         if first not in (basic := basic_form(command), zlib.crc32(basic)):
             raise SessionExpired(f"number {sequence} was used for two different commands")
         if outcome == NO_RESULT:
-            raise SessionExpired("it was certainly applied: its first copy was applied, but the result is lost")
+            raise SessionExpired(RESULT_LOST)
         return outcome
 
     def is_new(self, command_id: CommandId) -> bool:

@@ -26,6 +26,8 @@ class Field:
     """Its name in the constructor, if that takes it."""
     default: Callable[[dict[str, Any]], Any] | None
     """Makes its default value, given the other fields."""
+    default_calls: tuple[Any, ...] = ()
+    """The factory and the converter that ``default`` calls."""
 
 
 def type_of(value: object) -> Any:
@@ -85,7 +87,11 @@ def _attrs_field(kind: Any, field: Any) -> Field:
         return value if convert is None else convert(value)
 
     parameter = field.alias if field.init else None
-    return Field(field.name, field.type, parameter, None if field.default is attrs.NOTHING else default)
+    if field.default is attrs.NOTHING:
+        return Field(field.name, field.type, parameter, None)
+    factory = field.default.factory if type_of(field.default) is attrs.Factory else None
+    converter = field.converter.converter if hasattr(field.converter, "takes_field") else field.converter
+    return Field(field.name, field.type, parameter, default, _present(factory, converter))
 
 
 def _dataclass_field(field: Any) -> Field:
@@ -93,14 +99,21 @@ def _dataclass_field(field: Any) -> Field:
         return field.default_factory() if field.default is dataclasses.MISSING else field.default
 
     is_required = field.default is field.default_factory is dataclasses.MISSING
-    return Field(field.name, field.type, field.name if field.init else None, None if is_required else default)
+    parameter = field.name if field.init else None
+    return Field(field.name, field.type, parameter, None if is_required else default, _present(field.default_factory))
 
 
 def _model_field(name: str, field: Any) -> Field:
     def default(others: dict[str, Any]) -> Any:
         return field.get_default(call_default_factory=True, validated_data=others)
 
-    return Field(name, field.annotation, name, None if field.is_required() else default)
+    return Field(
+        name, field.annotation, name, None if field.is_required() else default, _present(field.default_factory)
+    )
+
+
+def _present(*functions: Any) -> tuple[Any, ...]:
+    return tuple(each for each in functions if each is not None and each is not dataclasses.MISSING)
 
 
 def only_stores(kind: Any) -> bool:

@@ -4,6 +4,7 @@ Decoding refuses fields that this version does not know: if a node with older co
 silently differ from the others'.  It stops instead, until it is upgraded.
 """
 
+import logging
 import types
 from collections.abc import Callable, Collection
 from typing import Any
@@ -12,7 +13,8 @@ import attrs
 from cattrs.gen import make_dict_structure_fn_from_attrs, override
 
 from trio_raft._strict import Structure, require
-from trio_raft._values.classes import Field, are_alike, restorer, state_of
+from trio_raft._values.classes import Field, restorer, state_of
+from trio_raft._values.defaults import varying_defaults
 from trio_raft._values.plain import CONVERTER, UPGRADE, Budget, Encode, Exhausted, OtherCode, Shape
 from trio_raft._values.untyped import BUILT_IN
 
@@ -37,8 +39,8 @@ class Misfit(Exception):
             self.error = problem.error
 
 
-def constructed_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
-    """A class that is decoded by calling its constructor."""
+def constructed_shape(kind: Any, fields: list[Field], parts: Parts, if_changed: Structure | None = None) -> Shape:
+    """A class that is decoded by calling its constructor.  ``if_changed`` decodes values that have other fields."""
     fields = [field for field in fields if field.parameter]
     template: Any = attrs.fields(Field).kind
     attributes = [
@@ -53,10 +55,17 @@ def constructed_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
         attributes, kind, CONVERTER, variables, _cattrs_use_linecache=False, **hooks
     )
     known, required = frozenset(field.name for field in fields), [field.name for field in fields if not field.default]
+    reported: set[str] = set()
 
     def structure(value: Any, _: Any) -> Any:
         if value.__class__ is not dict or value.keys() != known:
+            if if_changed is not None:
+                return if_changed(value, None)
             _check_names(kind, value, known, required)
+            # No error, because a log that an earlier version could replay must still open.
+            for name in sorted((varying_defaults(kind) & known).difference(value, reported)):
+                reported.add(name)
+                logging.getLogger("trio_raft").warning("%s", _varying_default(kind, name))
         return construct(value, kind)
 
     return Shape(_fields_encoder(kind, fields, parts), structure)
@@ -219,13 +228,16 @@ def _reader(kind: type, fields: list[Field], parts: Parts) -> Callable[[Any], di
 def _add_defaults(kind: type, fields: list[Field], state: dict[str, Any]) -> None:
     for field in fields:
         if field.default and field.name not in state:
-            value = field.default(state)
-            if not are_alike(value, field.default(state)):
-                raise OtherCode(
-                    f"the command lacks the field {field.name!r} of {kind.__name__}, because older code wrote it, and "
-                    f"its default would differ between servers; give it a constant default"
-                )
-            state[field.name] = value
+            if field.name in varying_defaults(kind):
+                raise OtherCode(_varying_default(kind, field.name))
+            state[field.name] = field.default(state)
+
+
+def _varying_default(kind: type, name: str) -> str:
+    return (
+        f"a value lacks the field {name!r} of {kind.__name__}, because older code wrote it, and the field's factory or "
+        f"converter may give each server another default; give it a constant default, or a factory like list"
+    )
 
 
 def _check_names(kind: type, value: Any, known: Collection[str], required: Collection[str]) -> None:

@@ -21,7 +21,8 @@ class Shapes(Resolver):
         """``exact``: decode without constructors.  It does not matter for encoding."""
         super().__init__()
         self.is_recursive = False
-        self.may_be_exact = False
+        self.has_classes = False
+        self.has_flags = False
         self._exact = exact
         self._made: list[tuple[Hint, list[Shape]]] = []
         """No dict, because annotations need not be hashable.  The inner list is empty while the shape is being made."""
@@ -77,7 +78,7 @@ class Shapes(Resolver):
         if shape := PRIMITIVES.get(kind) or SCALARS.get(kind):
             return shape
         if isinstance(kind, enum.EnumType):
-            self.may_be_exact |= issubclass(hint.kind, enum.Flag)
+            self.has_flags |= issubclass(hint.kind, enum.Flag)
             return enum_shape(hint.kind)
         if classes.is_typed_dict(kind):
             return self._typed_dict(hint)
@@ -100,6 +101,7 @@ class Shapes(Resolver):
         )
 
     def _record(self, hint: Hint) -> Shape:
+        self.has_classes = True
         kind, parts = hint.origin, records.Parts()
         fields = classes.declared_fields(kind)
         for field in fields:
@@ -114,13 +116,14 @@ class Shapes(Resolver):
         if classes.is_model(kind) or classes.is_named_tuple(kind):
             self.is_extended = True
             return (records.model_shape if classes.is_model(kind) else records.named_tuple_shape)(kind, fields, parts)
-        constructed, exact = records.constructed_shape(kind, fields, parts), records.exact_shape(kind, fields, parts)
-        encode = constructed.encode if classes.only_stores(kind) else exact.encode
-        self.may_be_exact |= encode is exact.encode
-        return Shape(encode, exact.structure if self._exact else constructed.structure)
+        exact = records.exact_shape(kind, fields, parts)
+        if classes.only_stores(kind):
+            # Given all fields, this constructor runs no code of the program, and is the fastest way.
+            return records.constructed_shape(kind, fields, parts, exact.structure if self._exact else None)
+        return exact if self._exact else Shape(exact.encode, records.constructed_shape(kind, fields, parts).structure)
 
     def _typed_dict(self, hint: Hint) -> Shape:
-        self.is_extended = True
+        self.is_extended = self.has_classes = True
         kind, parts, required = hint.origin, records.Parts(), list[str]()
         for name, annotation in kind.__annotations__.items():
             field = hint.field(name, annotation).unquoted()
