@@ -88,10 +88,9 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
     runs_in_thread: ClassVar[bool] = False
     """Set this to True if ``apply`` or reads may take longer than some hundredths of a second.
 
-    Then the machine has one thread for its whole life.  Every method that the node calls, the iteration over a snapshot
-    and the functions of ``Node.read`` run there, one at a time.  They may take seconds, and the node goes on meanwhile.
-    For a fast machine this would be slower.  Such a machine defines no ``check``.  Your program may use it only through
-    ``Node.read``.
+    Then the machine has one thread for its whole life.  Every method that the node calls and the functions of
+    ``Node.read`` run there, one at a time.  They may take seconds, and the node goes on meanwhile.  For a fast machine
+    this would be slower.  Such a machine defines no ``check``.  Your program may use it only through ``Node.read``.
 
     ``__init__`` runs in your thread.  So open a ``sqlite3`` connection at its first use, and close it in
     ``node_closed``."""

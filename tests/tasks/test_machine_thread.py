@@ -50,7 +50,7 @@ class Watched(trio_raft.StateMachine[int, int]):
         self.ends = self.note("expire", math.inf)
 
     def snapshot(self):
-        return self.note("snapshot", (self.note("chunk", bytes(700_000)) for _ in range(3)))
+        return self.note("snapshot", (bytes(700_000) for _ in range(3)))
 
     def restore(self, state):
         assert len(b"".join(state)) == 2_100_000
@@ -75,7 +75,7 @@ def test_one_thread_for_life(config):
     trio.run(use, machine)
     [thread] = {thread for _, thread in machine.calls}
     assert thread is not threading.current_thread()
-    assert len(machine.calls) == 9
+    assert len(machine.calls) == 8
     key = id(machine)
     del machine
     gc.collect()
@@ -183,3 +183,35 @@ async def test_storage_errors_name_their_cause(config, monkeypatch, culprit):
     with pytest.raises(trio_raft.StateMachineError if culprit == "machine" else trio_raft.StorageError):
         async with trio_raft.open_node(config, Failing()) as node:
             await node.propose(1)
+
+
+@pytest.mark.parametrize(("journal", "is_bound"), [("delete", False), ("wal", True)])
+async def test_snapshot_from_a_cursor(config, tmp_path, journal, is_bound):
+    """A snapshot may hold a lock that ``apply`` waits for, or use a connection that is bound to its thread."""
+
+    def execute(script):
+        with closing(sqlite3.connect(tmp_path / "db")) as db:
+            db.executescript(script)
+
+    class Table(Watched):
+        def apply(self, entry):
+            execute("insert into t values (x'')")
+            return super().apply(entry)
+
+        def snapshot(self):
+            readers.append(sqlite3.connect(tmp_path / "db", check_same_thread=is_bound))
+            return (chunk for [chunk] in readers[-1].execute("select * from t"))
+
+        def node_closed(self):
+            while readers:
+                readers.pop().close()
+
+    readers = []
+    execute(f"pragma journal_mode = {journal}; create table t (b);" + "insert into t values (zeroblob(700000));" * 3)
+    async with trio_raft.open_node(config, Table()) as node, trio.open_nursery() as nursery:
+        await node.propose(1)
+        nursery.start_soon(node.snapshot)
+        while nursery.child_tasks:
+            await node.propose(1)
+    async with trio_raft.open_node(config, Table()) as node:
+        assert "restore" in await node.read(lambda machine: dict(machine.calls))

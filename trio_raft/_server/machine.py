@@ -21,7 +21,7 @@ async def ask_machine(machine: StateMachine[Any, Any], environment: Environment)
     try:
         applied = await environment.run_blocking(Worker.MACHINE, machine.applied_index)
     except Exception as error:
-        if not _is_wrong_thread(error):
+        if not is_wrong_thread(error):
             raise
         # Earlier releases asked on the event loop, so a machine may use a connection from ``__init__`` just for this.
         applied = machine.applied_index()
@@ -46,10 +46,11 @@ async def tell_closed(machine: StateMachine[Any, Any], environment: Environment,
 def problem_of(error: Exception) -> str:
     """An exception of the machine, in words."""
     advice = " (Set runs_in_thread, and connect at the first use, not in __init__, which runs in another thread)"
-    return error_text(error) + (advice if _is_wrong_thread(error) else "")
+    return error_text(error) + (advice if is_wrong_thread(error) else "")
 
 
-def _is_wrong_thread(error: Exception) -> bool:
+def is_wrong_thread(error: Exception) -> bool:
+    """Was a ``sqlite3`` connection used outside its thread?"""
     return "SQLite objects created in a thread" in error_text(error)
 
 

@@ -29,7 +29,8 @@ from trio_raft._environment import Worker
 from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable, error_text
 from trio_raft._events import SnapshotFailed
 from trio_raft._server.history import History
-from trio_raft._server.machine_thread import THREAD_SECONDS
+from trio_raft._server.machine import is_wrong_thread
+from trio_raft._server.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.server import Server
 from trio_raft._server.sessions import encode_sessions
 from trio_raft._server.snapshot_io import failure_reason
@@ -72,6 +73,8 @@ class SnapshotTaker:
         """``is_stored``: does the machine have its own storage?"""
         self._history = history or History()
         self._is_stored = is_stored
+        self._reads_in: MachineThread | None = None
+        """Set once a capture could be read only there.  Not the default: it may hold a lock that ``apply`` needs."""
         self._server = server
         self._snapshots = server.snapshots
         self._machine = machine
@@ -167,7 +170,7 @@ class SnapshotTaker:
 
     async def _try_to_take(self) -> StoredSnapshot | SnapshotUnavailable:
         try:
-            return await self._take()
+            return await self._take_in_right_thread()
         except RaftInternalError:
             raise
         except RaftError as error:
@@ -177,6 +180,15 @@ class SnapshotTaker:
             unavailable = SnapshotUnavailable(reason)
             unavailable.__cause__ = error
             return unavailable
+
+    async def _take_in_right_thread(self) -> StoredSnapshot | SnapshotUnavailable:
+        try:
+            return await self._take()
+        except SnapshotUnavailable as error:
+            if self._reads_in is self._server.machine_thread or not is_wrong_thread(error):
+                raise
+        self._reads_in = self._server.machine_thread
+        return await self._take()
 
     async def _take(self) -> StoredSnapshot | SnapshotUnavailable:
         snapshots, server, began = self._snapshots, self._server, self._clock.now()
@@ -253,7 +265,7 @@ class SnapshotTaker:
         io = self._snapshots.io
         writer = await io.begin(meta)
         try:
-            if (thread := self._server.machine_thread) is None:
+            if (thread := self._reads_in) is None:
                 while await io.run(Worker.SNAPSHOT, _write_some, writer, pieces):
                     pass
             else:
