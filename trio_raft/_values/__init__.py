@@ -2,6 +2,7 @@
 
 * ``hints.py``: what an annotation means.
 * ``classes.py``: the fields of a class, and instances without their constructor.
+* ``defaults.py``: whether the default of a field is the same on every server.
 * ``plain.py``: primitives, scalars and JSON, and the budget that bounds the work.
 * ``containers.py``, ``records.py``: collections and unions, and classes with fields.
 * ``shapes.py``: puts these together for a declared type.

@@ -64,7 +64,7 @@ def declared_fields(kind: Any) -> list[Field]:
     if is_model(kind):
         return [_model_field(name, field) for name, field in kind.model_fields.items()]
     if is_named_tuple(kind):
-        hints = next(base for base in kind.__mro__ if "_fields" in vars(base)).__annotations__
+        hints = next(base for base in kind.__mro__ if "_fields" in base.__dict__).__annotations__
         defaults = {name: _constant(value) for name, value in kind._field_defaults.items()}
         return [Field(name, hints.get(name, Any), name, defaults.get(name)) for name in kind._fields]
     return [_dataclass_field(field) for field in dataclasses.fields(kind)]
@@ -122,7 +122,7 @@ def only_stores(kind: Any) -> bool:
     if code is None or not (code.co_filename.startswith("<attrs gen") or code.co_qualname.startswith("__create_fn__")):
         return False
     setter = getattr(kind.__setattr__, "__code__", None)
-    descriptors = [vars(base).get(field.name) for base in kind.__mro__ for field in fields]
+    descriptors = [base.__dict__.get(field.name) for base in kind.__mro__ for field in fields]
     return (
         set(code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount]) == {field.parameter for field in fields}
         and kind.__new__ is object.__new__
@@ -147,7 +147,7 @@ def state_of(record: Any) -> dict[str, Any]:
 
 @functools.lru_cache(1024)
 def _caches(kind: type) -> list[str]:
-    members = [member for base in kind.__mro__ for member in vars(base).items()]
+    members = [member for base in kind.__mro__ for member in base.__dict__.items()]
     return [_HASH_CACHE, "__orig_class__", *(name for name, each in members if type(each) is functools.cached_property)]
 
 
@@ -156,7 +156,7 @@ def restorer(kind: Any) -> Callable[[dict[str, Any]], Any]:
     if is_named_tuple(kind):
         return lambda state: cast("Any", tuple).__new__(kind, [state[name] for name in kind._fields])
     new = next(base.__new__ for base in kind.__mro__ if isinstance(base.__new__, types.BuiltinFunctionType))
-    members = {name: each for base in reversed(kind.__mro__) for name, each in vars(base).items()}
+    members = {name: each for base in reversed(kind.__mro__) for name, each in base.__dict__.items()}
     slots = {name: each.__set__ for name, each in members.items() if type(each) is types.MemberDescriptorType}
     caches_hash = hasattr(kind.__hash__, "__code__") and _HASH_CACHE in kind.__hash__.__code__.co_names
 

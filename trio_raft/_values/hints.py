@@ -50,7 +50,7 @@ class Hint(NamedTuple):
     def bases(self) -> "abc.Iterator[Hint]":
         """This class and all its base classes, with their arguments."""
         yield self
-        for base in vars(self.origin).get("__orig_bases__", self.origin.__bases__):
+        for base in self.origin.__dict__.get("__orig_bases__", self.origin.__bases__):
             if isinstance(get_origin(base) or base, type):
                 yield from self.inside(base).bases()
 

@@ -138,7 +138,7 @@ def _primitive(kind: type, encode: Encode | None = None) -> Shape:
 
 
 PRIMITIVES: dict[Any, Shape] = {kind: _primitive(kind) for kind in (str, bytes, bool, types.NoneType)}
-PRIMITIVES |= {int: _primitive(int, _encode_integer), float: _primitive(float, _encode_real)}
+PRIMITIVES.update({int: _primitive(int, _encode_integer), float: _primitive(float, _encode_real)})
 
 
 def _scalar(kind: type, plain: type, to_plain: Callable[[Any], Any], from_plain: Callable[[Any], Any]) -> Shape:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 import attrs
-from cattrs.gen import make_dict_structure_fn_from_attrs, override
+from cattrs.gen import make_dict_structure_fn_from_attrs, override  # pyright: ignore[reportUnknownVariableType]
 
 from trio_raft._strict import Structure, require
 from trio_raft._values.classes import Field, restorer, state_of
@@ -81,10 +81,10 @@ def exact_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
     encode_fields, read, restore = _fields_encoder(kind, fields, parts), _reader(kind, fields, parts), restorer(kind)
     given = frozenset(field.name for field in fields if field.parameter)
     slots = {
-        name for base in kind.__mro__ for name, each in vars(base).items() if type(each) is types.MemberDescriptorType
+        name for base in kind.__mro__ for name, each in base.__dict__.items() if type(each) is types.MemberDescriptorType
     }
-    may_have_others = kind.__dictoffset__ or slots != given
-    hides_fields = any(hasattr(vars(base).get(name), "__set__") for base in kind.__mro__ for name in given - slots)
+    may_have_others = kind.__dictoffset__ or slots ^ given
+    hides_fields = any(hasattr(base.__dict__.get(name), "__set__") for base in kind.__mro__ for name in given - slots)
     derived = [field for field in fields if not field.parameter and field.default]
 
     def encode(value: Any, budget: Budget) -> Any:
