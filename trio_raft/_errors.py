@@ -15,12 +15,13 @@ Who has to act:
 * The authors of this package: ``RaftInternalError``, ``ProtocolError``.
 """
 
+import functools
 import re
 import types
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 ErrorT = TypeVar("ErrorT", bound=BaseException)
 
@@ -252,6 +253,38 @@ class Rejected(RaftError):
 
     It is a result like any other, and the state machine of every server refuses the same command.
     """
+
+    if not TYPE_CHECKING:  # A subclass may give __post_init__ any parameters.
+        # A decorator freezes the class after __init_subclass__, so the first instance has to thaw it.
+        def __post_init__(self, *values: object) -> None:
+            _thaw(type(self))
+            if inherited := getattr(super(), "__post_init__", None):
+                inherited(*values)
+
+        def __init_subclass__(cls, **options: object) -> None:
+            super().__init_subclass__(**options)
+            if own := vars(cls).get("__post_init__"):
+
+                @functools.wraps(own)
+                def post_init(self: Rejected, *values: object, **named: object) -> None:
+                    _thaw(type(self))
+                    own(self, *values, **named)
+
+                cls.__post_init__ = post_init
+
+
+def _thaw(kind: Any) -> None:
+    """Let contextlib, Trio and ``add_note`` set what they set on any exception, even if its class is frozen."""
+    guarded = kind.__setattr__
+    if isinstance(guarded, types.FunctionType) and guarded.__module__ != __name__:
+
+        def set_attribute(error: BaseException, name: str, value: object) -> None:
+            if name in ("__traceback__", "__cause__", "__context__", "__suppress_context__", "__notes__"):
+                object.__setattr__(error, name, value)
+            else:
+                guarded(error, name, value)
+
+        kind.__setattr__ = set_attribute
 
 
 class NotLeader(RaftError):
@@ -513,6 +546,13 @@ def leaves(error: BaseException) -> list[BaseException]:
     return [leaf for inner in group.exceptions for leaf in leaves(inner)]
 
 
+_BUILT_IN_FIELDS: dict[type, list[str]] = {
+    kind: [name for name, each in vars(kind).items() if type(each) is types.MemberDescriptorType and name != "obj"]
+    for kind in (OSError, ImportError, SyntaxError, NameError, AttributeError, UnicodeDecodeError, UnicodeEncodeError)
+}
+"""What built-in errors keep outside ``args`` and ``__dict__``.  ``obj`` may be the whole state machine."""
+
+
 def fields_of(instance: object) -> dict[str, Any]:
     """The attributes of an error or another object, also those in slots: attrs classes have slots."""
     fields: dict[str, Any] = {}
@@ -522,6 +562,9 @@ def fields_of(instance: object) -> dict[str, Any]:
                 if type(slot) is types.MemberDescriptorType:
                     with suppress(AttributeError):
                         fields[name] = slot.__get__(instance)
+        elif kind in _BUILT_IN_FIELDS:
+            values = {name: vars(kind)[name].__get__(instance) for name in _BUILT_IN_FIELDS[kind]}
+            fields.update({name: value for name, value in values.items() if value is not None})
     fields.update(getattr(instance, "__dict__", ()))
     return fields
 
@@ -532,6 +575,8 @@ def made_from(kind: type[ErrorT], args: Iterable[object], fields: Mapping[str, o
     while base.__module__ != "builtins" or not isinstance(base.__new__, types.BuiltinFunctionType):
         base = base.__base__
     error: ErrorT = base.__new__(kind, *args)
+    _thaw(kind)
+    cast("Any", BaseException).args.__set__(error, args)  # OSError leaves this to a subclass's constructor.
     for name, value in fields.items():
         # The class may be frozen, or of another version, in which this is a property.
         with suppress(AttributeError):
