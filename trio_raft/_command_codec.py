@@ -9,7 +9,7 @@ There are two forms:
 * The *basic form* is decoded by calling constructors.  Versions without ``Feature.EXACT_VALUES`` know no other, and
   their entries keep the meaning that they had.
 * The *exact form* begins with one of ``PREFIXES``.  It also has the attributes that constructors do not take, and is
-  decoded without any code of the program.
+  decoded without any code of the program, except to make an attribute that cannot be encoded.
 
 If constructors only store their arguments, both mean the same, and ``encode`` writes the basic form.  But a class may
 change while the log holds it, so ``CommandEncoder`` puts ``PLAIN`` before such a command.
@@ -110,10 +110,10 @@ class CommandCodec(Generic[T]):
             return data
         if not budget.needs_constructor:
             return EXACT + data
-        basic = self._faithful_basic_form(EXACT + data, value, budget)
-        if basic is None:
-            raise TypeError(f"{budget.needs_constructor}, and the constructor does not make the same value again")
-        return basic
+        with suppress(ValueError, RecursionError):
+            if are_alike(value, self._decode(EXACT + data)):
+                return EXACT + data
+        raise TypeError(f"{budget.needs_constructor}, and the constructor does not make the same value again")
 
     def downgrade(self, data: bytes) -> bytes | None:
         """Bytes that mean the same to versions without ``Feature.EXACT_VALUES``; None if there are none."""

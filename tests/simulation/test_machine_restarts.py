@@ -248,7 +248,7 @@ class Note:
 class Notes(StateMachine[Note, int]):
     def apply(self, entry):
         if not entry.command.text:
-            raise Rejected(range(3))
+            raise Rejected(slice(3))
         return entry.command.text
 
 
@@ -260,7 +260,7 @@ def test_command_that_changes():
         check_machine(Notes, [note])
 
 
-@pytest.mark.parametrize(("text", "message"), [("a", "declared type"), ("", r"range\(0, 3\) when sent")])
+@pytest.mark.parametrize(("text", "message"), [("a", "declared type"), ("", r"slice\(None, 3, None\) when sent")])
 def test_outcome_that_does_not_travel(text, message):
     """A warning names a result or a rejection that a client would not get."""
     with pytest.warns(UserWarning, match=f"(?s)command 1 of 1.*clients get another outcome.*{message}"):

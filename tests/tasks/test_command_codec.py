@@ -586,13 +586,14 @@ def test_make_codec_says_what_to_change() -> None:
 
 
 def test_enum_of_floats() -> None:
-    """An enum with floats as values is refused as a type of commands."""
+    """An enum with floats as values is stored by name."""
 
     class Share(enum.Enum):
         HALF = 0.5
 
-    with pytest.raises(TypeError, match="the values of an enum must be str, bytes or int"):
-        CommandCodec[Share](Share)
+    codec = CommandCodec[Share](Share)
+    assert codec.encode(Share.HALF) == msgpack.packb(["HALF"])
+    assert codec.decode(codec.encode(Share.HALF)) is Share.HALF
 
 
 def test_decode_tuple_of_another_length() -> None:

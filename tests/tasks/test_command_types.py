@@ -104,7 +104,7 @@ def test_cached_hash():
 def test_attribute_that_cannot_be_sent_or_made_again():
     """The caller gets an error that names the attribute (W5)."""
     search = Search("a")
-    search.pattern = re.compile("b")
+    search.pattern = object()
     with pytest.raises(TypeError, match=r"Search\.pattern"):
         round_trip(search)
 

@@ -174,23 +174,29 @@ def restorer(kind: Any) -> Callable[[dict[str, Any]], Any]:
     return restore
 
 
-def are_alike(one: Any, other: Any) -> bool:
+def are_alike(one: Any, other: Any, seen: set[tuple[int, int]] | None = None) -> bool:
     """Do these have the same types and state, whatever the ``__eq__`` of records leaves out?"""
     kind = type_of(one)
     if one is other or kind is not type(other):
         return one is other or ({kind, type_of(other)} == {int, float} and one == other)
+    seen = set() if seen is None else seen
+    alike = functools.partial(are_alike, seen=seen)
     if kind in (list, tuple):
-        return len(one) == len(other) and all(map(are_alike, one, other))
+        return len(one) == len(other) and all(map(alike, one, other))
     if kind is dict:
-        return one.keys() == other.keys() and all(are_alike(item, other[key]) for key, item in one.items())
+        return one.keys() == other.keys() and all(alike(item, other[key]) for key, item in one.items())
     if kind in (set, frozenset):
         twins = {item: item for item in other}
-        return len(one) == len(other) and all(item in twins and are_alike(item, twins[item]) for item in one)
-    if is_record(kind):
-        return are_alike(state_of(one), state_of(other))
-    # Something like a lock has no value to compare.  NaN is not equal to itself.
-    is_opaque = type_of(one).__eq__ is object.__eq__ and not hasattr(kind, "__members__")
-    return is_opaque or repr(one) == repr(other) or bool(one == other)
+        return len(one) == len(other) and all(item in twins and alike(item, twins[item]) for item in one)
+    if kind in (types.MethodType, types.BuiltinMethodType):
+        return bool(one.__name__ == other.__name__) and alike(one.__self__, other.__self__)
+    if is_record(kind) or (type_of(one).__eq__ is object.__eq__ and not hasattr(kind, "__members__")):
+        if (pair := (id(one), id(other))) in seen:  # An attribute may refer back to its owner.
+            return True
+        seen.add(pair)
+        return alike(state_of(one), state_of(other))
+    # NaN is not equal to itself.
+    return repr(one) == repr(other) or bool(one == other)
 
 
 def class_name(kind: type) -> tuple[str, str]:

@@ -77,7 +77,10 @@ def union_shape(members: list[Member]) -> Shape:
     names = [member.name for member in members]
     if len(set(names)) != len(names):
         listed = ", ".join(sorted(names))
-        raise TypeError(f"the members of a union must be of classes with different names, not {listed}")
+        raise TypeError(
+            f"the members of a union must be of classes with different names, not {listed}. In place of "
+            f"list[A] | list[B], write list[A | B]"
+        )
     encoders = {kind: (None if kind in PRIMITIVES else name, shape.encode) for name, kind, shape in members}
     if float in encoders:
         encoders.setdefault(int, encoders[float])

@@ -1,15 +1,31 @@
 """What an annotation means, behind aliases, quotes, type variables and qualifiers."""
 
 import dataclasses
+import datetime
+import enum
+import pathlib
+import re
 import sys
 import types
 import typing
 from collections import abc
 from typing import Annotated, Any, ForwardRef, NamedTuple, NewType, TypeVar, Union, get_args, get_origin
 
-from trio_raft._values.classes import find_class
+from trio_raft._values.classes import find_class, is_model, type_of
 
 _ABSTRACT: dict[Any, tuple[Any, ...]] = {abc.Sequence: (list, tuple), abc.Set: (frozenset, set)}
+
+_PATHS: dict[Any, Any] = {
+    pathlib.Path: pathlib.PosixPath,
+    pathlib.PurePath: pathlib.PosixPath | pathlib.PurePosixPath | pathlib.PureWindowsPath,
+}
+
+_PYDANTIC_MARKERS: dict[str, Any] = {
+    **dict.fromkeys(("AwareDatetime", "PastDatetime", "FutureDatetime"), datetime.datetime),
+    **dict.fromkeys(("PastDate", "FutureDate"), datetime.date),
+    "EmailStr": str,
+}
+"""Classes that only validate, and the types that their values have."""
 
 
 class Hint(NamedTuple):
@@ -45,7 +61,10 @@ class Hint(NamedTuple):
         declaring = [base for base in self.bases() if name in getattr(base.origin, "__annotations__", ())]
         if issubclass(self.origin, dict):
             declaring.reverse()  # A TypedDict repeats the annotations of its bases.
-        return (declaring[0] if declaring else self).inside(kind)
+        hint = (declaring[0] if declaring else self).inside(kind)
+        # Only where it is used: otherwise the hints of a recursive generic class would grow without end.
+        uses_self = re.search(r"\bSelf\b", str(kind))
+        return hint._replace(variables=(*hint.variables, (typing.Self, self))) if uses_self else hint
 
     def bases(self) -> "abc.Iterator[Hint]":
         """This class and all its base classes, with their arguments."""
@@ -94,6 +113,9 @@ class Resolver:
             inner = [hint._replace(kind=kind.__supertype__)]
         elif origin is Annotated and dataclasses.is_dataclass(hint.owner):
             inner = hint.arguments[:1]
+        elif isinstance(kind, enum.EnumType) and _uses_enum_values(hint.owner):
+            # pydantic leaves defaults and assigned values as members.
+            inner = [Hint(kind), *(Hint(type_of(member.value)) for member in hint.kind)]
         elif inner := _behind(hint):
             self.is_extended = True
         else:
@@ -102,12 +124,22 @@ class Resolver:
         return [member for place, member in enumerate(found) if member not in found[:place]]
 
 
+def _uses_enum_values(owner: Any) -> bool:
+    return is_model(owner) and bool(owner.model_config.get("use_enum_values"))
+
+
 def _behind(hint: Hint) -> list[Hint]:
     origin = hint.origin
     if isinstance(origin, Hint):
         return [origin]
     if isinstance(origin, TypeVar):
         return [hint.bound()]
+    if origin is typing.Self:
+        return [meant for variable, meant in hint.variables if variable is origin]
+    if origin in _PATHS:
+        return [Hint(_PATHS[origin])]
+    if name_of(origin) in _PYDANTIC_MARKERS and origin.__module__.startswith("pydantic."):
+        return [Hint(_PYDANTIC_MARKERS[origin.__name__])]
     # By name, because typing_extensions has its own.
     if type(origin).__name__ == "TypeAliasType":
         return [hint.inside(origin.__value__)]

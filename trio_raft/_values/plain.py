@@ -56,6 +56,8 @@ class Budget:
     """Does it have a combination of flags, which earlier versions cannot decode?"""
     needs_constructor: str = ""
     """Why an attribute cannot be encoded, so that only the constructor can make it."""
+    patterns: frozenset[object] = frozenset()
+    """Those whose compilation is paid for."""
 
     def spend(self, size: int, steps: int) -> None:
         """Pay before the work is done.  Raises Exhausted."""
@@ -182,10 +184,21 @@ SCALARS: dict[Any, Shape] = {
 }
 
 
+def has_plain_values(kind: type[enum.Enum]) -> bool:
+    """Can the members of this enum be stored as their values?"""
+    return all(type(member.value) in (str, bytes, int) for member in kind)
+
+
 def enum_shape(kind: type[enum.Enum]) -> Shape:
-    """A member is stored as its value.  Only flags have values that no member declares."""
-    if any(type(member.value) not in (str, bytes, int) for member in kind):
-        raise TypeError(f"{kind.__name__}: the values of an enum must be str, bytes or int")
+    """A member is stored as its value, or else its name.  Only flags have values that no member declares."""
+    if not has_plain_values(kind):
+
+        def name_of(member: enum.Enum) -> list[str]:
+            if kind.__members__.get(member._name_) is not member:
+                raise ValueError(f"{member!r} is not a declared member of {kind.__name__}")
+            return [member._name_]  # In a list, so that it is never taken for a value if the enum changes.
+
+        return attrs.evolve(_scalar(kind, list, name_of, lambda names: kind[names[0]]), is_key=False)
     declared, is_flag = {member.value for member in kind}, issubclass(kind, enum.Flag)
 
     def encode(value: Any, budget: Budget) -> Any:

@@ -13,13 +13,16 @@ import attrs
 from cattrs.gen import make_dict_structure_fn_from_attrs, override  # pyright: ignore[reportUnknownVariableType]
 
 from trio_raft._strict import Structure, require
-from trio_raft._values.classes import Field, restorer, state_of
+from trio_raft._values.classes import Field, are_alike, restorer, state_of
 from trio_raft._values.defaults import varying_defaults
 from trio_raft._values.plain import CONVERTER, UPGRADE, Budget, Encode, Exhausted, OtherCode, Shape
-from trio_raft._values.untyped import BUILT_IN
+from trio_raft._values.untyped import attribute_shape
 
 OTHER_ATTRIBUTES = None
 """The key under which the exact form has the attributes that the constructor does not take.  No dict has this key."""
+
+_REBUILT = 0
+"""Among the other attributes, the key for the names of those that only the constructor can make."""
 
 _MODEL_STATE = b""
 """The key for what a pydantic model has besides its fields."""
@@ -78,14 +81,16 @@ def _free(name: str) -> str:
 
 def exact_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
     """A class whose constructor does more than store its arguments.  All its attributes are sent, and put back."""
-    encode_fields, read, restore = _fields_encoder(kind, fields, parts), _reader(kind, fields, parts), restorer(kind)
+    encode_fields, untyped = _fields_encoder(kind, fields, parts), attribute_shape(kind)
     given = frozenset(field.name for field in fields if field.parameter)
     slots = {
-        name for base in kind.__mro__ for name, each in base.__dict__.items() if type(each) is types.MemberDescriptorType
+        name
+        for base in kind.__mro__
+        for name, each in base.__dict__.items()
+        if type(each) is types.MemberDescriptorType
     }
     may_have_others = kind.__dictoffset__ or slots ^ given
     hides_fields = any(hasattr(base.__dict__.get(name), "__set__") for base in kind.__mro__ for name in given - slots)
-    derived = [field for field in fields if not field.parameter and field.default]
 
     def encode(value: Any, budget: Budget) -> Any:
         plain = encode_fields(value, budget)
@@ -93,36 +98,61 @@ def exact_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
         if may_have_others:
             budget.steps -= 3
             state = state_of(value)
-            if hides_fields and any(state[name] is not getattr(value, name) for name in given & state.keys()):
+            hidden = sorted(given & state.keys()) if hides_fields else []
+            if rebuilt := [name for name in hidden if state[name] is not getattr(value, name)]:
                 budget.needs_constructor = f"{kind.__name__} has a descriptor that changes the value of a field"
             for name in sorted(state.keys() - given):
                 budget.spend(len(name), 3)
                 try:
                     # The key says whether the type is declared, because the class may change.
-                    key, shape = (name, parts[name]) if name in parts else (name.encode(), BUILT_IN)
+                    key, shape = (name, parts[name]) if name in parts else (name.encode(), untyped)
                     plain.setdefault(OTHER_ATTRIBUTES, {})[key] = shape.encode(state[name], budget)
                 except (TypeError, ValueError, Misfit) as problem:
                     budget.needs_constructor = str(Misfit(problem, kind, name))
+                    rebuilt.append(name)
+            if rebuilt:
+                budget.spend(0, 40)
+                plain.setdefault(OTHER_ATTRIBUTES, {})[_REBUILT] = rebuilt
         return plain
+
+    return Shape(encode, _exact_structure(kind, fields, parts))
+
+
+def _exact_structure(kind: Any, fields: list[Field], parts: Parts) -> Structure:
+    read, restore, untyped = _reader(kind, fields, parts), restorer(kind), attribute_shape(kind)
+    given = {field.name: field.parameter for field in fields if field.parameter}
+    derived = [field for field in fields if not field.parameter and field.default]
+
+    def rebuild(state: dict[str, Any], rebuilt: list[str]) -> Any:
+        record = kind(**{parameter: state[name] for name, parameter in given.items()})
+        made = {name: state[name] for name in given} | state_of(record)
+        for name, item in state.items():
+            # What came out the same stays, because a rebuilt attribute may refer to it.  repr shows the order of dicts.
+            own = made.get(name, attrs.NOTHING)
+            if name not in rebuilt and own is not item and not (are_alike(own, item) and repr(own) == repr(item)):
+                object.__setattr__(record, name, item)
+        return record
 
     def structure(value: Any, _: Any) -> Any:
         require(value, dict)
         others = value.pop(OTHER_ATTRIBUTES, {})
-        state = read(value)
+        state, rebuilt = read(value), others.pop(_REBUILT, None)
         for key, item in others.items():
             if type(key) is bytes:
                 name = key.decode()
-                state[name] = BUILT_IN.structure(item, None)
+                state[name] = untyped.structure(item, None)
                 if name in parts:
                     parts[name].encode(state[name], Budget())  # It has become a field, and must have its type.
             else:
                 _check_names(kind, {key: item}, parts, ())
                 state[key] = parts[key].structure(item, None)
+        if rebuilt:
+            return rebuild(state, rebuilt)
         if derived:
             _add_defaults(kind, derived, state)
         return restore(state)
 
-    return Shape(encode, structure)
+    return structure
 
 
 def named_tuple_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
@@ -134,6 +164,7 @@ def named_tuple_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
 def model_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
     """A pydantic model.  Its validators, serializers and aliases are not used."""
     encode_fields, read = _fields_encoder(kind, fields, parts, steps=8), _reader(kind, fields, parts)
+    untyped = attribute_shape(kind)
     restore, has_extra = restorer(kind), kind.model_config.get("extra") == "allow"
 
     def encode(value: Any, budget: Budget) -> Any:
@@ -141,14 +172,14 @@ def model_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
         others = sorted(parts.keys() - value.model_fields_set), value.__pydantic_extra__, value.__pydantic_private__
         if any(others):
             try:
-                plain[_MODEL_STATE] = BUILT_IN.encode(others, budget)
+                plain[_MODEL_STATE] = untyped.encode(others, budget)
             except (TypeError, ValueError) as problem:
                 raise Misfit(problem, kind, "(private and extra attributes)") from None
         return plain
 
     def structure(value: Any, _: Any) -> Any:
         require(value, dict)
-        unset, extra, private = BUILT_IN.structure(value.pop(_MODEL_STATE, None), None) or ((), None, None)
+        unset, extra, private = untyped.structure(value.pop(_MODEL_STATE, None), None) or ((), None, None)
         state = read(value)
         state["__pydantic_fields_set__"] = {*value, *(extra or ())} - set(unset)
         if not kind.__pydantic_root_model__:

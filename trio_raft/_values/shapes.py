@@ -11,7 +11,17 @@ from typing import Annotated, Any, Literal, NotRequired, Required, get_args
 from trio_raft._values import classes, records
 from trio_raft._values.containers import Member, mapping_shape, sequence_shape, tuple_shape, union_shape
 from trio_raft._values.hints import Hint, Resolver, name_of
-from trio_raft._values.plain import JSON, PRIMITIVES, SCALARS, Budget, Shape, enum_shape, literal_shape
+from trio_raft._values.library import library_shape
+from trio_raft._values.plain import (
+    JSON,
+    PRIMITIVES,
+    SCALARS,
+    Budget,
+    Shape,
+    enum_shape,
+    has_plain_values,
+    literal_shape,
+)
 
 
 class Shapes(Resolver):
@@ -77,7 +87,11 @@ class Shapes(Resolver):
         self.is_extended |= kind in (set, datetime.date, datetime.time, datetime.timedelta)
         if shape := PRIMITIVES.get(kind) or SCALARS.get(kind):
             return shape
+        if shape := library_shape(kind):
+            self.is_extended = True
+            return shape
         if isinstance(kind, enum.EnumType):
+            self.is_extended |= not has_plain_values(hint.kind)
             self.has_flags |= issubclass(hint.kind, enum.Flag)
             return enum_shape(hint.kind)
         if classes.is_typed_dict(kind):
@@ -91,7 +105,10 @@ class Shapes(Resolver):
         if kind in (dict, Mapping) and len(arguments) == 2:
             keys = self._of(arguments[0])
             if not keys.is_key:
-                raise TypeError(f"{name_of(hint.kind)}: keys must be str, bytes, int, enums, dates, Decimal or UUID")
+                raise TypeError(
+                    f"{name_of(hint.kind)}: keys must be str, bytes, int, enums of these (without use_enum_values), "
+                    f"dates, Decimal or UUID"
+                )
             self.is_extended |= not keys.primitives
             return mapping_shape(keys, self._of(arguments[1]))
         raise TypeError(

@@ -5,39 +5,84 @@ Everything but a primitive is stored as a list that begins with the name of its 
 House rule: decoding imports nothing, and calls no constructor of a record.
 """
 
+import datetime
 import enum
+import sys
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from typing import Any
 
 import msgpack
 
-from trio_raft._strict import require
+from trio_raft._strict import Structure, require
 from trio_raft._values.classes import class_name, is_record, restorer, state_of, type_of
-from trio_raft._values.plain import JSON_DEPTH, PRIMITIVES, SCALARS, Budget, Shape
+from trio_raft._values.library import LIBRARY
+from trio_raft._values.plain import JSON_DEPTH, PRIMITIVES, SCALARS, Budget, Encode, Shape
 
 _COLLECTIONS: dict[str, Any] = {"list": list, "tuple": tuple, "set": set, "frozenset": frozenset, "dict": dict}
-_SCALARS = {kind.__name__: shape for kind, shape in SCALARS.items()}
+_SHAPES = SCALARS | LIBRARY
+_SCALARS = {kind.__name__: shape for kind, shape in _SHAPES.items()}
+_FACTORIES: dict[Any, Any] = {None: None, "int": int, "float": float, "str": str, **_COLLECTIONS}
 
 
-def untyped_shape(find: Callable[[str, str], Any] | None = None) -> Shape:
-    """Enums and records are permitted only with ``find``, which returns the class for a module and a name."""
+def _defaultdict_parts(value: Any) -> tuple[Any, ...]:
+    for name, factory in _FACTORIES.items():
+        if value.default_factory is factory:
+            return name, dict(value)
+    raise TypeError("a defaultdict with this factory cannot be encoded")
 
+
+_COMPOSED: dict[Any, tuple[Callable[[Any], tuple[Any, ...]], Callable[[Any], Any]]] = {
+    complex: (lambda value: (value.real, value.imag), lambda parts: complex(*parts)),
+    range: (lambda value: (value.start, value.stop, value.step), lambda parts: range(*parts)),
+    deque: (lambda value: (value.maxlen, *value), lambda parts: deque(parts[1:], parts[0])),
+    Counter: (lambda value: tuple(value.items()), lambda parts: Counter(dict(parts))),
+    OrderedDict: (lambda value: tuple(value.items()), OrderedDict),
+    defaultdict: (_defaultdict_parts, lambda parts: defaultdict(_FACTORIES[parts[0]], {**parts[1]})),
+}
+"""How to take a value apart, and put it together."""
+_COMPOSERS = {kind.__name__: compose for kind, (_, compose) in _COMPOSED.items()}
+
+
+Find = Callable[[str, str], Any]
+
+
+def untyped_shape(find: Find) -> Shape:
+    """``find`` returns the enum or record class for a module and a name; None if that is not permitted."""
+    return Shape(_encoder(find), _decoder(find))
+
+
+def _encoder(find: Find) -> Encode:
     def encode(value: Any, budget: Budget, depth: int = 0) -> Any:
         kind = type_of(value)
         _check_depth(depth)
+        if kind is int and value.bit_length() > 63:
+            return ["int", encode(hex(value), budget)]
+        if kind is datetime.datetime and value.tzinfo is None:
+            budget.spend(0, 3)
+            return ["datetime", encode(value.isoformat(), budget)]
         if kind in PRIMITIVES:
             return PRIMITIVES[kind].encode(value, budget)
-        if kind in SCALARS:
-            return [kind.__name__, SCALARS[kind].encode(value, budget)]
+        if kind in _SHAPES:
+            return [kind.__name__, _SHAPES[kind].encode(value, budget)]
+        if kind in _COMPOSED:
+            return [kind.__name__, encode(_COMPOSED[kind][0](value), budget, depth + 1)]
         if kind in _COLLECTIONS.values():
             budget.spend(len(value), 2 * len(value) + 4)
             items = [encode(item, budget, depth + 1) for item in (value.items() if kind is dict else value)]
             return [kind.__name__, sorted(items, key=msgpack.Packer().pack) if kind in (set, frozenset) else items]
-        if find is not None and (isinstance(value, enum.Enum) or is_record(kind)):
+        if (isinstance(value, enum.Enum) or is_record(kind)) and find(*class_name(kind)) is kind:
+            budget.spend(0, 30)
+            if isinstance(value, enum.Enum) and kind.__members__.get(value._name_) is value:
+                return [":".join(class_name(kind)), {"name": value._name_}]  # Its value may be anything.
             state = value.value if isinstance(value, enum.Enum) else state_of(value)
             return [":".join(class_name(kind)), encode(state, budget, depth + 1)]
         raise TypeError(f"{kind.__name__} cannot be encoded without a declared type")
 
+    return encode
+
+
+def _decoder(find: Find) -> Structure:
     def structure(value: Any, _: Any, depth: int = 0) -> Any:
         _check_depth(depth)
         if type(value) in PRIMITIVES:
@@ -46,16 +91,23 @@ def untyped_shape(find: Callable[[str, str], Any] | None = None) -> Shape:
         name, content = value
         if name in _SCALARS:
             return _SCALARS[name].structure(content, None)
+        if name == "int":
+            return int(content, 16)
+        if name in _COMPOSERS:
+            require(parts := structure(content, None, depth + 1), tuple)
+            return _COMPOSERS[name](parts)
         if name in _COLLECTIONS:
             require(content, list)
             return _COLLECTIONS[name]([structure(item, None, depth + 1) for item in content])
-        kind: Any = None if find is None else find(*name.split(":", 1))
+        kind: Any = find(*name.split(":", 1))
         make: Any = kind if isinstance(kind, enum.EnumType) else restorer(kind) if is_record(kind) else None
         if make is None:
             raise ValueError(f"the class {name!r} is not known here")
+        if content.__class__ is dict and isinstance(kind, enum.EnumType):
+            return make[content["name"]]
         return make(structure(content, None, depth + 1))
 
-    return Shape(encode, structure)
+    return structure
 
 
 def _check_depth(depth: int) -> None:
@@ -63,5 +115,6 @@ def _check_depth(depth: int) -> None:
         raise ValueError(f"it has more than {JSON_DEPTH} values inside each other")
 
 
-BUILT_IN = untyped_shape()
-"""For commands, which must not depend on the modules that a server has loaded."""
+def attribute_shape(owner: type) -> Shape:
+    """For a command's attributes.  It permits only classes that the owner's module names: all servers have those."""
+    return untyped_shape(lambda _, name: getattr(sys.modules.get(owner.__module__), "__dict__", {}).get(name))

@@ -1,0 +1,64 @@
+"""Value classes of the standard library and of pydantic.  Versions without ``Feature.EXACT_VALUES`` know none."""
+
+import ipaddress
+import pathlib
+import re
+from collections.abc import Callable
+from fractions import Fraction
+from typing import Any
+
+from trio_raft._strict import require
+from trio_raft._values.plain import PRIMITIVES, Budget, Shape
+
+_CACHED_PATTERNS = 256
+"""The cache of ``re`` holds at least so many."""
+
+
+def _as_text(kind: Any, steps: int, to_plain: Callable[[Any], Any] = str, plain: type = str) -> Shape:
+    text = PRIMITIVES[plain]
+
+    def encode(value: Any, budget: Budget) -> Any:
+        require(value, kind)
+        budget.spend(0, steps)
+        return text.encode(to_plain(value), budget)
+
+    return Shape(encode, lambda value, _: kind(text.structure(value, None)), is_key=True)
+
+
+def _encode_pattern(value: Any, budget: Budget) -> Any:
+    require(value, re.Pattern)
+    text = value.pattern
+    if value not in budget.patterns or len(budget.patterns) > _CACHED_PATTERNS:
+        budget.spend(0, 40 + 6 * len(text))  # Each server compiles it.
+        if len(budget.patterns) <= _CACHED_PATTERNS:
+            budget.patterns |= {value}
+    budget.spend(0, 3)
+    return [PRIMITIVES[bytes if isinstance(text, bytes) else str].encode(text, budget), value.flags]
+
+
+def _encode_fraction(value: Any, budget: Budget) -> Any:
+    require(value, Fraction)
+    budget.spend(0, 5)
+    return [PRIMITIVES[int].encode(part, budget) for part in value.as_integer_ratio()]
+
+
+_PATHS = (pathlib.PosixPath, pathlib.PurePosixPath, pathlib.PureWindowsPath)
+_ADDRESSES = [getattr(ipaddress, f"IPv{v}{name}") for v in (4, 6) for name in ("Address", "Network", "Interface")]
+
+LIBRARY: dict[Any, Shape] = {
+    **{kind: _as_text(kind, 10) for kind in _PATHS},
+    **{kind: _as_text(kind, 20) for kind in _ADDRESSES},
+    bytearray: _as_text(bytearray, 2, bytes, bytes),
+    re.Pattern: Shape(_encode_pattern, lambda value, _: re.compile(value[0], value[1] & ~re.DEBUG.value)),
+    Fraction: Shape(_encode_fraction, lambda value, _: Fraction(value[0], int(value[1]))),
+}
+
+
+def library_shape(kind: Any) -> Shape | None:
+    """The shape of a value class, if this is one."""
+    if getattr(kind, "__module__", "").startswith(("pydantic.", "pydantic_core")):
+        if hasattr(kind, "unicode_string"):  # All URLs have this.
+            return _as_text(kind, 20)
+        if plain := {"SecretStr": str, "SecretBytes": bytes}.get(getattr(kind, "__name__", "")):
+            return _as_text(kind, 3, kind.get_secret_value, plain)
+    return LIBRARY.get(kind)
