@@ -150,10 +150,10 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         """
         raise TypeError(f"{type(self).__name__} defines no restore")
 
-    def next_expiry(self) -> float:
+    def next_expiry(self) -> float | None:
         """For state that changes with time, such as leases: the log time at which the next part of it expires.
 
-        In seconds since 1970, like ``Committed.time``; infinity, the default, if nothing expires.  Called often, so it
+        In seconds since 1970, like ``Committed.time``; None or infinity if nothing expires.  Called often, so it
         must be fast.  Implement ``expire`` too.
 
         When this time has come, the leader appends an entry that tells all servers, even if there are no commands.

@@ -178,3 +178,45 @@ def test_parts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the first parts of a large state are described."""
     monkeypatch.setattr(value_comparison, "MOST_PARTS", 3)
     assert value_comparison.parts(list(range(10))) == {"": "10 items", "[0]": "0", "[1]": "1"}
+
+
+class Timers(trio_raft.StateMachine[int, int]):
+    def __init__(self):
+        self.ends = []
+
+    def check(self, command):
+        if command < 0:
+            raise trio_raft.Rejected("in the past")
+
+    def apply(self, entry):
+        self.ends.append(entry.time + entry.command)
+        return len(self.ends)
+
+    def next_expiry(self):
+        return min(self.ends, default=None)
+
+    def expire(self, time):
+        self.ends = [end for end in self.ends if end > time]
+
+
+def test_next_expiry_of_none():
+    """None means that nothing expires, in the check and in a node (C2)."""
+    check_machine(Timers, [0, -1, 2, 1])
+
+    async def main():
+        async with running_cluster(Timers) as cluster:
+            client = cluster.client()
+            assert [await client.propose(seconds) for seconds in (0, 0, 100, 100)] == [1, 1, 1, 2]
+
+    run(main, seed=0)
+
+
+def test_check_that_changes_the_state():
+    """The command at which ``check`` changes the state is named."""
+
+    class Tidy(Timers):
+        def check(self, command):
+            self.ends.clear()
+
+    with pytest.raises(MachineCheckFailed, match=r"command 2 of 2, 9: check\(\) changes the state"):
+        check_machine(Tidy, [9, 9])

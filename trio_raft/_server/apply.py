@@ -53,7 +53,7 @@ from trio_raft._messages import Feature
 from trio_raft._outcome_codec import OutcomeCodec, is_result
 from trio_raft._server.expiry import Expiry
 from trio_raft._server.history import History
-from trio_raft._server.machine import defines_both, problem_of
+from trio_raft._server.machine import defines_both, next_expiry_of, problem_of
 from trio_raft._server.machine_notes import MachineNotes
 from trio_raft._server.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.server import Server
@@ -506,7 +506,7 @@ class Applier(Generic[CommandT, ResultT]):
         expiry = seconds_of(self._server.sessions.next_expiry)
         if self._expiry is not None:
             try:
-                return min(expiry, self._machine.next_expiry())
+                return min(expiry, next_expiry_of(self._machine))
             except Exception:
                 # At the next entry with a later time, it raises on every server, and that error names the entry.
                 return math.nextafter(self._seconds, math.inf)

@@ -14,7 +14,7 @@ from typing import Any
 from trio_raft._entry import LOG_START, LogIndex, LogPosition, Term, commands_in, is_in_session
 from trio_raft._errors import ConfigurationError, Rejected, StateMachineError, StorageError, StorageFull
 from trio_raft._server.history import ExpiryPlace, History
-from trio_raft._server.machine import problem_of
+from trio_raft._server.machine import next_expiry_of, problem_of
 from trio_raft._server.machine_notes import MachineNotes
 from trio_raft.abc import Committed, StateMachine
 
@@ -40,21 +40,21 @@ class Expiry:
     def apply(self, entry: Committed[Any]) -> Any:
         """Apply a command, which may set an expiry that has passed already.  Raises what the machine raises."""
         result = self._machine.apply(entry)
-        if self._machine.next_expiry() <= entry.time:
+        if next_expiry_of(self._machine) <= entry.time:
             self.after_command(entry.index, entry.term, entry.time)
         return result
 
     def apply_and_watch(self, entry: Committed[Any]) -> Any:
         """``apply`` for a machine with its own storage: notice whether the command changes ``next_expiry``."""
-        before, changed_at = self._machine.next_expiry(), self._changed_at
+        before, changed_at = next_expiry_of(self._machine), self._changed_at
         self._changed_at = entry.index
         try:
             result = self._machine.apply(entry)
         except Rejected:
-            if self._machine.next_expiry() == before:
+            if next_expiry_of(self._machine) == before:
                 self._changed_at = changed_at
             raise
-        after = self._machine.next_expiry()
+        after = next_expiry_of(self._machine)
         if after <= entry.time:
             self.after_command(entry.index, entry.term, entry.time)
         elif after == before:
@@ -93,7 +93,7 @@ class Expiry:
 
     def _is_due(self, index: LogIndex, term: Term, time: float) -> bool:
         try:
-            return self._machine.next_expiry() <= time
+            return next_expiry_of(self._machine) <= time
         except Exception as error:
             raise _failure(index, term, error) from error
 

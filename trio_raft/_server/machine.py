@@ -29,8 +29,14 @@ async def ask_machine(machine: StateMachine[Any, Any], environment: Environment)
 
 
 def _info(machine: StateMachine[Any, Any], applied: LogIndex | None) -> MachineInfo:
-    next_expiry = math.inf if applied is None else machine.next_expiry()
+    next_expiry = math.inf if applied is None else next_expiry_of(machine)
     return MachineInfo(defines_both(machine, "snapshot", "restore"), applied, next_expiry)
+
+
+def next_expiry_of(machine: StateMachine[Any, Any]) -> float:
+    """The machine's ``next_expiry``, with infinity for None."""
+    time = machine.next_expiry()
+    return math.inf if time is None else time
 
 
 async def tell_closed(machine: StateMachine[Any, Any], environment: Environment, *, within: float) -> None:

@@ -52,6 +52,7 @@ LAZY = (
 FORGOTTEN = "Probably snapshot() leaves this out, or rounds or converts it, or restore() does not set it."
 RESTORED_INDEX = "If this is the applied index, restore() does not store state.index."
 CHANGING = "Members take snapshots at different times, so snapshot() must not change anything."
+ONLY_LEADER = "Only the leader calls check(), so it must not change anything. Make the change in apply()."
 HIDDEN = (
     "Probably apply() uses something that snapshot() leaves out, or the order of a set or a dict, which a restore may "
     "change. JSON turns the keys of dicts into strings, and tuples into lists."
@@ -210,8 +211,21 @@ class _Check:
                 hint = self._hint if IN_MEMORY in mistake.args else ""
                 raise self._fail(number, *mistake.args, hint) from mistake.__cause__
         self._check_results(results)
+        if type(plain.machine).check is not vars(StateMachine)["check"]:
+            self._compare_with_leader()
         if not sees_state:
             self.warning = UNSEEN
+
+    def _compare_with_leader(self) -> None:
+        """A machine whose ``check`` is called stays equal to one that only applies."""
+        leader, follower, names = self.replicas.new(), self.replicas.new(), ("after check()", "without")
+        for number, data in enumerate(self._encoded, start=1):
+            with leader.here.entered(), suppress(Exception):  # Any error only refuses the command.
+                leader.machine.check(self.replicas.codec.decode(data))
+            if difference := leader.difference(follower, names):
+                raise self._fail(number, "check() changes the state", difference, ONLY_LEADER, self._hint)
+            if difference := compare(leader.apply(number, data).parts, follower.apply(number, data).parts, names=names):
+                raise self._fail(number, "check() changes the result", difference, ONLY_LEADER)
 
     def _check_other_run(self, number: int, data: bytes, plain: Replica, outcome: Outcome, other: Replica) -> None:
         """Apply the command in other surroundings.  ``plain`` has applied it."""

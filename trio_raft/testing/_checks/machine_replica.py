@@ -16,6 +16,7 @@ from trio_raft._errors import Rejected, error_text
 from trio_raft._machine_types import command_type
 from trio_raft._server.apply import defines_snapshots
 from trio_raft._server.expiry import expire_of
+from trio_raft._server.machine import next_expiry_of
 from trio_raft.abc import Committed
 from trio_raft.testing._checks.machine_files import Directory, Image, connections_of
 from trio_raft.testing._checks.state_comparison import (
@@ -148,7 +149,7 @@ class Replica:
             self._expire(time, index)
 
     def _expire(self, time: float, index: int) -> None:
-        if self.machine.next_expiry() <= time:
+        if next_expiry_of(self.machine) <= time:
             expire_of(self.machine)(time, LogIndex(index), Term(1))
 
     def read_snapshot(self, pieces: Iterable[bytes] | None = None) -> list[bytes]:
@@ -191,7 +192,7 @@ class StoredReplica(Replica):
     def start(self) -> None:
         """Ask what a node asks at its start."""
         with self.here.entered():
-            self.started_at, self._next_expiry = self.machine.applied_index(), self.machine.next_expiry()
+            self.started_at, self._next_expiry = self.machine.applied_index(), next_expiry_of(self.machine)
 
     def resume(self, crashed: "StoredReplica") -> int:
         """The index after which a node goes on.  It makes up for an ``expire`` that has no index to store."""
@@ -202,13 +203,13 @@ class StoredReplica(Replica):
         return max([applied, *done])
 
     def _expire(self, time: float, index: int) -> None:
-        due = self.machine.next_expiry()
+        due = next_expiry_of(self.machine)
         if due != self._next_expiry:
             self._changed_at = index
         if due <= time:
             self.expiries.append((index, time, self._changed_at))
         super()._expire(time, index)
-        self._next_expiry = self.machine.next_expiry()
+        self._next_expiry = next_expiry_of(self.machine)
 
     @property
     def in_transaction(self) -> bool:

@@ -13,7 +13,7 @@ from operator import methodcaller
 
 from trio_raft._errors import Rejected, error_text
 from trio_raft._server.apply import defines_snapshots
-from trio_raft._server.machine import problem_of
+from trio_raft._server.machine import next_expiry_of, problem_of
 from trio_raft.testing._checks.machine_files import Image
 from trio_raft.testing._checks.machine_replica import (
     FIRST_TIME,
@@ -71,7 +71,7 @@ class Restarts:
         """Apply the next command, with restarts."""
         steady = self._steady
         self._log.append(methodcaller("apply", number, data))
-        expires = steady.machine.next_expiry() <= FIRST_TIME + number
+        expires = next_expiry_of(steady.machine) <= FIRST_TIME + number
         with steady.directory.watched() as crashes:
             outcome = steady.apply(number, data)
         self._before = crashes[0]
@@ -111,7 +111,7 @@ class Restarts:
 
     def _check_expiry(self) -> None:
         """Suppose that no command comes until the next expiry, however far away that is."""
-        time = max(self._steady.machine.next_expiry(), FIRST_TIME + len(self._log))
+        time = max(next_expiry_of(self._steady.machine), FIRST_TIME + len(self._log))
         if time < math.inf:
             replica = self._restart(self._steady, self._steady.directory.image(), self._log)
             log: list[Entry] = [*self._log, methodcaller("pass_time", len(self._log) + 1, time)]

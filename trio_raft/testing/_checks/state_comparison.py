@@ -16,6 +16,7 @@ from trio_raft._entry import EntryKind, LogIndex, Term, command_in, is_in_sessio
 from trio_raft._errors import Rejected, error_text
 from trio_raft._machine_types import command_type
 from trio_raft._server.expiry import expire_of
+from trio_raft._server.machine import next_expiry_of
 from trio_raft.abc import Committed, SavedState, StateMachine
 from trio_raft.testing._checks.ground_truth import CapturedState, Slot
 from trio_raft.testing._checks.value_comparison import Parts, compare, fields, parts
@@ -160,5 +161,5 @@ class Replay:
                 self._expire(slot.time, covered=slot)
 
     def _expire(self, time: float, *, covered: Slot) -> None:
-        if self.machine.next_expiry() <= time:
+        if next_expiry_of(self.machine) <= time:
             expire_of(self.machine)(time, LogIndex(covered.index), Term(covered.term))

@@ -8,6 +8,7 @@ import trio
 
 from trio_raft._errors import IncarnationRefused, SnapshotUnavailable
 from trio_raft._node import Node
+from trio_raft._server.machine import next_expiry_of
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis, on_member
 from trio_raft.testing._world.determinism import Latency
 
@@ -39,11 +40,11 @@ async def kill_at_expiry(nemesis: Nemesis, victim: str) -> None:
 
     def is_the_moment(node: Node[Any]) -> bool:
         nonlocal expiry
-        if node.machine.next_expiry() > expiry:
+        if next_expiry_of(node.machine) > expiry:
             outcomes = (slot.outcome[1] for slot in committed[node.last_applied :: -1] if slot.outcome)
             if "refused" in next(outcomes, ()):
                 return True
-        expiry = node.machine.next_expiry()
+        expiry = next_expiry_of(node.machine)
         return False
 
     if node is None:
