@@ -25,7 +25,7 @@ Reading order:
 7. Snapshots: ``snapshots`` (the newest one, and log compaction), ``snapshot_taking``, ``snapshot_sending``,
    ``snapshot_receiving``, and ``snapshot_io`` below them.
 8. Members: ``membership`` (changes, for the leader and its callers), ``joining`` (a server that asks to be a member),
-   ``addresses`` (where the others are), ``features`` (what they can read).
+   ``admission`` (the answer), ``addresses`` (where the others are), ``features`` (what they can read).
 9. Start and end: ``startup`` (recovery), ``listening`` (the node's own address), ``bootstrap`` (the first start of a
    cluster), ``services`` (the tasks of a node), ``statistics``.
 """

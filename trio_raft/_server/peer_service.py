@@ -7,7 +7,7 @@ Each connection has one purpose, and ``PeerService`` looks up the service for it
   entries of earlier ones are synced.  A serial loop would need one sync for each request, however many are in flight.
 * *control*: a heartbeat is answered immediately and may overtake a vote that waits for the disk.
 * *snapshot*: see ``snapshot_receiving.py``.
-* *join*: see ``joining.py``.
+* *join*: see ``admission.py``.
 * *forward*: see ``leader_service.py``.
 * *client*: see ``client_service.py``.  Clients are no members, and have a limit of their own.
 
@@ -38,9 +38,9 @@ from trio_raft._messages import (
     TimeoutNow,
 )
 from trio_raft._rules import append_entries
+from trio_raft._server.admission import serve_join
 from trio_raft._server.bootstrap import answer_statement
 from trio_raft._server.failure_detector import FailureDetector
-from trio_raft._server.joining import serve_join
 from trio_raft._server.leader_service import serve_calls
 from trio_raft._server.peers import Connections, Strangers, check_sender, note_tls
 from trio_raft._server.reply_queue import ReplyQueue

@@ -11,7 +11,7 @@ from trio_raft._entry import LogIndex
 from trio_raft._messages import Incarnation, RequestVote, ServerId
 from trio_raft._rules import append_entries, membership, request_vote
 from trio_raft._rules.state import State
-from trio_raft._server import joining
+from trio_raft._server import admission
 from trio_raft._server import membership as membership_tasks
 from trio_raft._server.follower import Follower
 from trio_raft._server.leadership import Leadership
@@ -275,7 +275,7 @@ MEMBERSHIP = (
         "readmitted-at-once",
         "O1",
         "a leader readmits a member without asking whether the old one is silent and a majority has its data",
-        joining,
+        admission,
         "_why_not_readmitted",
         replace_with(_readmit_at_once),
     ),
