@@ -95,8 +95,8 @@ class Leadership:
     """The time for new entries.  ``Server.knows_log_time`` brings it up to date."""
     most_pending_bytes: int
     """``limits.pending_bytes``; 0 during a transfer, so that new commands wait (T1)."""
-    time_ends: float = NEVER
-    """From then on ``time`` is too old for a command; on the clock for leases."""
+    time_read_at: float = NEVER
+    """This server's date when ``time`` was read."""
     followers: dict[ServerId, Follower] = attrs.field(factory=dict[ServerId, Follower])
     """The other members of the configuration in force."""
     heartbeat_schedule: HeartbeatSchedule = attrs.field(factory=HeartbeatSchedule)

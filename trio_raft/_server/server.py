@@ -189,7 +189,7 @@ class Server:
         self.sessions, self.features = Sessions(), MemberFeatures(config.node_id)
         trusted_for = config.timeouts.heartbeat_timeout
         self.log_clock = LogClock(config.node_id, environment.clock, self.features, trusted_for=trusted_for)
-        self._timer = environment.clock.now_for_leases
+        self._date = environment.clock.wall_time
 
         self.apply_lot = trio.lowlevel.ParkingLot()
         """Where the apply task waits while there is nothing to apply."""
@@ -269,7 +269,7 @@ class Server:
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes)
         self.knows_log_time(leadership)
         if term not in (1, self.ordered_term) and not self.is_alone:
-            self.jobs.leader_replaced_at = self._timer()
+            self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
         self._follow_configuration(leadership)
         self.election_timer.elected()
         # In the same step, so that the no-op comes before every command and every read (paper section 8).
@@ -278,12 +278,13 @@ class Server:
     @trio.lowlevel.enable_ki_protection
     def knows_log_time(self, leadership: Leadership) -> bool:
         """Bring ``leadership.time`` up to date.  False if that needs new dates of the voters, as after a pause (C2)."""
-        now = self._timer()
-        if now >= leadership.time_ends:
-            time = self.log_clock.read(self.state.configuration)
-            if time is None:
-                return False
-            leadership.time, leadership.time_ends = time, now + RESOLUTION
+        date = self._date()  # For each command: the cheapest clock that also notices a suspend.
+        if 0 <= date - leadership.time_read_at < RESOLUTION:
+            return True
+        time = self.log_clock.read(self.state.configuration)
+        if time is None:
+            return False
+        leadership.time, leadership.time_read_at = time, date
         return True
 
     @trio.lowlevel.enable_ki_protection
@@ -410,8 +411,7 @@ class Server:
         return (
             leadership.pending_bytes >= leadership.most_pending_bytes
             or (self.command_check is not None and self._checks_wait(leadership))
-            # The comparison saves a call for nearly every command.
-            or (self._timer() >= leadership.time_ends and not self.knows_log_time(leadership))
+            or not self.knows_log_time(leadership)
         )
 
     def _checks_wait(self, leadership: Leadership) -> bool:
@@ -734,7 +734,7 @@ class Server:
         self.election_timer.leader_heard()
         if state.leader != leader:
             state.follow(leader)
-            self.jobs.leader_replaced_at = self._timer()
+            self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
             self.events.publish(LeaderChanged(leader, term))
             self.change_lot.unpark_all()
 
