@@ -105,6 +105,8 @@ class Log:
 
     def term_at(self, index: LogIndex) -> Term:
         """The term of the entry at ``index``, or of the base.  Raises NotInLog outside (R9)."""
+        if index == self.last_index:
+            return self.last_term
         if not self.base_index <= index <= self.last_index:
             raise self._not_in_log(index)
         return self._term_runs.term_at(index)

@@ -271,12 +271,15 @@ class Applier(Generic[CommandT, ResultT]):
         shortest = min(server.config.timeouts.loop_blocked_threshold, TURN_SECONDS)
         index = applied_before = server.state.last_applied
         self._begin_batch(records, term)
-        self._begin_notes(index, len(records))
+        if self._notes is not None:
+            self._notes.begin_batch(index, LogIndex(index + len(records)))
         indexes = cast("Sequence[LogIndex]", range(index + 1, index + 1 + len(records)))
         sessions, decode = server.sessions, self._decode
         series = sessions.series_in(records) if self._notes is None else None
-        apply = self._apply if series is None else self._apply_and_collect(series.outcomes)
-        commands = commands_in(records) if series is None else series.commands
+        apply: Callable[[Committed[Any]], Any] = (
+            self._apply if series is None else self._apply_and_collect(series.outcomes)
+        )
+        commands: Sequence[Any] = commands_in(records) if series is None else series.commands
         for index, record, data, time in zip(indexes, records, commands, times_in(records), strict=True):
             # Entries of an earlier version have no time.
             if time > sessions.time and not self._reach(index, term, record, time):
@@ -290,9 +293,7 @@ class Applier(Generic[CommandT, ResultT]):
                     result: Any = (
                         self._apply_in_session(index, term, record, wanted=ticket is not None or bool(links))
                         if data is None
-                        else apply(
-                            Committed(index, term, cast(Any, data if decode is None else decode(data)), self._seconds)
-                        )
+                        else apply(Committed(index, term, data if decode is None else decode(data), self._seconds))
                     )
                 except Exception as error:
                     settle(ticket, index, term, record, None, error)
@@ -305,7 +306,8 @@ class Applier(Generic[CommandT, ResultT]):
             before = now
         if series is not None:
             sessions.keep_series(series)
-        self._sync_notes()
+        if self._notes is not None:
+            self._notes.end_batch()
         self._end_batch(records[: index - applied_before])
 
     # ------------------------------------------------------------------------------------ slow machines
@@ -325,7 +327,8 @@ class Applier(Generic[CommandT, ResultT]):
         """
         outcomes: list[_Outcome] = []
         began, sessions = self._stopwatch(), self._server.sessions
-        self._begin_notes(applied, len(records))
+        if self._notes is not None:
+            self._notes.begin_batch(applied, LogIndex(applied + len(records)))
         parts = zip(records, commands_in(records), times_in(records), strict=True)
         for index, (record, data, time) in enumerate(parts, start=applied + 1):
             result: Any = None
@@ -344,7 +347,8 @@ class Applier(Generic[CommandT, ResultT]):
             is_failure = problem is not None and not isinstance(problem, Rejected | _Refusal)
             if is_failure or self._stopwatch() - began > THREAD_SECONDS:
                 break
-        self._sync_notes()
+        if self._notes is not None:
+            self._notes.end_batch()
         self._expires_at = self._next_expiry()
         return outcomes
 
@@ -366,14 +370,6 @@ class Applier(Generic[CommandT, ResultT]):
         _check_positions(records, state.last_applied, term)
         if self._expiry is not None:
             self._expiry.before_batch = LogPosition(state.last_applied, state.log.term_at(state.last_applied))
-
-    def _begin_notes(self, applied: LogIndex, count: int) -> None:
-        if self._notes is not None:
-            self._notes.begin_batch(applied, LogIndex(applied + count))
-
-    def _sync_notes(self) -> None:
-        if self._notes is not None:
-            self._notes.end_batch()
 
     def _end_batch(self, applied: list[bytes]) -> None:
         server = self._server

@@ -850,7 +850,8 @@ class Server:
     @property
     def applicable_index(self) -> LogIndex:
         """The last entry that the state machine may apply: committed, and durable on this server (S11)."""
-        return min(self.state.commit_index, self.journal.durable_index)
+        committed, durable = self.state.commit_index, self.journal.durable_index
+        return committed if committed < durable else durable  # A dozen times for each write, and ``min`` is slow.
 
     @trio.lowlevel.enable_ki_protection
     def save_commit_index(self, *, at_once: bool = False) -> None:
