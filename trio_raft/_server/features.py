@@ -3,6 +3,9 @@
 Each member tells its ``Feature`` bits in every handshake.  For a member that is down, a server goes by what it has
 heard last, also before its own restart, and otherwise by what the log proves.
 
+The upgrade is *finished* once a leader has seen that all members run this version.  Its heartbeats tell the others.
+From then on they store format 2, which earlier releases refuse (``docs/formats.md``).
+
 House rule: nothing enters the log that a member would read differently, or not at all.
 """
 
@@ -36,6 +39,8 @@ class MemberFeatures:
     def __init__(self, own_id: ServerId) -> None:
         self.codec = CommandCodec[Any](bytes)
         """The one that decodes the log."""
+        self.is_upgraded = False
+        """Has the cluster finished its upgrade?  Then a server without ``Feature.EXACT_VALUES`` cannot follow it."""
         self._told = {own_id: FEATURES}
         self._saved: dict[ServerId, int] = {}
         self._change_lot = trio.lowlevel.ParkingLot()
@@ -50,6 +55,20 @@ class MemberFeatures:
         """A member told in a handshake what it can read."""
         self._told[member] = features
         self.save_soon()
+
+    def note_upgraded(self) -> None:
+        """The upgrade is finished, whatever a member told before."""
+        if not self.is_upgraded:
+            self.is_upgraded = True
+            for member in [_OTHERS, *self._told]:
+                self._told[member] = self._told.get(member, 0) | Feature.EXACT_VALUES.value
+            self.save_soon()
+
+    def try_finish_upgrade(self, followers: Iterable[ServerId]) -> bool:
+        """Returns ``is_upgraded``.  Only for a leader: a follower does not notice that another one has gone back."""
+        if not self.is_upgraded and not self.lacking(Feature.EXACT_VALUES, followers):
+            self.note_upgraded()
+        return self.is_upgraded
 
     def save_soon(self) -> None:
         """Wake ``keep`` if there is news.  Decoding an entry cannot, because it may run in a thread."""
