@@ -291,6 +291,8 @@ class Heartbeat:
     """Does the leader want promises for lease reads (Q2)?  Once true, it stays true for the leadership."""
     log_time: float = 0.0
     """Seconds since 1970 (C2); 0 if the sender does not know."""
+    upgraded: bool = False
+    """Has the cluster finished its upgrade (``_server/features.py``)?"""
 
 
 @attrs.frozen

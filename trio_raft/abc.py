@@ -342,6 +342,8 @@ class Recovered:
     ``SaveSnapshot(base, keep=False)``."""
     commit_index: LogIndex = LogIndex(0)
     """That of the last ``SaveVote``; 0 if the store does not keep it."""
+    upgraded: bool = False
+    """Does the log have the mark of ``LogStore.mark_upgraded``?"""
 
 
 class LogStore(abc.ABC, Generic[PlanT, ReadPlanT, UpkeepT]):
@@ -423,6 +425,13 @@ class LogStore(abc.ABC, Generic[PlanT, ReadPlanT, UpkeepT]):
     def done_upkeep(self, upkeep: UpkeepT) -> None:
         """The slice is done: update the store's state."""
 
+    def mark_upgraded(self) -> None:
+        """From the next plan on, entries may have format 2, which earlier releases cannot read (``docs/formats.md``).
+
+        Optional: make a mark durable before those entries, so that an earlier release refuses the store.  Called on the
+        event loop, while no plan is executed.
+        """
+
     def read_notes(self, name: str) -> bytes:  # noqa: ARG002
         """What ``write_notes`` has stored under this name; empty if nothing.  Called in a thread, after ``open``."""
         return b""
@@ -457,6 +466,8 @@ class SnapshotMeta:
     """The log time of that entry."""
     has_sessions: bool = False
     """Does the state begin with the table of client sessions?"""
+    upgraded: bool = False
+    """Does it have format 2, which earlier releases refuse (``docs/formats.md``)?"""
 
 
 @attrs.frozen

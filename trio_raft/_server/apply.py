@@ -49,7 +49,6 @@ from trio_raft._errors import (
 )
 from trio_raft._events import StateRestored
 from trio_raft._machine_types import result_type
-from trio_raft._messages import Feature
 from trio_raft._outcome_codec import OutcomeCodec, is_result
 from trio_raft._server.expiry import Expiry
 from trio_raft._server.history import History
@@ -109,7 +108,7 @@ class Applier(Generic[CommandT, ResultT]):
         self._decode = None if codec.is_identity else codec.decode_entry
         self._outcomes = OutcomeCodec[ResultT](
             result_type(machine),
-            has_old_readers=lambda: server.features.lacking(Feature.EXACT_VALUES, server.state.configuration.members),
+            has_old_readers=lambda: not server.features.is_upgraded,
         )
         has_expiry = defines_both(machine, "next_expiry", "expire")
         self._expiry = Expiry(machine, self._history, notes) if has_expiry else None

@@ -94,7 +94,10 @@ class HeartbeatTask:
         self._next_due = self._schedule.due
         leadership = self._leadership
         time = seconds_of(leadership.time) if server.knows_log_time(leadership) else 0.0
-        request = Heartbeat(leadership.term, server.node_id, leadership.reads.sent(), leadership.needs_lease, time)
+        upgraded = server.features.try_finish_upgrade(leadership.followers)
+        request = Heartbeat(
+            leadership.term, server.node_id, leadership.reads.sent(), leadership.needs_lease, time, upgraded=upgraded
+        )
         reply = await self._wait_for_answer(channel, request, sent_at)
         if not self._leads():
             return False

@@ -253,6 +253,7 @@ def _write(
     store = FileLogStore(directory, segment_bytes=_segment_bytes(log), files=files)
     with contextlib.closing(store):
         store.open(StoreIdentity(target.cluster_id, node_id, incarnation), memory_bytes=0)
+        store.mark_upgraded()  # Its only member has this version, and the entries may need it.
         _save(store, SaveVote(term, None), SaveBootstrap(members, done=True))
         if snapshot:
             rewrite_snapshot(
