@@ -316,7 +316,7 @@ class TLSUsed(Event, subsystem="transport"):
 
 @attrs.frozen
 class CertificateExpires(Event, subsystem="transport", level=logging.WARNING):
-    """The certificate of this server, or its authority, ends soon, or has ended.
+    """The certificate of this server, or that of a CA in its chain, ends soon, or has ended.
 
     Published when a quarter of its lifetime is left, or 20 days if that is less; again at a tenth, or 3 days if that is
     less; and when it has expired.
@@ -325,11 +325,14 @@ class CertificateExpires(Event, subsystem="transport", level=logging.WARNING):
     expires: str
     """Date and time in UTC."""
     expired: bool
+    authority: str = ""
+    """The subject and the file of the CA's certificate that ends; empty if it is this server's own."""
 
     def __str__(self) -> str:
+        which = f"the certificate of its CA {self.authority}" if self.authority else "its certificate"
         if self.expired:
-            return f"its certificate has expired ({self.expires}): no member can connect until the file is renewed"
-        return f"its certificate expires at {self.expires}: renew the file before. The node loads it without a restart"
+            return f"{which} has expired ({self.expires}): no member can connect until the file is renewed"
+        return f"{which} expires at {self.expires}: renew the file before. The node loads it without a restart"
 
 
 @attrs.frozen
