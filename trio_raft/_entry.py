@@ -285,6 +285,11 @@ def command_in(record: bytes) -> bytes:
     return session_command_in(record)[1] if is_in_session(record) else _data_in(record)
 
 
+def no_op_data_in(record: bytes) -> bytes:
+    """The data of a no-op entry (``_lost_indexes.py``); empty for other kinds."""
+    return _data_in(record) if record[_KIND_AT] == EntryKind.NO_OP else b""
+
+
 def time_in(record: bytes) -> LogTime:
     """The log time of the entry."""
     [number] = _TIME.unpack_from(record)

@@ -32,6 +32,7 @@ from trio_raft._errors import LeadershipLost, NotLeader, OutcomeUnknown, Protoco
 from trio_raft._messages import CommandsReply, ForwardedCall, ForwardedCommands, ServerId
 from trio_raft._server.features import MemberFeatures
 from trio_raft._server.leader_calls import LeaderCall, ReadIndex, Result, decode_outcome, encode_call
+from trio_raft._server.member_limits import too_large_for
 from trio_raft._server.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommand, wait_for_room
 from trio_raft._transport.codec import MAX_FORWARDED_COMMANDS, MAX_HEADER_BYTES, encode_frame
 
@@ -64,7 +65,11 @@ class ForwardedTicket(Ticket[Any]):
 class LeaderLink:
     """See the top of this module."""
 
-    def __init__(self, leader: ServerId, limits: Limits, features: MemberFeatures | None = None) -> None:
+    def __init__(
+        self, leader: ServerId, limits: Limits, features: MemberFeatures | None = None, max_frame_body: int = 0
+    ) -> None:
+        """``max_frame_body``: that of the leader; by default, this server's."""
+        self._max_frame_body = max_frame_body or limits.max_frame_body
         self._features = features
         self._error_chunks = bytearray()
         """The beginning of an error that is too long for one reply."""
@@ -151,6 +156,8 @@ class LeaderLink:
             # A leader of an earlier version would append what it cannot read.
             data = self._features.readable((self.leader,), data, kind)
         size = record_size(len(data))
+        if size > self._max_frame_body:
+            raise too_large_for(self.leader, size, self._max_frame_body)
         self._last_number += 1
         ticket = ForwardedTicket(*_NOWHERE, data=data, kind=kind, size=size, number=self._last_number)
         self._unanswered[self._last_number] = ticket
@@ -322,9 +329,9 @@ class LeaderLink:
         return b"".join(frames)
 
     def _next_commands(self, first: int) -> ForwardedCommands:
-        """As many commands as fit into a frame that every member accepts."""
+        """As many commands as fit into a frame that the leader accepts."""
         tickets: list[ForwardedTicket] = []
-        room = self._limits.largest_batch
+        room = min(self._limits.largest_batch, self._max_frame_body)
         while self._unsent and len(tickets) < MAX_FORWARDED_COMMANDS:
             room -= self._unsent[0].size
             if room < 0:

@@ -113,6 +113,10 @@ class _Replication:
         """Where the reminder task waits for the next request while the follower knows everything."""
         self._pinned_until: LogIndex | None = None
         """After a snapshot was sent, the log is kept for the follower until it has reached this index (N7)."""
+        self._most_bytes = self._limits.max_batch_bytes
+        """Bytes of a batch that the limits of both servers allow."""
+        self._oversized = LogIndex(0)
+        """The last entry that was too large for the follower."""
 
     def _leads(self) -> bool:
         """Is this leadership current, and the follower still one of its followers?"""
@@ -142,9 +146,11 @@ class _Replication:
                 async with connected(
                     self._server, follower.id, Purpose.REPLICATION, incarnation=follower.incarnation
                 ) as channel:
+                    self._most_bytes = min(self._limits.max_batch_bytes, channel.max_frame_body)
                     try:
                         if await self._probe(channel):
-                            backoff.reset()
+                            if self._progress.next_index > self._oversized:
+                                backoff.reset()
                             await self._pipeline(channel)
                             retry_at_once = True
                         else:
@@ -173,8 +179,24 @@ class _Replication:
         release_if_stalled(self._server, follower)
 
     def _needs_snapshot(self) -> bool:
-        """Has the entry before ``next_index`` left the log?  Then no request can be made (R9)."""
-        return self._progress.next_index <= self._server.state.log.base_index
+        """Has the entry before ``next_index`` left the log (R9), or can a snapshot replace an oversized entry?"""
+        index, server = self._progress.next_index, self._server
+        return index <= server.state.log.base_index or (
+            index <= self._oversized and server.snapshots.covers(self._oversized)
+        )
+
+    def _note_oversized(self, entry: Entry, channel: Channel) -> ChannelBroken:
+        """The follower's limits are too low for an entry that is in the log already.  A snapshot travels in chunks."""
+        follower, self._oversized = self._follower, entry.index
+        self._server.snapshots.want(entry.index)
+        if follower.offer is not None and follower.offer.snapshot.position.index < entry.index:
+            release_snapshot(self._server, follower)
+            follower.offer = None
+        return ChannelBroken(
+            follower.id,
+            f"entry {entry.index} has {len(entry.record)} bytes, but limits.max_frame_body of {follower.id} is "
+            f"{channel.max_frame_body}. Unless a snapshot replaces the entry, start {follower.id} with larger limits",
+        )
 
     async def _send_snapshot(self) -> None:
         """Send a snapshot.  Keep the entries after the snapshot until the follower has them too (N7)."""
@@ -192,8 +214,11 @@ class _Replication:
             request = await self._make_request(max_entries=batch)
             if request is None:
                 return False
-            if not self._progress.lost_data and request.entries and len(request.entries[0].record) > PROBE_BYTES:
+            size = len(request.entries[0].record) if request.entries else 0
+            if not self._progress.lost_data and size > min(PROBE_BYTES, channel.max_frame_body):
                 request = attrs.evolve(request, entries=())
+            elif size > channel.max_frame_body:
+                raise self._note_oversized(request.entries[0], channel)
             sent_at = self._clock.now()
             reply = await self._ask(channel, request)
             if not self._leads():
@@ -271,7 +296,7 @@ class _Replication:
 
     def _batch_bytes(self) -> int:
         """The most bytes of entries in the next request."""
-        return self._follower.log_window.request_bytes(self._limits.max_batch_bytes)
+        return self._follower.log_window.request_bytes(self._most_bytes)
 
     def _make_from_memory(
         self, *, max_entries: int, entries: list[Entry] | None = None
@@ -374,6 +399,8 @@ class _Replication:
 
     def _put_in_flight(self, channel: Channel, request: AppendEntries, encoded: EncodedMessage) -> bytes:
         progress, follower = self._progress, self._follower
+        if encoded.body_length > channel.max_frame_body:
+            raise self._note_oversized(request.entries[0], channel)
         request_id = channel.next_request_id()
         frame = frame_of(encoded, request_id=request_id)
         self._sent_at = now = self._clock.now()

@@ -122,6 +122,8 @@ class ServerSnapshots:
         """Entries applied since the newest snapshot was taken or installed."""
         self.bytes_since_newest = 0
         """Bytes of these entries."""
+        self._wanted = LogIndex(0)
+        """A follower needs a snapshot that covers this entry."""
         self.compaction_pending = False
         """Must ``compact`` be called again, to remove more entries?"""
         self.snapshot_lot = trio.lowlevel.ParkingLot()
@@ -139,9 +141,21 @@ class ServerSnapshots:
     def due(self) -> bool:
         """Have enough entries or bytes been applied to take the next snapshot?"""
         settings = self.settings
+        if 0 < self._wanted <= self._state.last_applied and not self.covers(self._wanted):
+            return True
         return (0 < settings.threshold_entries <= self.entries_since_newest) or (
             0 < settings.threshold_bytes <= self.bytes_since_newest
         )
+
+    def covers(self, index: LogIndex) -> bool:
+        """Does the newest snapshot cover this entry?"""
+        return self.newest is not None and self.newest.position.index >= index
+
+    def want(self, index: LogIndex) -> None:
+        """Take a snapshot once this entry is applied, unless one covers it."""
+        if self.supported:
+            self._wanted = index
+            self.snapshot_lot.unpark_all()
 
     def note_applied(self, entries: int, size: int) -> None:
         """The state machine applied so many entries, of ``size`` bytes together."""
