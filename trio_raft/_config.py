@@ -7,24 +7,42 @@ the key, such as ``timeouts.heartbeat_timeout``, and one error names all mistake
 House rule: settings are frozen, and every duration in the package is one of these or derived from them.
 """
 
-import difflib
 import os
-import reprlib
 import sys
 import tomllib
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from types import NoneType
-from typing import Any, TypeVar, cast, get_args
 
 import attrs
 
 from trio_raft._entry import COMMAND_ID_BYTES, MOST_ENTRIES, record_size
 from trio_raft._errors import ConfigurationError
 from trio_raft._messages import CLIENT, ServerId
+from trio_raft._settings.mistakes import combined, must_be, require, shown, shown_text
+from trio_raft._settings.names import (
+    canonical_address,
+    check_address,
+    check_cluster_id,
+    check_id,
+    check_listen_address,
+    split_address,
+)
+from trio_raft._settings.paths import as_path, decode_text
+from trio_raft._settings.tables import read_table
+from trio_raft._settings.units import as_bytes, as_bytes_per_second, as_seconds
 
-SettingsT = TypeVar("SettingsT")
+__all__ = [
+    "TLS",
+    "Config",
+    "Limits",
+    "Snapshots",
+    "Timeouts",
+    "canonical_address",
+    "check_address",
+    "check_id",
+    "split_address",
+]
 
 KIBIBYTE = 1 << 10
 MEBIBYTE = 1 << 20
@@ -35,9 +53,8 @@ BATCH_OVERHEAD_BYTES = 1 * KIBIBYTE
 MAX_SEGMENT_HEADER_BYTES = 64 * KIBIBYTE
 """Upper bound for the header of a log file, which holds the incarnations of all members: hundreds of them fit."""
 
-
-LONGEST_ID = 250
-"""Characters of the id of a server or of a cluster.  Three of them and an address fit into the first message."""
+CLIENT_ADDRESS = "client:0"
+"""Marks the settings that ``open_client`` makes for itself.  Nobody dials a client."""
 
 
 def _heartbeat_timeout(timeouts: "Timeouts") -> float:
@@ -48,27 +65,29 @@ def _heartbeat_timeout(timeouts: "Timeouts") -> float:
 
 @attrs.frozen(kw_only=True)
 class Timeouts:
-    """Durations in seconds.
+    """Durations in seconds.  Each may be given as text with a unit: ``"500ms"``, ``"2s"``, ``"1m30s"``.
 
     Checked: all are positive and finite; 3/10 of ``heartbeat_timeout`` ≤ ``leader_lease_timeout`` ≤
     ``heartbeat_timeout`` ≤ ``election_timeout``; ``commit_timeout`` ≤ ``heartbeat_timeout``; ``disk_stall_timeout`` ≤
     ``request_timeout`` ≤ ``replication_stall_timeout``; ``retry_backoff`` ≤ ``retry_backoff_cap``.
     """
 
-    heartbeat_timeout: float = 1.0
+    heartbeat_timeout: float = attrs.field(default=1.0, converter=as_seconds)
     """A follower starts an election when it has heard no leader for a time drawn from [1.2 t, 2t).  For t it also
     refuses its vote to other candidates.  The leader sends heartbeats every t / 10 to t / 5.  One call of your code may
     block the event loop for up to t.
     Larger: a leader that fails silently is replaced later.  Smaller: a slow network or a blocked event loop causes
     needless elections.  A leader whose process is known to be gone is replaced sooner (``failover_delay``)."""
 
-    election_timeout: float = 1.0
+    election_timeout: float = attrs.field(default=1.0, converter=as_seconds)
     """A candidate without a majority starts a new election after a time drawn from [t, 2t).  A leadership transfer that
     takes longer than t is given up.
     Larger: a split vote costs more time.  Smaller: votes may split again, because slow disks and networks answer too
     late."""
 
-    leader_lease_timeout: float = attrs.field(default=attrs.Factory(_heartbeat_timeout, takes_self=True))
+    leader_lease_timeout: float = attrs.field(
+        default=attrs.Factory(_heartbeat_timeout, takes_self=True), converter=as_seconds
+    )
     """A leader steps down when it has had no round trip with a majority for this long.  By default, this is
     ``heartbeat_timeout``.
     Larger: a leader that lost its majority keeps its callers waiting longer.  Smaller: a slow network deposes healthy
@@ -76,63 +95,63 @@ class Timeouts:
     proves contact only for the moment of its request: the default allows 0.4 s each.  On slower networks raise
     ``heartbeat_timeout``."""
 
-    commit_timeout: float = 0.05
+    commit_timeout: float = attrs.field(default=0.05, converter=as_seconds)
     """When no more writes follow, the leader tells the followers its commit index after a time drawn from [t, 2t).
     Larger: followers apply the last entries later.  Smaller: more messages in the pauses between writes."""
 
-    disk_stall_timeout: float = 2.0
+    disk_stall_timeout: float = attrs.field(default=2.0, converter=as_seconds)
     """When one read or write of the log takes longer than this, a leader steps down and a follower does not campaign.
     Larger: a hanging disk blocks the cluster's writes longer.  Smaller: a disk that is merely slow causes elections."""
 
-    request_timeout: float = 5.0
+    request_timeout: float = attrs.field(default=5.0, converter=as_seconds)
     """When a follower owes a reply to an AppendEntries or to a piece of a snapshot, and nothing moves on the connection
     for this long, the leader closes it and connects again.  On a slow link, a large message may take longer.
     Larger: a broken connection is noticed later.  Smaller: a follower with a slow disk is disconnected needlessly."""
 
-    replication_stall_timeout: float = 10.0
+    replication_stall_timeout: float = attrs.field(default=10.0, converter=as_seconds)
     """A leader steps down when it has uncommitted entries, and no majority has replied to AppendEntries for this long;
     or when callers wait, and its state machine has applied nothing for this long.  In the last case it hands over.
     Larger: callers wait longer when a majority answers heartbeats but stores nothing.  Smaller: slow disks cause
     elections."""
 
-    dial_timeout: float = 1.0
+    dial_timeout: float = attrs.field(default=1.0, converter=as_seconds)
     """Connecting to a peer must succeed within this time, including the handshake.
     Larger: an unreachable address is given up later.  Smaller: peers on a slow network cannot be reached."""
 
-    frame_timeout: float = 5.0
+    frame_timeout: float = attrs.field(default=5.0, converter=as_seconds)
     """A frame that has begun to arrive, and data that is being sent, must make progress within this time.
     Larger: a stuck connection is closed later.  Smaller: short interruptions of the network break connections."""
 
-    retry_backoff: float = 0.01
+    retry_backoff: float = attrs.field(default=0.01, converter=as_seconds)
     """The pause after a first failure to reach a peer.  It doubles with each further failure.
     Larger: a peer that was away for a moment is reached later.  Smaller: more attempts."""
 
-    retry_backoff_cap: float = 1.0
+    retry_backoff_cap: float = attrs.field(default=1.0, converter=as_seconds)
     """The longest pause between attempts to reach a peer; for heartbeats at most a fifth of ``heartbeat_timeout``.
     Larger: a peer that returns after a long time is reached later.  Smaller: more attempts while it is away."""
 
-    job_end_timeout: float = 5.0
+    job_end_timeout: float = attrs.field(default=5.0, converter=as_seconds)
     """A job that runs only on the leader (``Node.run_while_leading``) is cancelled when the leadership ends.  If this
     server leads again and the job has still not ended after this time, it lets another server lead.
     Larger: if a job hangs, no other one takes its place for longer.  Smaller: a long cleanup costs the server its
     leadership."""
 
-    close_timeout: float = 2.0
+    close_timeout: float = attrs.field(default=2.0, converter=as_seconds)
     """Closing a node takes at most this long while a write to the log hangs; then it leaves the write to its thread.  A
     leader may use a quarter of this time to hand over its leadership.
     Larger: a hanging disk delays the end longer.  Smaller: the data directory is more often still locked afterwards."""
 
-    loop_blocked_threshold: float = 0.05
+    loop_blocked_threshold: float = attrs.field(default=0.05, converter=as_seconds)
     """A single call that blocks the event loop for longer than this is reported by the event ``LoopBlocked``.
     Larger: slow calls stay unnoticed.  Smaller: more events."""
 
     def __attrs_post_init__(self) -> None:
         if mistakes := [
-            _must_be(f"timeouts.{name}", "a positive number of seconds", value)
+            _wrong_number(f"timeouts.{name}", "a positive number of seconds", value)
             for name, value in attrs.asdict(self).items()
             if not _is_duration(value) or value == 0
         ]:
-            raise _combined(mistakes)
+            raise combined(mistakes)
         for smaller, larger in (
             ("leader_lease_timeout", "heartbeat_timeout"),
             ("heartbeat_timeout", "election_timeout"),
@@ -177,10 +196,12 @@ class Timeouts:
 class Limits:
     """Upper bounds for memory, messages and files; each is a whole number, and at least 1.
 
+    Sizes may be given as text with a unit: ``"64MiB"``, ``"500kB"``.
+
     Checked: the largest command fits into a frame, and the largest write fits into a segment.
     """
 
-    max_command_bytes: int = 4 * MEBIBYTE
+    max_command_bytes: int = attrs.field(default=4 * MEBIBYTE, converter=as_bytes)
     """Bytes of one encoded command; a larger one is refused.
     Larger: one command delays all others longer."""
 
@@ -188,11 +209,11 @@ class Limits:
     """Entries in one AppendEntries, at most 16,384.
     Larger: fewer messages for many small commands.  Smaller: each message is handled sooner."""
 
-    max_batch_bytes: int = 1 * MEBIBYTE
+    max_batch_bytes: int = attrs.field(default=1 * MEBIBYTE, converter=as_bytes)
     """Bytes of entries in one AppendEntries; a single larger command is sent alone.
     Larger: fewer messages, and more memory for each.  Smaller: other work waits less for each message."""
 
-    max_frame_body: int = 8 * MEBIBYTE
+    max_frame_body: int = attrs.field(default=8 * MEBIBYTE, converter=as_bytes)
     """Bytes of the largest message body that this node accepts; the handshake refuses a peer that may send more.
     Larger: a peer can make this node hold more memory.  It must hold the largest batch of every member."""
 
@@ -200,24 +221,24 @@ class Limits:
     """AppendEntries that may be on their way to one follower without a reply.
     Larger: more throughput on networks with long round trips.  Smaller: less is sent again after a failure."""
 
-    pipeline_bytes: int = 8 * MEBIBYTE
+    pipeline_bytes: int = attrs.field(default=8 * MEBIBYTE, converter=as_bytes)
     """Bytes of entries that may be on their way to one follower without a reply.
     Larger and smaller: as ``pipeline_requests``, and in memory."""
 
-    journal_batch_bytes: int = 4 * MEBIBYTE
+    journal_batch_bytes: int = attrs.field(default=4 * MEBIBYTE, converter=as_bytes)
     """Bytes after which the log puts no further entry into the same write and sync.
     Larger: fewer syncs under load.  Smaller: each write ends sooner."""
 
-    pending_bytes: int = 64 * MEBIBYTE
+    pending_bytes: int = attrs.field(default=64 * MEBIBYTE, converter=as_bytes)
     """Bytes of commands that are accepted and not yet applied.  Beyond it ``propose`` waits and ``submit_nowait``
     raises WouldBlock.
     Larger: more memory, and a longer queue under overload.  Smaller: callers wait sooner."""
 
-    log_memory_bytes: int = 64 * MEBIBYTE
+    log_memory_bytes: int = attrs.field(default=64 * MEBIBYTE, converter=as_bytes)
     """Bytes of recent entries that are kept in memory; older ones are read from disk.
     Larger: more memory.  Smaller: a follower that lags causes more reads from disk."""
 
-    segment_bytes: int = 16 * MEBIBYTE
+    segment_bytes: int = attrs.field(default=16 * MEBIBYTE, converter=as_bytes)
     """Bytes of one log file.
     Larger: disk space is freed in larger steps, and a new node needs more to begin with.  Smaller: more files."""
 
@@ -235,7 +256,7 @@ class Limits:
     few files (``ulimit -n``), a quarter of that number is the limit.
     Larger: strangers can take more memory and descriptors.  Smaller: they can keep members out by connecting often."""
 
-    arriving_bytes: int = 32 * MEBIBYTE
+    arriving_bytes: int = attrs.field(default=32 * MEBIBYTE, converter=as_bytes)
     """Bytes of messages of which only a part has arrived, on all connections together.  Beyond it, the connection
     whose message began first is closed.  There is always room for two of the largest messages.
     Larger: peers can make this node hold more memory.  Smaller: large messages over slow links are interrupted."""
@@ -246,11 +267,11 @@ class Limits:
 
     def __attrs_post_init__(self) -> None:
         if mistakes := [
-            _must_be(f"limits.{name}", "a whole number and at least 1", value)
+            _wrong_number(f"limits.{name}", "a whole number and at least 1", value)
             for name, value in attrs.asdict(self).items()
             if not _is_count(value, lowest=1)
         ]:
-            raise _combined(mistakes)
+            raise combined(mistakes)
         if self.max_batch_entries > MOST_ENTRIES:
             raise ConfigurationError(
                 "limits.max_batch_entries", f"must be at most {MOST_ENTRIES}, not {self.max_batch_entries}"
@@ -284,18 +305,19 @@ class Limits:
 class Snapshots:
     """When a node takes snapshots, how much log it keeps behind them, and how fast it sends them.
 
-    0 turns off ``threshold_entries``, ``threshold_bytes``, ``interval`` and ``bytes_per_second``.
+    0 turns off ``threshold_entries``, ``threshold_bytes``, ``interval`` and ``bytes_per_second``.  Sizes and
+    ``interval`` may be given as text with a unit: ``"64MiB"``, ``"10min"``.
     """
 
     threshold_entries: int = 100_000
     """Take a snapshot when this many entries were applied since the last one.
     Larger: a longer log on disk, and a longer replay at the next start.  Smaller: more work for snapshots."""
 
-    threshold_bytes: int = 64 * MEBIBYTE
+    threshold_bytes: int = attrs.field(default=64 * MEBIBYTE, converter=as_bytes)
     """Take a snapshot when this many bytes of entries were applied since the last one.
     Larger and smaller: as ``threshold_entries``."""
 
-    interval: float = 0.0
+    interval: float = attrs.field(default=0.0, converter=as_seconds)
     """Seconds; take a snapshot this long after the last one, if an entry was applied since.
     Larger and smaller: as ``threshold_entries``."""
 
@@ -313,12 +335,12 @@ class Snapshots:
     """Snapshots that are kept on disk, at least 1; older ones are deleted.
     Larger: more disk space.  With 1 there is no older snapshot to start from if the newest is damaged."""
 
-    chunk_bytes: int = 1 * MEBIBYTE
+    chunk_bytes: int = attrs.field(default=1 * MEBIBYTE, converter=as_bytes)
     """Bytes of a snapshot in one message, at least 1 and at most what the peer accepts; four messages may be on their
     way.  Where ``bytes_per_second`` is set, messages are smaller, so that writes wait less for them.
     Larger: fewer messages, and more memory.  Smaller: writes wait less."""
 
-    bytes_per_second: int = 64 * MEBIBYTE
+    bytes_per_second: int = attrs.field(default=64 * MEBIBYTE, converter=as_bytes_per_second)
     """The rate at which a snapshot is sent to each follower; 0 sends as fast as the follower accepts it.
     Larger: the follower is ready sooner.  Smaller: more of the network and disks is left for writes."""
 
@@ -328,41 +350,56 @@ class Snapshots:
             lowest = 1 if name in ("keep", "chunk_bytes") else 0
             if name == "interval":
                 if not _is_duration(value):
-                    mistakes.append(_must_be("snapshots.interval", "a number of seconds and at least 0", value))
+                    mistakes.append(
+                        _wrong_number(
+                            "snapshots.interval",
+                            "a number of seconds and at least 0",
+                            value,
+                        )
+                    )
             elif not _is_count(value, lowest=lowest):
-                mistakes.append(_must_be(f"snapshots.{name}", f"a whole number and at least {lowest}", value))
+                mistakes.append(_wrong_number(f"snapshots.{name}", f"a whole number and at least {lowest}", value))
         if mistakes:
-            raise _combined(mistakes)
+            raise combined(mistakes)
 
 
 # The parameter types of these converters are what type checkers allow; at run time anything may arrive.
 
 
 def _by_server_id(members: Mapping[str, str]) -> Mapping[ServerId, str]:
-    _require("members", members, Mapping, 'a table of ids and addresses, for example {"n1": "127.0.0.1:7000"}')
+    require("members", members, Mapping, 'a table of ids and addresses, for example {"n1": "127.0.0.1:7000"}')
     for member in members:
-        _require("members", member, str, "a table with strings as ids")
+        require("members", member, str, "a table with strings as ids")
     return {ServerId(member): address for member, address in members.items()}
 
 
 def _as_addresses(addresses: Sequence[str]) -> tuple[str, ...]:
-    _require("join", addresses, (list, tuple), 'a list of addresses, for example ["10.0.0.1:7000"]')
+    require("join", addresses, (list, tuple), 'a list of addresses, for example ["10.0.0.1:7000"]')
     return tuple(addresses)
 
 
-def _as_path(directory: str | os.PathLike[str]) -> Path:
-    _require("data_directory", directory, (str, os.PathLike), "the path of a directory")
-    path = os.fspath(directory)
-    _require("data_directory", path, str, "the path of a directory")
-    if not path:
+def _as_directory(directory: str | os.PathLike[str]) -> Path:
+    if directory == "":
         raise ConfigurationError("data_directory", "must not be empty")
-    return Path(path)
+    return as_path("data_directory", directory, "the path of a directory")
 
 
-def _as_file(file: str | os.PathLike[str]) -> Path:
-    """Whatever is no path stays as it is, and is refused when the other values are there."""
-    path: object = os.fspath(file) if isinstance(file, os.PathLike) else file
-    return Path(path) if isinstance(path, str) and path else cast("Path", path)
+def _as_file(key: str, file: str | os.PathLike[str]) -> Path:
+    if file == "":
+        raise must_be(key, "the path of a file", file)
+    return as_path(key, file, "the path of a file")
+
+
+def _as_certificate(file: str | os.PathLike[str]) -> Path:
+    return _as_file("tls.certificate", file)
+
+
+def _as_key(file: str | os.PathLike[str]) -> Path:
+    return _as_file("tls.key", file)
+
+
+def _as_authority(file: str | os.PathLike[str]) -> Path:
+    return _as_file("tls.authority", file)
 
 
 @attrs.frozen(kw_only=True)
@@ -377,12 +414,12 @@ class TLS:
     directory of the process, also in a TOML file.
     """
 
-    certificate: Path = attrs.field(converter=_as_file)
+    certificate: Path = attrs.field(converter=_as_certificate, repr=shown)
     """The certificate of this server, followed by those between it and the authority, if there are any.  It must be
     valid both for servers and for clients, because each server connects to the others."""
-    key: Path = attrs.field(converter=_as_file)
+    key: Path = attrs.field(converter=_as_key, repr=shown)
     """The private key of the certificate, without a password."""
-    authority: Path = attrs.field(converter=_as_file)
+    authority: Path = attrs.field(converter=_as_authority, repr=shown)
     """The certificates of the authorities that sign those of the members; usually it is one.  Whoever has a certificate
     of such an authority with the name of a member can act as this member."""
     required: bool = True
@@ -394,14 +431,12 @@ class TLS:
     events ``TLSUsed`` and ``TLSNotUsed`` say for each member whether it would be refused with True, and why."""
 
     def __attrs_post_init__(self) -> None:
-        for name in ("certificate", "key", "authority"):
-            _require(f"tls.{name}", getattr(self, name), Path, "the path of a file")
-        _require("tls.required", self.required, bool, "true or false")
+        require("tls.required", self.required, bool, "true or false")
 
     @classmethod
     def from_directory(cls, directory: str | os.PathLike[str], *, required: bool = True) -> "TLS":
         """The files that ``python -m trio_raft certificates`` creates for one member, for example in ``tls/n1``."""
-        place = Path(directory)
+        place = as_path("tls", directory, "the path of a directory")
         return cls(
             certificate=place / "certificate.pem",
             key=place / "key.pem",
@@ -437,7 +472,7 @@ class Config:
     every server that asks: as a voter while there are fewer than ``automatic_voters``, and then as a learner."""
     automatic_voters: int = 3
     """See ``admission``."""
-    data_directory: Path = attrs.field(converter=_as_path)
+    data_directory: Path = attrs.field(converter=_as_directory)
     """Where the node keeps its log and snapshots.  It is created if missing; its parent must exist.  A relative path
     begins at the working directory of the process, also in a TOML file."""
     listen: str = ""
@@ -464,11 +499,12 @@ class Config:
 
     def __attrs_post_init__(self) -> None:
         for name in ("forwarding", "insecure", "io_uring"):
-            _require(name, getattr(self, name), bool, "true or false")
-        for name, value in (("cluster_id", self.cluster_id), ("node_id", self.node_id)):
-            _check_id(name, value)
-            if not value:
-                raise ConfigurationError(name, "must not be empty")
+            require(name, getattr(self, name), bool, "true or false")
+        check_cluster_id("cluster_id", self.cluster_id)
+        self._check_members()
+        if (self.node_id, self.address) != (CLIENT, CLIENT_ADDRESS):
+            check_id("node_id", self.node_id)
+            self._check_own_address()
         if self.node_id not in self.members and not self.join:
             if not self.members:
                 raise ConfigurationError(
@@ -476,56 +512,53 @@ class Config:
                 )
             known = ", ".join(sorted(self.members))
             raise ConfigurationError("members", f"must name this node, {self.node_id!r}, but names {known}")
-        self._check_addresses()
         self._check_admission()
         if self.listen != "":
-            split_address("listen", self.listen)
+            check_listen_address("listen", self.listen)
         if not _is_count(self.max_clients, lowest=0):
-            raise _must_be("max_clients", "a whole number and at least 0", self.max_clients)
+            raise must_be("max_clients", "a whole number and at least 0", self.max_clients)
         for name, kind in (("timeouts", Timeouts), ("limits", Limits), ("snapshots", Snapshots)):
             expected = f"trio_raft.{kind.__name__}(...) (Config.from_mapping takes plain tables)"
-            _require(name, getattr(self, name), kind, expected)
-        _require("tls", self.tls, (TLS, NoneType), "trio_raft.TLS(...) (Config.from_mapping takes a plain table)")
+            require(name, getattr(self, name), kind, expected)
+        require("tls", self.tls, (TLS, NoneType), "trio_raft.TLS(...) (Config.from_mapping takes a plain table)")
         if self.tls and self.insecure:
             raise ConfigurationError(
                 "insecure",
                 "must not be set beside tls. While a cluster changes to TLS, set tls.required to false instead",
             )
 
-    def _check_addresses(self) -> None:
-        owners: dict[tuple[str, int], ServerId] = {}
+    def _check_members(self) -> None:
+        owners: dict[str, ServerId] = {}
         for member, address in self.members.items():
             if not member:
                 raise ConfigurationError("members", "must not contain an empty id")
-            _check_id("members", member)
-            if member == CLIENT:
-                raise ConfigurationError("members", f"must not contain the id {CLIENT!r}, which all clients have")
-            host, port = split_address(f"members.{member}", address)
-            if not port:
-                raise ConfigurationError(
-                    f"members.{member}", f"must have a port that its peers can dial, from 1 to 65535, not {address!r}"
-                )
-            owner = owners.setdefault((host.lower(), port), member)
+            check_id("members", member)
+            # A founder may only listen on its own entry, while the others have its real address in theirs.
+            check_address(f"members.{member}", address, allow_wildcard=member == self.node_id and not self.join)
+            owner = owners.setdefault(canonical_address(address), member)
             if owner != member:
                 raise ConfigurationError(
                     f"members.{member}", f"must have an address of its own, not {address}, which {owner} has"
                 )
 
+    def _check_own_address(self) -> None:
+        if not self.address:
+            return
+        check_address("address", self.address)
+        if canonical_address(self.members.get(self.node_id, self.address)) != canonical_address(self.address):
+            raise ConfigurationError(
+                "address", f"must be the same as members.{self.node_id}, not {self.address}; name it only once"
+            )
+
     def _check_admission(self) -> None:
         for address in self.join:
-            split_address("join", address)
+            check_address("join", address)
         if self.join and not self.own_address:
             raise ConfigurationError("address", "missing: with join, the members must know where to reach this server")
-        if self.address:
-            split_address("address", self.address)
-            if self.members.get(self.node_id, self.address) != self.address:
-                raise ConfigurationError(
-                    "address", f"must be the same as members.{self.node_id}, not {self.address}; name it only once"
-                )
         if self.admission not in ("manual", "automatic"):
-            raise _must_be("admission", '"manual" or "automatic"', self.admission)
+            raise must_be("admission", '"manual" or "automatic"', self.admission)
         if not _is_count(self.automatic_voters, lowest=1):
-            raise _must_be("automatic_voters", "a whole number and at least 1", self.automatic_voters)
+            raise must_be("automatic_voters", "a whole number and at least 1", self.automatic_voters)
 
     @property
     def own_address(self) -> str:
@@ -539,18 +572,12 @@ class Config:
 
     @classmethod
     def from_toml(cls, path: Path | str) -> "Config":
-        """Read the settings of a node from a TOML file.
+        """Read the settings of a node from a TOML file, in UTF-8, or in UTF-16 with a byte order mark.
 
         Raises ConfigurationError with the path of the file if it cannot be read or is not TOML, and as
         ``from_mapping`` does.
         """
-        try:
-            with open(path, "rb") as file:
-                table = tomllib.load(file)
-        except OSError as error:
-            raise ConfigurationError("", f"cannot read {path}: {error.strerror}") from error
-        except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-            raise ConfigurationError("", f"{path} is not valid TOML: {error}") from error
+        table = _read_toml(as_path("path", path, "the path of a TOML file"))
         try:
             return cls.from_mapping(table)
         except ConfigurationError as error:
@@ -563,43 +590,20 @@ class Config:
         Raises ConfigurationError for unknown keys, missing keys and wrong values.  ``key`` is the path of the first
         mistake; the text names every mistake that was found.
         """
-        if mistakes := _wrong_keys(table, cls):
-            raise _combined(mistakes)
-        return _from_table(table, cls)
+        return read_table(table, cls)
 
 
-def split_address(key: str, address: str) -> tuple[str, int]:
-    """``host:port`` → (host, port); IPv6 addresses are in brackets.  Raises ConfigurationError with ``key``."""
-    expected = "host:port, for example 127.0.0.1:7000"
-    _require(key, address, str, expected)
-    host, colon, port = address.rpartition(":")
-    if not colon or not host or set(host) & {"/", " "} or not port.isascii() or not port.isdigit() or int(port) > 65535:
-        raise _must_be(key, expected, address)
-    return host.removeprefix("[").removesuffix("]"), int(port)
-
-
-# ------------------------------------------------------------------------------------------------ single values
-
-_REPR = reprlib.Repr()
-_REPR.maxstring = _REPR.maxother = 200
-"""Show a whole address in an error, but not a whole table."""
-
-
-def _must_be(key: str, expected: str, value: object) -> ConfigurationError:
-    return ConfigurationError(key, f"must be {expected}, not {_REPR.repr(value)}")
-
-
-def _require(key: str, value: object, kind: type | tuple[type, ...], expected: str) -> None:
-    """Raise ConfigurationError unless the value has that type; ``expected`` describes it."""
-    if not isinstance(value, kind):
-        raise _must_be(key, expected, value)
-
-
-def _check_id(key: str, value: str) -> None:
-    """Other servers cut longer texts, and replace control characters, so they would not recognise the id."""
-    _require(key, value, str, "a string")
-    if len(value) > LONGEST_ID or not value.isprintable():
-        raise _must_be(key, f"at most {LONGEST_ID} characters, all of them printable", value)
+def _read_toml(path: Path) -> dict[str, object]:
+    try:
+        return tomllib.loads(decode_text(path.read_bytes()))
+    except OSError as error:
+        problem = f"cannot read {shown_text(path)}: {error.strerror}"
+    except UnicodeDecodeError as error:
+        problem = f"{path} is not valid TOML: {error}. Save it as UTF-8"
+    except tomllib.TOMLDecodeError as error:
+        problem = f"{path} is not valid TOML: {error}"
+    # Not chained: those errors hold the whole file, which may contain a key.
+    raise ConfigurationError("", problem)
 
 
 def _is_duration(value: object) -> bool:
@@ -611,63 +615,11 @@ def _is_count(value: object, *, lowest: int) -> bool:
     return isinstance(value, int) and not isinstance(value, bool) and value >= lowest
 
 
-def _combined(mistakes: list[ConfigurationError]) -> ConfigurationError:
-    """One error that names every mistake, so that all can be corrected at once.  Its key is that of the first."""
-    first, *others = mistakes
-    return ConfigurationError(first.key, "; ".join([first.problem, *map(str, others)]))
-
-
-# ------------------------------------------------------------------------------------------------ plain data
-
-
-def _wrong_keys(table: object, settings: type, prefix: str = "") -> list[ConfigurationError]:
-    """The missing keys, then the unknown keys, then those of the tables inside."""
-    if not isinstance(table, Mapping):
-        return [ConfigurationError(prefix.removesuffix("."), f"must be a table, not {_REPR.repr(table)}")]
-    given = cast("Mapping[str, object]", table)
-    known = attrs.fields_dict(settings)
-    mistakes = [
-        ConfigurationError(f"{prefix}{name}", "missing")
-        for name, field in known.items()
-        if field.default is attrs.NOTHING and name not in given
-    ]
-    mistakes += [
-        ConfigurationError(f"{prefix}{name}", _no_such_key(name, known)) for name in given if name not in known
-    ]
-    for name, field in known.items():
-        if name in given and (inner := _settings_in(field)) is not None:
-            mistakes += _wrong_keys(given[name], inner, f"{prefix}{name}.")
-    return mistakes
-
-
-def _settings_in(field: "attrs.Attribute[Any]") -> type | None:
-    """The class of settings in this field, which is a table in a file; None if the field has a single value."""
-    return next((kind for kind in (field.type, *get_args(field.type)) if kind is not None and attrs.has(kind)), None)
-
-
-def _no_such_key(name: str, known: Mapping[str, object]) -> str:
-    near = difflib.get_close_matches(name, known, n=1)
-    return f"no such key; did you mean {near[0]}?" if near else f"no such key; the keys are {', '.join(known)}"
-
-
-def _from_table(table: Mapping[str, Any], settings: type[SettingsT]) -> SettingsT:
-    """Make settings of a table without wrong keys.  The settings themselves check the values."""
-    values = dict(table)
-    mistakes: list[ConfigurationError] = []
-    for name, field in attrs.fields_dict(cast("type", settings)).items():
-        if name in table and (inner := _settings_in(field)) is not None:
-            try:
-                values[name] = _from_table(table[name], inner)
-            except ConfigurationError as error:
-                mistakes.append(error)
-                del values[name]  # So that the other values are checked, too.
-        elif field.type is float and type(values.get(name)) is int:
-            with suppress(OverflowError):  # Then it stays an integer, and is refused.
-                values[name] = float(values[name])
-    try:
-        made = settings(**values)
-    except ConfigurationError as error:
-        raise _combined([error, *mistakes]) from None
-    if mistakes:
-        raise _combined(mistakes)
-    return made
+def _wrong_number(key: str, expected: str, value: object) -> ConfigurationError:
+    """If the user tried a unit, the error shows some that are understood."""
+    if isinstance(value, str) and not value.isdigit():
+        if "seconds" in expected:
+            expected += ', or a text such as "500ms", "2s" or "10min"'
+        elif "bytes" in key or key.endswith("body"):
+            expected += ', or a text such as "64MiB" or "64MB"'
+    return must_be(key, expected, value)

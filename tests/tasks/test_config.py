@@ -172,7 +172,7 @@ def test_sizes_and_counts_are_whole_numbers(settings: Callable[..., object], nam
     [
         ({"node_id": ""}, "node_id"),
         ({"node_id": "n\xa01"}, "node_id"),
-        ({"cluster_id": 251 * "x"}, "cluster_id"),
+        ({"cluster_id": 1001 * "x"}, "cluster_id"),
         ({"members": {"n1": "127.0.0.1:7001", "n2\n": "127.0.0.1:7002"}}, "members"),
         ({"cluster_id": ""}, "cluster_id"),
         ({"node_id": "n4"}, "members"),

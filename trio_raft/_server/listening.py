@@ -25,6 +25,7 @@ from trio_raft._config import split_address
 from trio_raft._errors import ConfigurationError
 from trio_raft._events import AddressesMissing, OnlyLoopback, OwnNameUnknown
 from trio_raft._server.server import Server
+from trio_raft._settings.names import canonical_host
 from trio_raft._transport.names import host_name
 
 OWN_NAME_PATIENCE = 10.0
@@ -109,7 +110,7 @@ def _check_reachable(server: Server) -> None:
 def is_loopback(address: str) -> bool:
     """Can only programs on this machine reach this ``host:port``?  A host name is not looked up."""
     host, _ = split_address("address", address)
-    if host == "localhost":
+    if canonical_host(host) == "localhost":
         return True
     try:
         return ipaddress.ip_address(host).is_loopback

@@ -1,0 +1,106 @@
+"""Ids and addresses.
+
+House rule: the checks are for what enters.  What a cluster has stored is only split and compared, because an earlier
+release may have accepted more.
+"""
+
+import ipaddress
+import re
+
+from trio_raft._errors import ConfigurationError
+from trio_raft._messages import CLIENT
+from trio_raft._settings.mistakes import is_key, must_be, require, shown
+
+LONGEST_ID = 1000
+"""Bytes of an id in UTF-8.  Three of them and an address fit into the first message."""
+
+LONGEST_HOST = 255
+"""Characters (RFC 1035)."""
+
+_ADDRESS = "host:port, for example 127.0.0.1:7000"
+
+
+def check_id(key: str, value: str) -> None:
+    """Raise ConfigurationError with ``key`` if no server can have this id."""
+    check_cluster_id(key, value)
+    if value == CLIENT:
+        raise ConfigurationError(key, f"must not contain the id {CLIENT!r}, which all clients have")
+
+
+def check_cluster_id(key: str, value: str) -> None:
+    """Raise ConfigurationError with ``key`` if no cluster can have this id."""
+    require(key, value, str, "a string")
+    if not value:
+        raise ConfigurationError(key, "must not be empty")
+    # Other servers cut longer texts, and replace control characters, so they would not recognise the id.
+    if not value.isprintable() or len(value.encode()) > LONGEST_ID or is_key(value):
+        raise must_be(key, f"a name of at most {LONGEST_ID} bytes, with only printable characters", value)
+
+
+def check_address(key: str, value: str, *, allow_wildcard: bool = False) -> None:
+    """Raise ConfigurationError with ``key`` if no peer can dial this ``host:port``.  Looks up no name."""
+    check_listen_address(key, value)
+    host, port = split_address(key, value)
+    if ":" in host and not value.startswith("["):
+        raise _needs_brackets(key, value)
+    if not port:
+        raise ConfigurationError(key, f"must have a port that its peers can dial, from 1 to 65535, not {shown(value)}")
+    if _is_wildcard(host) and not allow_wildcard:
+        raise ConfigurationError(
+            key,
+            f"must name one machine that its peers can dial, not the wildcard {shown(value)}. To accept connections "
+            f"on all interfaces, use the setting listen",
+        )
+
+
+def check_listen_address(key: str, value: str) -> None:
+    """Raise ConfigurationError with ``key`` unless this is one ``host:port``.  A wildcard and port 0 are allowed."""
+    require(key, value, str, _ADDRESS)
+    if re.search(r":\d+[,;\s]+[\w\[]", value):
+        raise must_be(key, "one host:port, with each address in a string of its own", value)
+    host, _ = split_address(key, value)
+    if value.count("[") != value.count("]"):
+        raise _needs_brackets(key, value)
+    if not 0 < len(host) <= LONGEST_HOST or not host.isprintable() or set(host) & set(",;=*[]\"'\\") or is_key(host):
+        raise must_be(key, _ADDRESS, value)
+    if ":" in host and _as_ip(host) is None:
+        raise _needs_brackets(key, value)
+    if re.fullmatch(r"\d+(\.\d+){3}", host) and max(map(int, host.split("."))) > 255:
+        raise must_be(key, "host:port, with numbers up to 255 in an IPv4 address", value)
+
+
+def split_address(key: str, address: str) -> tuple[str, int]:
+    """``host:port`` → (host, port); IPv6 addresses are in brackets.  Raises ConfigurationError with ``key``."""
+    require(key, address, str, _ADDRESS)
+    host, _, port = address.rpartition(":")
+    if not host or set(host) & {"/", " "} or not re.fullmatch(r"[0-9]{1,20}", port) or int(port) > 65535:
+        raise must_be(key, _ADDRESS, address)
+    return host.removeprefix("[").removesuffix("]"), int(port)
+
+
+def canonical_address(address: str) -> str:
+    """The same text for all spellings of a ``host:port``, to compare them.  Accepts any text."""
+    host, colon, port = address.rpartition(":")
+    return f"{canonical_host(host.removeprefix('[').removesuffix(']'))}{colon}{port.lstrip('0')}"
+
+
+def canonical_host(host: str) -> str:
+    """The same text for all spellings of a DNS name or of an IP address."""
+    number = _as_ip(host)
+    return host.lower().removesuffix(".") if number is None else str(number)
+
+
+def _as_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        return ipaddress.ip_address(host)
+    except ValueError:
+        return None
+
+
+def _is_wildcard(host: str) -> bool:
+    # The resolver also reads "0" and "0.0" as 0.0.0.0.
+    return set(host) <= set("0.:") or _as_ip(host) == ipaddress.ip_address("::ffff:0:0")
+
+
+def _needs_brackets(key: str, value: str) -> ConfigurationError:
+    return must_be(key, "host:port, with an IPv6 address in brackets, for example [::1]:7000", value)

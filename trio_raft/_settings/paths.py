@@ -1,0 +1,40 @@
+"""Paths as people type them, and text files as editors save them."""
+
+import codecs
+import os
+from pathlib import Path
+
+from trio_raft._errors import ConfigurationError
+from trio_raft._settings.mistakes import is_key, must_be, require
+
+
+def as_path(key: str, value: str | os.PathLike[str], expected: str = "a path") -> Path:
+    """The path, with ``~`` expanded.  Raises ConfigurationError with ``key``."""
+    require(key, value, (str, os.PathLike), expected)
+    text = os.fspath(value)
+    require(key, text, str, expected)
+    if is_key(text):
+        raise ConfigurationError(
+            key, f"must be {expected}, not the text of a key or certificate. Save that in a file, and pass its path"
+        )
+    if "\0" in text:
+        raise must_be(key, expected, text)
+    # Earlier releases took "~" literally, and what they stored there must still be found.
+    return Path(os.path.expanduser(text) if text.startswith("~") and not os.path.lexists(text) else text)
+
+
+def decode_text(data: bytes, *, errors: str = "strict") -> str:
+    """The text of a file in UTF-8, or in UTF-16 or UTF-32 with a byte order mark.  Raises UnicodeDecodeError."""
+    if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
+        encoding = "utf-32"
+    elif data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        encoding = "utf-16"
+    else:
+        encoding = "utf-8-sig"
+    return data.decode(encoding, errors).replace("\r\n", "\n").replace("\r", "\n")
+
+
+def plain_pem(data: bytes) -> bytes:
+    """A PEM file as OpenSSL reads it: ASCII, not indented.  Joined files may have a byte order mark each."""
+    lines = decode_text(data, errors="ignore").encode("ascii", "ignore").split(b"\n")
+    return b"\n".join(line.strip() for line in lines).replace(b"----------BEGIN", b"-----\n-----BEGIN")

@@ -1,0 +1,58 @@
+"""Durations and sizes as text: ``"500ms"``, ``"1m30s"``, ``"64MiB"``.
+
+House rule: what cannot be read stays as it is.  The class of settings refuses it, with all its other mistakes.
+"""
+
+import re
+from fractions import Fraction
+from typing import cast
+
+_SECONDS = {
+    name: Fraction(seconds)
+    for names, seconds in (
+        ("us µs μs", "1e-6"),
+        ("ms msec millisecond milliseconds", "1e-3"),
+        ("s sec secs second seconds", "1"),
+        ("m min mins minute minutes", "60"),
+        ("h hr hour hours", "3600"),
+        ("d day days", "86400"),
+    )
+    for name in names.split()
+}
+
+# A bare "M" is missing on purpose: it means 1000² to Kubernetes, and 1024² to Docker.
+_BYTES: dict[str, int] = {"b": 1, "byte": 1, "bytes": 1} | {
+    prefix + ending: base**power
+    for power, prefix in enumerate("kmgt", 1)
+    for ending, base in (("b", 1000), ("ib", 1024), ("i", 1024))
+}
+
+_AMOUNT = re.compile(r"(\d{1,20}(?:\.\d{1,20})?|\.\d{1,20})\s*([a-zµμ]+)\s*")
+
+
+def as_seconds(value: float | str) -> float:
+    """A duration in seconds."""
+    amounts = _amounts(value)
+    if amounts and all(unit in _SECONDS for _, unit in amounts):
+        return float(sum(number * _SECONDS[unit] for number, unit in amounts))
+    return cast("float", value)
+
+
+def as_bytes(value: int | str) -> int:
+    """A size in bytes, rounded down.  Less than one byte is no size, because 0 turns some settings off."""
+    match _amounts(value):
+        case [(number, unit)] if unit in _BYTES and not 0 < number * _BYTES[unit] < 1:
+            return int(number * _BYTES[unit])
+        case _:
+            return cast("int", value)
+
+
+def as_bytes_per_second(value: int | str) -> int:
+    """A rate: a size, with or without ``/s``."""
+    return as_bytes(value.strip().removesuffix("/s") if isinstance(value, str) else value)
+
+
+def _amounts(value: object) -> list[tuple[Fraction, str]]:
+    """The numbers with their units; none unless the value is a text of nothing else."""
+    text = value.strip().lower() if isinstance(value, str) else ""
+    return [] if _AMOUNT.sub("", text) else [(Fraction(number), unit) for number, unit in _AMOUNT.findall(text)]
