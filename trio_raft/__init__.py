@@ -69,6 +69,7 @@ To learn more:
 from trio_raft._client import Client, open_client
 from trio_raft._command_key import CommandKey
 from trio_raft._config import TLS, Config, Limits, Snapshots, Timeouts
+from trio_raft._deprecated import add_old_names
 from trio_raft._errors import (
     ConfigurationChangeInProgress,
     ConfigurationError,
@@ -305,4 +306,5 @@ __all__ = [
 ]
 
 show_public_names(__name__, globals())
-del show_public_names
+add_old_names(node=Node, ticket=Ticket, file_log_store=FileLogStore)
+del add_old_names, show_public_names

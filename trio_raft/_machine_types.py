@@ -68,6 +68,8 @@ def _declared_types(machine: Machine) -> tuple[Any, ...]:
 
 def query_types(machine: Machine) -> tuple[Any, Any]:
     """The types of the question and the answer of a machine's ``query``."""
+    if not callable(cast("object", machine.query)):
+        return Any, Any  # The machine uses this name for something else.
     owner = next(cls for cls in _class_of(machine).origin.__mro__ if "query" in vars(cls))
     base = next(base for base in _class_of(machine).bases() if base.origin is owner)
     try:

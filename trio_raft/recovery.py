@@ -24,6 +24,7 @@ All members of the old cluster must stay down for ever.  The others join the new
 from collections.abc import Iterable
 from pathlib import Path
 
+from trio_raft._deprecated import add_old_recovery_names
 from trio_raft._storage.files import OsFiles, ReportProgress, no_progress
 from trio_raft._tools.directories import absolute
 from trio_raft._tools.log import LogReport, SegmentReport, SnapshotMarker, TornTail, open_log
@@ -56,6 +57,8 @@ __all__ = [
     "Survivor",
     "TornTail",
 ]
+
+add_old_recovery_names(report_progress=ReportProgress)
 
 
 def survey(directories: Iterable[Path | str], *, progress: ReportProgress = no_progress) -> Survey:

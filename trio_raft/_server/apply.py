@@ -52,7 +52,8 @@ from trio_raft._machine_types import result_type
 from trio_raft._outcome_codec import OutcomeCodec, is_result
 from trio_raft._server.expiry import Expiry
 from trio_raft._server.history import History
-from trio_raft._server.machine import defines_both, next_expiry_of, problem_of
+from trio_raft._server.hooks import hooks_of
+from trio_raft._server.machine import defines_both, problem_of
 from trio_raft._server.machine_notes import MachineNotes
 from trio_raft._server.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.server import Server
@@ -110,7 +111,7 @@ class Applier(Generic[CommandT, ResultT]):
             result_type(machine),
             has_old_readers=lambda: not server.features.is_upgraded,
         )
-        has_expiry = defines_both(machine, "next_expiry", "expire")
+        has_expiry = hooks_of(machine).expiry
         self._expiry = Expiry(machine, self._history, notes) if has_expiry else None
         self._apply = machine.apply if self._expiry is None else self._expiry.apply
         if notes is not None:
@@ -501,7 +502,7 @@ class Applier(Generic[CommandT, ResultT]):
         expiry = seconds_of(self._server.sessions.next_expiry)
         if self._expiry is not None:
             try:
-                return min(expiry, next_expiry_of(self._machine))
+                return min(expiry, self._expiry.next_time())
             except Exception:
                 # At the next entry with a later time, it raises on every server, and that error names the entry.
                 return math.nextafter(self._seconds, math.inf)

@@ -8,13 +8,15 @@ come, and then crashed, would lose that command (S8).
 """
 
 import inspect
+import math
 from collections.abc import Callable
 from typing import Any
 
 from trio_raft._entry import LOG_START, LogIndex, LogPosition, Term, commands_in, is_in_session
 from trio_raft._errors import ConfigurationError, Rejected, StateMachineError, StorageError, StorageFull
 from trio_raft._server.history import ExpiryPlace, History
-from trio_raft._server.machine import next_expiry_of, problem_of
+from trio_raft._server.hooks import hooks_of
+from trio_raft._server.machine import problem_of
 from trio_raft._server.machine_notes import MachineNotes
 from trio_raft.abc import Committed, StateMachine
 
@@ -40,21 +42,21 @@ class Expiry:
     def apply(self, entry: Committed[Any]) -> Any:
         """Apply a command, which may set an expiry that has passed already.  Raises what the machine raises."""
         result = self._machine.apply(entry)
-        if next_expiry_of(self._machine) <= entry.time:
+        if self.next_time() <= entry.time:
             self.after_command(entry.index, entry.term, entry.time)
         return result
 
     def apply_and_watch(self, entry: Committed[Any]) -> Any:
         """``apply`` for a machine with its own storage: notice whether the command changes ``next_expiry``."""
-        before, changed_at = next_expiry_of(self._machine), self._changed_at
+        before, changed_at = self.next_time(), self._changed_at
         self._changed_at = entry.index
         try:
             result = self._machine.apply(entry)
         except Rejected:
-            if next_expiry_of(self._machine) == before:
+            if self.next_time() == before:
                 self._changed_at = changed_at
             raise
-        after = next_expiry_of(self._machine)
+        after = self.next_time()
         if after <= entry.time:
             self.after_command(entry.index, entry.term, entry.time)
         elif after == before:
@@ -73,6 +75,11 @@ class Expiry:
     def note_restored(self, position: LogPosition) -> None:
         """The state was replaced by this snapshot."""
         self._changed_at = position.index
+
+    def next_time(self) -> float:
+        """The machine's ``next_expiry``, with infinity for None.  Raises what the machine raises."""
+        time = self._machine.next_expiry()
+        return math.inf if time is None else time
 
     def _covered(self, index: LogIndex, term: Term, record: bytes) -> LogPosition:
         """The last entry that the state includes after an expiry at the beginning of this one."""
@@ -93,13 +100,21 @@ class Expiry:
 
     def _is_due(self, index: LogIndex, term: Term, time: float) -> bool:
         try:
-            return next_expiry_of(self._machine) <= time
+            return self.next_time() <= time
         except Exception as error:
             raise _failure(index, term, error) from error
 
 
 def _failure(index: LogIndex, term: Term, error: Exception) -> StateMachineError:
     return StateMachineError(index=index, term=term, problem=problem_of(error), doing="expiry at entry")
+
+
+def defines_expiry(machine: StateMachine[Any, Any]) -> bool:
+    """Does the machine define ``next_expiry`` and ``expire``?  Raises ConfigurationError for a wrong signature."""
+    found = hooks_of(machine).expiry
+    if found:
+        expire_of(machine)
+    return found
 
 
 def expire_of(machine: StateMachine[Any, Any]) -> Callable[[float, LogIndex, Term], None]:

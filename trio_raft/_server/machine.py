@@ -2,11 +2,12 @@
 
 import math
 import weakref
-from typing import Any, cast
+from typing import Any
 
 from trio_raft._entry import LogIndex
 from trio_raft._environment import Environment, Worker
 from trio_raft._errors import ConfigurationError, error_text
+from trio_raft._server.hooks import hooks_of
 from trio_raft._server.startup import MachineInfo
 from trio_raft.abc import StateMachine
 
@@ -34,16 +35,18 @@ def _info(machine: StateMachine[Any, Any], applied: LogIndex | None) -> MachineI
 
 
 def next_expiry_of(machine: StateMachine[Any, Any]) -> float:
-    """The machine's ``next_expiry``, with infinity for None."""
-    time = machine.next_expiry()
+    """The machine's ``next_expiry``, with infinity for None, and for a machine without expiry."""
+    time = machine.next_expiry() if hooks_of(machine).expiry else None
     return math.inf if time is None else time
 
 
 async def tell_closed(machine: StateMachine[Any, Any], environment: Environment, *, within: float) -> None:
     """Call ``node_closed``, also if cancelled.  Waits for the machine's thread for ``within`` seconds at most."""
+    if not hooks_of(machine).node_closed:
+        return
     if not machine.runs_in_thread:
         machine.node_closed()
-    elif type(machine).node_closed is not cast("type[StateMachine[Any, Any]]", StateMachine).node_closed:
+    else:
         with environment.clock.move_on_after(within) as scope:
             scope.shield = True
             await environment.run_blocking(Worker.MACHINE, machine.node_closed)
@@ -93,7 +96,7 @@ def defines_both(machine: StateMachine[Any, Any], *methods: str) -> bool:
 
 def defines_check(machine: StateMachine[Any, Any]) -> bool:
     """Does the machine define ``check``?  Raises ConfigurationError if it also runs in a thread."""
-    found = type(machine).check is not cast("type[StateMachine[Any, Any]]", StateMachine).check
+    found = hooks_of(machine).check
     if found and machine.runs_in_thread:
         name = type(machine).__name__
         raise ConfigurationError(

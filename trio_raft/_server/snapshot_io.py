@@ -20,6 +20,7 @@ from typing import TypeVar, TypeVarTuple
 import attrs
 import trio
 
+from trio_raft._deprecated import begin_snapshot
 from trio_raft._environment import RunBlocking, Worker
 from trio_raft._errors import RaftError, StorageError, StorageFull, error_text, leaves
 from trio_raft.abc import (
@@ -56,7 +57,7 @@ class SnapshotIO:
 
     async def begin(self, meta: SnapshotMeta) -> SnapshotWriter:
         """``SnapshotStore.begin``.  Cancelled: the new file is abandoned."""
-        return await self._create(partial(self.store.begin, meta))
+        return await self._create(partial(begin_snapshot, self.store, meta))
 
     async def receive(self, *, size: int, digest: str) -> SnapshotReceiver:
         """``SnapshotStore.receive``.  Cancelled: the new file is abandoned."""

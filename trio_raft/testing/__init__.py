@@ -108,6 +108,7 @@ from trio_raft.testing._conformance.expectations import NotConforming
 from trio_raft.testing._conformance.log_store import LogStoreConformance
 from trio_raft.testing._conformance.snapshot_store import SnapshotStoreConformance
 from trio_raft.testing._conformance.transport import TransportConformance
+from trio_raft.testing._deprecated import add_old_names
 from trio_raft.testing._running_cluster import StartCluster, running_cluster
 from trio_raft.testing._world.determinism import DeterminismUnavailable, Latency, run
 from trio_raft.testing._world.disk import SimDisk
@@ -166,4 +167,5 @@ __all__ = [
 ]
 
 show_public_names(__name__, globals())
-del show_public_names
+add_old_names()
+del add_old_names, show_public_names

@@ -19,6 +19,7 @@ from typing import TextIO, TypedDict
 import trio
 
 from trio_raft._errors import leaves
+from trio_raft.testing._deprecated import add_old_flags, with_old_keys
 from trio_raft.testing._faults.fault_plan import FAULTS
 from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._swarm.fault_coverage import warnings
@@ -108,6 +109,7 @@ def _parser() -> argparse.ArgumentParser:
         command.add_argument(
             "--snapshots", choices=("on", "off"), help="take snapshots or not; default: drawn from the seed"
         )
+        add_old_flags(command)
     # Only the other commands start this one. Without a help text it is not listed.
     commands.add_parser("work", description="Run the jobs that arrive on standard input.").set_defaults(command=_work)
     return parser
@@ -202,7 +204,10 @@ def _run(options: argparse.Namespace) -> int:
 
     summary.interrupted = trio.run(_run_interruptibly, run_jobs, lambda: summary.progress(CLOCK.stopwatch() - began))
     real_seconds = CLOCK.stopwatch() - began
-    _say(sys.stdout, json.dumps(summary.as_json(real_seconds)) if options.json else summary.text(real_seconds))
+    _say(
+        sys.stdout,
+        json.dumps(with_old_keys(summary.as_json(real_seconds))) if options.json else summary.text(real_seconds),
+    )
     return 130 if summary.interrupted else 0 if summary.passed else 1
 
 

@@ -25,6 +25,7 @@ from trio_raft._errors import Rejected, error_text
 from trio_raft._machine_types import result_type
 from trio_raft._outcome_codec import OutcomeCodec
 from trio_raft._server.apply import defines_snapshots
+from trio_raft._server.hooks import hooks_of
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.history import shortened
 from trio_raft.testing._checks.machine_replica import SHOWN, Outcome, Replica, Replicas
@@ -211,7 +212,7 @@ class _Check:
                 hint = self._hint if IN_MEMORY in mistake.args else ""
                 raise self._fail(number, *mistake.args, hint) from mistake.__cause__
         self._check_results(results)
-        if type(plain.machine).check is not vars(StateMachine)["check"]:
+        if hooks_of(plain.machine).check:
             self._compare_with_leader()
         if not sees_state:
             self.warning = UNSEEN

@@ -16,6 +16,7 @@ from trio_raft._errors import Rejected, error_text
 from trio_raft._machine_types import command_type
 from trio_raft._server.apply import defines_snapshots
 from trio_raft._server.expiry import expire_of
+from trio_raft._server.hooks import hooks_of
 from trio_raft._server.machine import next_expiry_of
 from trio_raft.abc import Committed
 from trio_raft.testing._checks.machine_files import Directory, Image, connections_of
@@ -72,7 +73,8 @@ class Replicas:
         if self.have_files:
             return self.open({}, **surroundings)
         replica = Replica(self, self.make_machine, Surroundings(**surroundings))
-        self._cleanups.append(weakref.finalize(replica, replica.machine.node_closed))
+        if hooks_of(replica.machine).node_closed:
+            self._cleanups.append(weakref.finalize(replica, replica.machine.node_closed))
         return replica
 
     def open(self, image: Image, **surroundings: int) -> "StoredReplica":
@@ -197,7 +199,7 @@ class StoredReplica(Replica):
     def resume(self, crashed: "StoredReplica") -> int:
         """The index after which a node goes on.  It makes up for an ``expire`` that has no index to store."""
         self._changed_at = applied = self.started_at or 0
-        if "index" not in inspect.signature(self.machine.expire).parameters:
+        if hooks_of(self.machine).expiry and "index" not in inspect.signature(self.machine.expire).parameters:
             self.expiries = list(crashed.expiries)
         done = [index for index, time, changed in self.expiries if changed <= applied and time < self._next_expiry]
         return max([applied, *done])

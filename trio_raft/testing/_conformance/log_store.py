@@ -18,6 +18,7 @@ from typing import Any
 
 import attrs
 
+from trio_raft._deprecated import open_log_store
 from trio_raft._entry import Entry, EntryKind, LogIndex, Term, make_entry
 from trio_raft._errors import DirectoryInUse, DirectoryMismatch, LogCorrupt
 from trio_raft._messages import Incarnation, ServerId
@@ -398,7 +399,8 @@ def open_store(
     snapshot: LogPosition | None = None,
 ) -> tuple[AnyStore, Recovered]:
     store = make_store()
-    return store, store.open(identity_of(incarnation=incarnation), memory_bytes=memory_bytes, snapshot=snapshot)
+    identity = identity_of(incarnation=incarnation)
+    return store, open_log_store(store, identity, memory_bytes=memory_bytes, snapshot=snapshot)
 
 
 def next_upkeep(store: AnyStore) -> Any:

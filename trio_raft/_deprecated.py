@@ -1,0 +1,244 @@
+"""What programs and stores that were written for the release 9c4d34b need.  ``docs/upgrading.md`` has the new names.
+
+The old names are added from here, so that no class, ``__all__`` or type checker shows them.  They raise no
+DeprecationWarning, which would stop a program that treats warnings as errors.
+"""
+
+import contextlib
+import functools
+import inspect
+import logging
+import operator
+import re
+import sys
+from collections.abc import Mapping
+from types import ModuleType
+from typing import Any, cast
+
+import attrs
+import msgpack
+
+from trio_raft._configuration import Configuration, configuration_from_plain, configuration_to_plain
+from trio_raft._entry import Entry, EntryKind, LogIndex, LogPosition
+from trio_raft._messages import Incarnation, ServerId
+from trio_raft.abc import (
+    Append,
+    LogStore,
+    Recovered,
+    SaveSnapshot,
+    SnapshotMeta,
+    SnapshotStore,
+    SnapshotWriter,
+    StateMachine,
+    StoredSnapshot,
+    StoreIdentity,
+)
+
+
+def add_old_names(*, node: Any, ticket: Any, file_log_store: Any) -> None:
+    """Called once, by the package, with the classes of higher layers."""
+    accept_two_types(node)
+    alias(ticket, expect="begin_wait", forget="abort_wait")
+    alias(file_log_store, custody="open_files")
+    alias(Append, durable_mark="new_durable_index")
+    alias(StoredSnapshot, point="position")
+    for cls in (SaveSnapshot, SnapshotMeta):
+        alias(cls, point="position")
+        _accept_point(cls)
+    _accept_durable_mark(Append)
+    _accept_no_configurations(Recovered)
+    _accept_packed_meta(StoredSnapshot)
+    export("trio_raft.abc", SnapshotPoint=LogPosition, SnapshotConfiguration=SnapshotConfiguration)
+
+
+def add_old_recovery_names(*, report_progress: object) -> None:
+    """Called once, by ``trio_raft.recovery``."""
+    export("trio_raft.recovery", Progress=report_progress)
+
+
+# ------------------------------------------------------------------------------------------- names
+
+
+def export(module: str, **names: object) -> None:
+    """Let programs import these names from a module."""
+
+    def find(name: str) -> object:
+        if name not in names:
+            raise AttributeError(f"module {module!r} has no attribute {name!r}")
+        return names[name]
+
+    vars(sys.modules[module]).update(__getattr__=find, _deprecated_names=tuple(names))
+
+
+def alias(cls: Any, **new_names: str) -> None:
+    """Give methods and attributes of a class their old names, too."""
+    for old, new in new_names.items():
+        method = getattr(cls, new, None)
+        setattr(cls, old, method if inspect.isfunction(method) else _forwarding_property(new))
+
+
+def _forwarding_property(name: str) -> property:
+    def assign(self: object, value: object) -> None:
+        setattr(self, name, value)
+
+    return property(operator.attrgetter(name), assign, doc=f"Deprecated: use ``{name}``.")
+
+
+def accept_two_types(generic: Any) -> None:
+    """``generic[Command, Result]`` means ``generic[StateMachine[Command, Result]]``."""
+
+    def with_machine(cls: Any, types: Any) -> Any:
+        is_old = cls is generic and types.__class__ == tuple and len(types) == 2  # noqa: E721
+        parent: Any = super(generic, cls)
+        return parent.__class_getitem__(cast("Any", StateMachine)[types] if is_old else types)
+
+    generic.__class_getitem__ = classmethod(with_machine)
+
+
+def _accept_point(cls: Any) -> None:
+    initialize = cls.__init__
+
+    @functools.wraps(initialize)
+    def with_point(self: object, *args: Any, **fields: Any) -> None:
+        if "point" in fields:
+            fields["position"] = fields.pop("point")
+        initialize(self, *args, **fields)
+
+    cls.__init__ = with_point
+
+
+def _accept_durable_mark(cls: Any) -> None:
+    # Not a wrapper, which would cost each write a second call.
+    def initialize(
+        self: Any, entries: Any, new_durable_index: Any = None, size: Any = None, durable_mark: Any = None
+    ) -> None:
+        self.entries = entries
+        self.new_durable_index = index = new_durable_index if durable_mark is None else durable_mark
+        self.size = size
+        if index is None or size is None:
+            raise TypeError("Append needs entries, new_durable_index and size")
+
+    cls.__init__ = initialize
+
+
+# ------------------------------------------------------------------------------------------- log stores
+
+_SEARCHED_BYTES = 1 << 20
+"""Bytes of entries in memory at a time, while a log is searched for configurations."""
+
+
+class _NotListed(tuple[Entry, ...]):
+    """``Recovered.configurations`` of a store that does not know this field.  Its log may hold some nevertheless."""
+
+
+def _accept_no_configurations(cls: Any) -> None:
+    initialize, place = cls.__init__, list(attrs.fields_dict(cls)).index("configurations")
+
+    @functools.wraps(initialize)
+    def with_configurations(self: object, *args: Any, **fields: Any) -> None:
+        if len(args) <= place:
+            fields.setdefault("configurations", _NotListed())
+        elif isinstance(args[place], int):  # ``cut_bytes`` had this place.
+            args = (*args[:place], _NotListed(), *args[place:])
+        initialize(self, *args, **fields)
+
+    cls.__init__ = with_configurations
+
+
+def open_log_store(
+    store: LogStore[Any, Any, Any], identity: StoreIdentity, *, memory_bytes: int, snapshot: LogPosition | None
+) -> Recovered:
+    """``LogStore.open``.  If the store does not list its configurations, read its log to find them (M2)."""
+    recovered = store.open(identity, memory_bytes=memory_bytes, snapshot=snapshot)
+    if not isinstance(recovered.configurations, _NotListed):
+        return recovered
+    logging.getLogger("trio_raft").warning(
+        "%s.open returns no configurations, so each start reads the whole log. Return them, and store all fields of "
+        "SaveBootstrap: see docs/upgrading.md",
+        type(store).__name__,
+    )
+    found: list[Entry] = []
+    index = recovered.base.index
+    while index < recovered.last_index:
+        plan = store.plan_read(LogIndex(index + 1), recovered.last_index, max_bytes=_SEARCHED_BYTES)
+        entries = store.execute_read(plan)
+        found += [entry for entry in entries if entry.kind == EntryKind.CONFIGURATION]
+        index = entries[-1].index
+    return attrs.evolve(recovered, configurations=tuple(found))
+
+
+# ------------------------------------------------------------------------------------------- snapshot stores
+
+_PACKED = ServerId("trio_raft-snapshot-meta-1")
+"""An old store writes only the fields that it knows, and would lose addresses, joint configurations, log time and
+sessions (N6).  So it gets them as one more item of ``incarnations``, with this key; ``StoredSnapshot`` unpacks it."""
+
+_OLD_NAMES = re.compile(r"\b(SnapshotConfiguration|SnapshotPoint|meta\.point)\b")
+
+
+class _AnyConfiguration(type):
+    def __instancecheck__(cls, instance: object) -> bool:
+        return isinstance(instance, Configuration)
+
+
+class SnapshotConfiguration(Configuration, metaclass=_AnyConfiguration):
+    """Deprecated: makes a ``Configuration``, whose arguments have another order."""
+
+    __slots__ = ()
+
+    def __init__(
+        self,
+        index: LogIndex,
+        voters: tuple[ServerId, ...],
+        learners: tuple[ServerId, ...],
+        incarnations: Mapping[ServerId, Incarnation],
+    ) -> None:
+        super().__init__(voters, learners, index, incarnations)
+        object.__setattr__(self, "__class__", Configuration)  # Instances of different classes are never equal.
+
+
+def begin_snapshot(store: SnapshotStore, meta: SnapshotMeta) -> SnapshotWriter:
+    """``SnapshotStore.begin``, with a header that this store keeps whole."""
+    if any(_uses_old_names(cls.__module__) for cls in type(store).__mro__):
+        packed = msgpack.packb([configuration_to_plain(meta.configuration), meta.time, meta.has_sessions])
+        incarnations = {**meta.configuration.incarnations, _PACKED: Incarnation(packed.hex())}
+        meta = attrs.evolve(meta, configuration=attrs.evolve(meta.configuration, incarnations=incarnations))
+    return store.begin(meta)
+
+
+def _accept_packed_meta(cls: Any) -> None:
+    initialize = cls.__init__
+
+    @functools.wraps(initialize)
+    def unpacking(self: object, meta: SnapshotMeta, *args: Any, **fields: Any) -> None:
+        if packed := meta.configuration.incarnations.get(_PACKED):
+            plain, time, sessions = cast("list[Any]", msgpack.unpackb(bytes.fromhex(packed)))
+            meta = attrs.evolve(meta, configuration=configuration_from_plain(plain), time=time, has_sessions=sessions)
+        initialize(self, meta, *args, **fields)
+
+    cls.__init__ = unpacking
+
+
+@functools.cache
+def _uses_old_names(name: str) -> bool:
+    """Does this module, or one from which it imports?
+
+    Only the source tells in time: a store shows what it drops when it reads a snapshot, after the log was compacted.
+    """
+    module = sys.modules.get(name)
+    if module is None or not _is_foreign(module):
+        return False
+    imported = [each for each in list(vars(module).values()) if inspect.ismodule(each) or callable(each)]
+    for each in {module, *map(inspect.getmodule, imported)}:
+        if each is not None and _is_foreign(each):
+            text = " ".join(vars(each))
+            with contextlib.suppress(OSError, TypeError):
+                text += "\n" + inspect.getsource(each)
+            if _OLD_NAMES.search(text):
+                return True
+    return False
+
+
+def _is_foreign(module: ModuleType) -> bool:
+    package = module.__name__.partition(".")[0]
+    return package != "trio_raft" and package not in sys.stdlib_module_names

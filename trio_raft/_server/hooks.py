@@ -1,0 +1,119 @@
+"""Which of ``check``, ``next_expiry``, ``expire`` and ``node_closed`` a state machine defines for the node to call.
+
+A machine may be older than these hooks, and use their names for something else.  What cannot be the hook is left alone.
+What can be is called, because a newer machine relies on that.
+
+House rule: whatever is left alone, or called in doubt, is logged, once for each class.
+"""
+
+import inspect
+import logging
+import numbers
+import weakref
+from contextlib import suppress
+from types import UnionType
+from typing import Any, Union, get_args, get_origin
+
+import attrs
+
+from trio_raft._errors import ConfigurationError
+from trio_raft._machine_types import declared_command_type
+from trio_raft.abc import StateMachine
+
+
+@attrs.frozen
+class Hooks:
+    """What the node calls."""
+
+    check: bool
+    expiry: bool
+    """Both ``next_expiry`` and ``expire``."""
+    node_closed: bool
+
+
+_known: "weakref.WeakKeyDictionary[type[object], Hooks]" = weakref.WeakKeyDictionary()
+
+
+def hooks_of(machine: StateMachine[Any, Any]) -> Hooks:
+    """The hooks of the machine's class."""
+    hooks = _known.get(type(machine))
+    if hooks is None:
+        hooks = _known[type(machine)] = _find_hooks(machine)
+    return hooks
+
+
+def _find_hooks(machine: StateMachine[Any, Any]) -> Hooks:
+    commands: object = object
+    with suppress(ConfigurationError):  # ``open_node`` reports it.
+        commands = declared_command_type(machine)
+    hooks = Hooks(
+        check=_can_call(machine, "check", None) and _takes(machine, "check", "command", commands),
+        # ``expire_of`` looks at further parameters.
+        expiry=_can_call(machine, "next_expiry") and _takes(machine, "expire", "time", float),
+        node_closed=_can_call(machine, "node_closed"),
+    )
+    pair = "both next_expiry(self) and expire(self, time)"
+    for name, is_called, form in (
+        ("check", hooks.check, "check(self, command)"),
+        ("next_expiry", hooks.expiry, pair),
+        ("expire", hooks.expiry, pair),
+        ("node_closed", hooks.node_closed, "node_closed(self)"),
+    ):
+        if _overrides(machine, name) and not is_called:
+            _warn(machine, name, f"is never called by the node. If it should be, define {form}")
+    return hooks
+
+
+def _overrides(machine: StateMachine[Any, Any], name: str) -> bool:
+    return getattr(type(machine), name, None) is not getattr(StateMachine, name)
+
+
+def _method(machine: StateMachine[Any, Any], name: str) -> Any:
+    """None unless the class has a synchronous method of its own with this name."""
+    with suppress(Exception):  # A property may raise anything on an empty state.
+        method = getattr(machine, name)
+        if _overrides(machine, name) and callable(method) and not inspect.iscoroutinefunction(method):
+            return method
+    return None
+
+
+def _can_call(machine: StateMachine[Any, Any], name: str, *arguments: object) -> bool:
+    try:
+        # A decorator may supply further arguments.
+        inspect.signature(_method(machine, name), follow_wrapped=False).bind(*arguments)
+    except TypeError:
+        return False
+    return True
+
+
+def _takes(machine: StateMachine[Any, Any], name: str, argument: str, kind: object) -> bool:
+    """Can the first parameter of this method be meant for such an argument?"""
+    method = _method(machine, name)
+    if method is None:
+        return False
+    signature = inspect.signature(method)
+    with suppress(Exception):  # Annotations may name what only a type checker knows.
+        signature = inspect.signature(method, eval_str=True)
+    first = next(iter(signature.parameters.values()), None)
+    if first is None:
+        return False
+    is_named = first.name.strip("_") in (argument, "")
+    if not is_named and _are_unrelated(first.annotation, kind):
+        return False
+    if not is_named or signature.return_annotation not in (None, "None", signature.empty):
+        advice = f"If that is meant, declare it as {name}(self, {argument}) -> None"
+        _warn(machine, name, f"is called by the node with a {argument}, as StateMachine.{name}. {advice}")
+    return True
+
+
+def _are_unrelated(declared: Any, given: Any) -> bool:
+    """Is a parameter of this built-in type certainly not meant for the given type?"""
+    if get_origin(given) in (Union, UnionType):
+        return all(_are_unrelated(declared, case) for case in get_args(given))
+    if declared not in (str, bytes, int, float, bool) or given in (Any, object) or not inspect.isclass(given):
+        return False
+    return not issubclass(given, numbers.Number if declared in (int, float) else declared)
+
+
+def _warn(machine: StateMachine[Any, Any], name: str, text: str) -> None:
+    logging.getLogger("trio_raft").warning("%s.%s %s; otherwise rename it", type(machine).__name__, name, text)
