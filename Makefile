@@ -12,12 +12,13 @@ ifneq ($(shell $(RUN) -c 'print(open("$(READY)").read())' 2>/dev/null),$(CURDIR)
 .PHONY: $(READY)
 endif
 
-.PHONY: help demo torture test lint format bench bench-snapshots compare coverage clean
+.PHONY: help demo torture test compatibility lint format bench bench-snapshots compare coverage clean
 
 help:
 	@echo 'make demo             run the example cluster: three nodes, a live view, keys to kill and restart them'
 	@echo 'make torture          cut the power of real file systems, kill nodes, fill disks, and look for lost writes (root)'
 	@echo 'make test             run the tests on all cores'
+	@echo 'make compatibility    compare the public interface with the releases, and run mixed clusters (needs git history)'
 	@echo 'make lint             run ruff check, ruff format --check, mypy and pyright'
 	@echo 'make format           sort imports and format the code'
 	@echo 'make bench            measure writes per second, what forwarding and sessions cost, and reads'
@@ -36,11 +37,15 @@ torture: $(READY)
 	@$(RUN) -m tests.torture --minutes $(MINUTES)
 
 # Bytecode is kept, whatever the shell says: these start many processes, and each would compile the package again.
-demo torture test coverage: export PYTHONDONTWRITEBYTECODE =
+demo torture test compatibility coverage: export PYTHONDONTWRITEBYTECODE =
 
 # tests/conftest.py chooses the number of workers. A free one takes the next file. The long ones come first.
 test: $(READY)
 	$(RUN) -m pytest -n auto --dist loadgroup --no-loadscope-reorder
+
+compatibility: $(READY)
+	$(RUN) -m tests.interface
+	$(RUN) -m pytest tests/releases
 
 # Run every tool, even if an earlier one fails.
 lint: $(READY)
