@@ -214,8 +214,8 @@ class Limits:
     Larger: fewer messages, and more memory for each.  Smaller: other work waits less for each message."""
 
     max_frame_body: int = attrs.field(default=8 * MEBIBYTE, converter=as_bytes)
-    """Bytes of the largest message body that this node accepts; the handshake refuses a peer that may send more.
-    Larger: a peer can make this node hold more memory.  It must hold the largest batch of every member."""
+    """Bytes of the largest message body that this node accepts.  Peers keep to it.
+    Larger: a peer can make this node hold more memory.  Smaller: the leader refuses commands that do not fit."""
 
     pipeline_requests: int = 4
     """AppendEntries that may be on their way to one follower without a reply.

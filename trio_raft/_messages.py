@@ -129,7 +129,7 @@ class Hello:
     max_frame_body: int
     """Bytes; the largest frame body that the sender accepts."""
     largest_batch: int
-    """Bytes; the largest frame body that the sender may send."""
+    """Bytes; the largest frame body that the sender may send.  0 if it keeps to what the receiver accepts."""
     features: int = 0
     """Bits of ``Feature``."""
     kinds: tuple[int, ...] = ()

@@ -118,8 +118,6 @@ REFUSED = {
     "members": (make_handshake(N1, members=OTHER_MEMBERS, done=False), make_handshake(N2, done=False)),
     "incarnation": (make_handshake(N1, incarnation="wiped"), make_handshake(N2)),
     "purpose": (make_handshake(N1), make_handshake(N2, purposes=frozenset({Purpose.REPLICATION}))),
-    "limits": (make_handshake(N1), make_handshake(N2, limits=SMALL)),
-    "limits, other way": (make_handshake(N1, limits=SMALL), make_handshake(N2)),
 }
 
 
@@ -302,7 +300,6 @@ REPLY = make_handshake(N2).answer(make_handshake(N1).hello(receiver=N2, purpose=
     [
         ({"sender": ServerId("n3")}, "receiver"),
         ({"incarnation": Incarnation("wiped")}, "incarnation"),
-        ({"max_frame_body": 1000}, "limits"),
     ],
 )
 def test_reply_does_not_fit(changes: dict[str, Any], code: str) -> None:
@@ -527,10 +524,11 @@ def test_hello_without_a_receiver(purpose: Purpose) -> None:
 
 
 def test_join_still_checks_cluster_and_limits() -> None:
-    """A server of another cluster, or one that sends larger messages, cannot even ask to join (W2)."""
+    """A server of another cluster, or an earlier version with larger messages, cannot even ask to join (W2)."""
     for dialling, code in ((make_handshake(N1, cluster_id="other"), "cluster"), (make_handshake(N1), "limits")):
         listening = make_handshake(N2, limits=SMALL)
-        reply = listening.answer(dialling.hello(receiver=ServerId(""), purpose=Purpose.JOIN))
+        hello = dialling.hello(receiver=ServerId(""), purpose=Purpose.JOIN)
+        reply = listening.answer(attrs.evolve(hello, largest_batch=SMALL.max_frame_body + 1))
         assert (reply.accepted, reply.refusal_code) == (False, code)
 
 

@@ -242,7 +242,7 @@ async def connect_to_leaders(server: Server) -> None:
             if links.is_stopped or not server.follows(leader, term):
                 await channel.drop()
                 continue
-            link = links.add(LeaderLink(leader, server.config.limits, server.features))
+            link = links.add(LeaderLink(leader, server.config.limits, server.features, channel.max_frame_body))
             nursery.start_soon(_Tasks(server, link, channel).run, name=f"calls[{leader}]")
             server.change_lot.unpark_all()
 

@@ -176,6 +176,7 @@ class PeerService:
                 note_tls(server, channel, dialled=False)
             if is_member or channel.peer in server.bootstrap.members:
                 server.features.note(channel.peer, channel.peer_features)
+                server.member_limits.note(channel.peer, channel.max_frame_body)
             bootstrap = server.bootstrap
             if channel.peer_is_established and not bootstrap.done:
                 bootstrap.is_awaited |= channel.peer not in bootstrap.members

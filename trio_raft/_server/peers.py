@@ -57,6 +57,7 @@ async def dial_peer(server: Server, peer: ServerId, purpose: Purpose) -> Channel
         raise
     server.bootstrap.meet(channel.peer, channel.peer_boot_id)
     server.features.note(channel.peer, channel.peer_features)
+    server.member_limits.note(channel.peer, channel.max_frame_body)
     note_tls(server, channel, dialled=True)
     return channel
 

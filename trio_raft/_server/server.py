@@ -82,6 +82,7 @@ from trio_raft._server.leader_link import LeaderLinks
 from trio_raft._server.leadership import Job, Jobs, Leadership, Transfer
 from trio_raft._server.log_time import RESOLUTION, LogClock
 from trio_raft._server.machine_thread import MachineThread
+from trio_raft._server.member_limits import MemberLimits
 from trio_raft._server.reply_queue import ReplyQueue
 from trio_raft._server.sessions import Sessions
 from trio_raft._server.snapshots import ServerSnapshots
@@ -187,6 +188,7 @@ class Server:
         self.jobs, self.ended_calls = Jobs(), EndedCalls()
         self.links = LeaderLinks(self.ended_calls)
         self.sessions, self.features = Sessions(), MemberFeatures(config.node_id)
+        self.member_limits = MemberLimits()
         trusted_for = config.timeouts.heartbeat_timeout
         self.log_clock = LogClock(config.node_id, environment.clock, self.features, trusted_for=trusted_for)
         self._date = environment.clock.wall_time
@@ -439,6 +441,8 @@ class Server:
         """Check and append a command.  None if ``check`` refuses it in a state that may be stale."""
         if kind is not _COMMAND and not leadership.time:
             raise SessionExpired("a member knows no sessions, because its version of trio_raft is too old")
+        if len(data) > self.member_limits.safe_bytes:
+            self.member_limits.check(leadership.followers, data)
         if self.command_check is not None:
             try:
                 self._check(self.command_check, data, kind)

@@ -197,6 +197,9 @@ class Services:
                         notes = Notes(self._stores.log, "features", server.state.incarnation)
                         interval = server.config.timeouts.heartbeat_interval
                         nursery.start_soon(server.features.keep, notes, server.environment, interval, name="features")
+                    limits = Notes(self._stores.log, "limits", server.state.incarnation)
+                    pause = server.config.timeouts.heartbeat_timeout
+                    nursery.start_soon(server.member_limits.keep, limits, server.environment, pause, name="limits")
                     if self.keep_certificates is not None:
                         nursery.start_soon(
                             self.keep_certificates, server.environment, server.events, name="certificates"

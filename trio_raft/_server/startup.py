@@ -23,6 +23,7 @@ from trio_raft._environment import Environment, Worker, random_id
 from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
 from trio_raft._event_hub import EventHub
 from trio_raft._events import DataLost, MembersDiffer, SnapshotIgnored, TornTailCut
+from trio_raft._lost_indexes import lost_around
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft._rules.bootstrap import Bootstrap, incarnation_in
 from trio_raft._rules.log import Log
@@ -104,7 +105,7 @@ async def recover(
     found = await run_blocking(Worker.SNAPSHOT, stores.snapshots.open, identity)
     _check_restore(config, machine, found.newest)
     recovered = await _open_log(config, stores, identity, found, environment)
-    _check_applied(config, machine, recovered)
+    _check_applied(config, machine, recovered, found.newest)
     bootstrap = _recovered_bootstrap(config, recovered)
     _check_may_start(config, bootstrap, stores, may_begin_alone=may_begin_alone)
     try:
@@ -270,14 +271,17 @@ def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapsho
         )
 
 
-def _check_applied(config: Config, machine: MachineInfo, recovered: Recovered) -> None:
+def _check_applied(config: Config, machine: MachineInfo, recovered: Recovered, snapshot: StoredSnapshot | None) -> None:
     """Raise ConfigurationError if the state machine has applied entries that the log does not hold (S8)."""
     applied = machine.applied_index or LogIndex(0)
-    if applied > recovered.last_index:
+    last: int = recovered.last_index
+    if recovered.tail and (lost := lost_around(recovered.tail[-1].record)):
+        last = max(lost.start - 1, snapshot.position.index if snapshot else 0)
+    if applied > last:
         raise ConfigurationError(
             "data_directory",
             f"the state machine has applied entry {applied}, but the log in {config.data_directory} ends at "
-            f"{recovered.last_index}: they belong to different servers, or one of them is an older copy. Use the state "
+            f"{last}: they belong to different servers, or one of them is an older copy. Use the state "
             f"and the data directory of the same server and the same time",
         )
 

@@ -29,7 +29,7 @@ Then the dialling side checks the reply.  The checks, in this order, by the ``re
 ``purpose``
     The listening server accepts connections of this kind.
 ``limits``
-    Neither server may send larger messages than the other accepts.
+    A server of an earlier version, which does not adapt its messages, sends no larger ones than the other accepts.
 
 Two servers may know different configurations.  The side that listens refuses only what is committed: a member that was
 away for long must accept a leader whose data directory was exchanged meanwhile, also if its own log ends with a change
@@ -120,7 +120,7 @@ class Handshake:
             boot_id=self.boot_id,
             purpose=purpose.value,
             max_frame_body=limits.max_frame_body,
-            largest_batch=limits.largest_batch,
+            largest_batch=0,
             features=FEATURES,
             kinds=_KINDS,
             address=self.config.own_address,
@@ -173,7 +173,6 @@ class Handshake:
             self._origin_objection(reply.sender, reply.origin),
             self._incarnation_objection(reply.sender, reply.incarnation, self.configuration()) if receiver else None,
             self._process_objection(reply.sender, reply.boot_id),
-            self._limits_objection(reply.sender, accepts=reply.max_frame_body, sends=0),
         ):
             if objection:
                 code, reason = objection
@@ -283,7 +282,7 @@ class Handshake:
         return (
             (self._moved_objection(hello) if joins else self._member_objection(hello))
             or self._purpose_objection(hello)
-            or self._limits_objection(hello.sender, accepts=hello.max_frame_body, sends=hello.largest_batch)
+            or self._limits_objection(hello)
         )
 
     def _client_objection(self, hello: Hello) -> tuple[str, str] | None:
@@ -396,19 +395,12 @@ class Handshake:
             f"{self.config.node_id} accepts connections for {', '.join(served)}, not {quoted(hello.purpose)}"
         )
 
-    def _limits_objection(self, peer: ServerId, *, accepts: int, sends: int) -> tuple[str, str] | None:
-        limits = self.config.limits
-        if self.config.node_id == CLIENT:
-            return None  # It has no limits of its own.
-        if sends > limits.max_frame_body:
+    def _limits_objection(self, hello: Hello) -> tuple[str, str] | None:
+        own, accepts = self.config.node_id, self.config.limits.max_frame_body
+        if hello.largest_batch > accepts:
             return "limits", (
-                f"{shown_id(peer)} may send batches of {sends} bytes, but {self.config.node_id} accepts only "
-                f"{limits.max_frame_body}: raise limits.max_frame_body of {self.config.node_id}"
-            )
-        if limits.largest_batch > accepts:
-            return "limits", (
-                f"{self.config.node_id} may send batches of {limits.largest_batch} bytes, but {shown_id(peer)} accepts "
-                f"only {accepts}: raise limits.max_frame_body there"
+                f"{shown_id(hello.sender)} may send batches of {hello.largest_batch} bytes, but {own} accepts only "
+                f"{accepts}: raise limits.max_frame_body of {own}, or upgrade {shown_id(hello.sender)}"
             )
         return None
 
