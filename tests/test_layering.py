@@ -36,7 +36,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
             "_outcome_codec",
             *("_command_encoder", "_machine_types", "_rejection_codec", "_values", "_values.*"),
         ),
-        *("_config", "abc", "_events", "_event_hub"),
+        *("_config", "abc", "_deprecated", "_events", "_event_hub"),
     ),
     "rules": ("_rules", "_rules.*"),
     "storage": ("_storage", "_storage.*"),
@@ -54,7 +54,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
     ),
     "faults": ("testing._faults", "testing._faults.*"),
     "swarm": ("testing._swarm", "testing._swarm.*"),
-    "simulation kit": ("testing", "testing.__main__"),
+    "simulation kit": ("testing", "testing.__main__", "testing._deprecated"),
 }
 """Lowest first.  A module imports from its own layer and from lower ones, never in a circle."""
 

@@ -35,7 +35,7 @@ from trio_raft._server.apply import Applier, defines_snapshots
 from trio_raft._server.changes import Changes, Feed
 from trio_raft._server.client_service import CallCodecs, ClientService
 from trio_raft._server.command_check import CommandCheck
-from trio_raft._server.expiry import expire_of
+from trio_raft._server.expiry import defines_expiry
 from trio_raft._server.forwarding import ask_leader, find_read_index, submit, verify_leader, wait_until_current
 from trio_raft._server.history import Expired, History
 from trio_raft._server.jobs import LeadershipScope, hold_leadership, run_while_leading
@@ -53,7 +53,6 @@ from trio_raft._server.listening import is_loopback, listen
 from trio_raft._server.machine import (
     ask_machine,
     claim_machine,
-    defines_both,
     defines_check,
     release_machine,
     tell_closed,
@@ -684,9 +683,8 @@ async def open_node(
     """
     _check_arguments(config, transport)
     codec: CommandCodec[Any] = CommandCodec(command_type(machine))
-    has_snapshots, has_expiry = defines_snapshots(machine), defines_both(machine, "next_expiry", "expire")
-    expire_of(machine)  # Refuses a wrong signature.
-    checks, codecs = defines_check(machine), CallCodecs.of(machine)
+    has_snapshots, has_expiry = defines_snapshots(machine), defines_expiry(machine)
+    checks, codecs = defines_check(machine), CallCodecs.of(machine) if config.max_clients else None
     if environment is None:
         refuse_simulated_time()
     stores = _stores(config, log_store, snapshot_store, supported=has_snapshots)
@@ -722,7 +720,8 @@ async def open_node(
     if checks:
         server.command_check = CommandCheck(machine, codec.decode)
     node, services = _assemble(server, stores, listeners, machine, codec, history=history, notes=notes)
-    services.serve_client = ClientService(server, codecs, node.read).serve
+    if codecs is not None:
+        services.serve_client = ClientService(server, codecs, node.read).serve
     body_error: BaseException | None = None
     async with trio.open_nursery() as nursery:
         body_scope = trio.CancelScope()

@@ -18,6 +18,7 @@ import attrs
 
 from trio_raft._config import Config
 from trio_raft._configuration import Configuration, decode_configuration
+from trio_raft._deprecated import open_log_store
 from trio_raft._entry import NO_TIME, BadRecord, LogIndex, LogTime
 from trio_raft._environment import Environment, Worker, random_id
 from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
@@ -251,7 +252,7 @@ async def _open_log(
 ) -> Recovered:
     point = found.newest.position if found.newest is not None else None
     memory_bytes = min(config.limits.log_memory_bytes, TAIL_MEMORY_BYTES)
-    open_log = partial(stores.log.open, identity, memory_bytes=memory_bytes, snapshot=point)
+    open_log = partial(open_log_store, stores.log, identity, memory_bytes=memory_bytes, snapshot=point)
     try:
         return await environment.run_blocking(Worker.JOURNAL, open_log)
     except LogCorrupt as error:
