@@ -69,6 +69,8 @@ class Configuration:
     """Sorted.  The voters that the cluster shall have once the new ones have caught up; empty if no change is planned.
 
     So a later leader can finish what an earlier one began."""
+    spares: tuple[ServerId, ...] = attrs.field(default=(), repr=False)
+    """Sorted.  The learners that were admitted automatically, and become voters when there are too few."""
     voter_sets: tuple[tuple[ServerId, ...], ...] = attrs.field(init=False, eq=False, repr=False)
     """The sets of voters; a quorum needs a majority of each."""
 
@@ -76,6 +78,7 @@ class Configuration:
         # Sorted, so that all servers write the same bytes into a snapshot, and another leader can continue a transfer.
         object.__setattr__(self, "incarnations", dict(sorted(self.incarnations.items())))
         object.__setattr__(self, "addresses", dict(sorted(self.addresses.items())))
+        object.__setattr__(self, "spares", tuple(each for each in self.learners if each in self.spares))
         object.__setattr__(self, "voter_sets", (self.voters, self.old_voters) if self.old_voters else (self.voters,))
         if not self.voters and (self.learners or self.old_voters):
             raise ValueError("a configuration needs at least one voter")
@@ -129,13 +132,21 @@ class Configuration:
 _CONVERTER = strict_converter(Numbers(lowest=0, highest=(1 << 63) - 1, finite=True), detailed=False)
 # Fields that were added after snapshots had a configuration: without them the bytes are the same as before.
 _LATER = {name: override(omit_if_default=True) for name in ("addresses", "old_voters", "planned_voters")}
-_to_plain = make_dict_unstructure_fn(Configuration, _CONVERTER, **_LATER)  # type: ignore[arg-type]
+_OMIT = override(omit=True)
+_to_plain = make_dict_unstructure_fn(Configuration, _CONVERTER, spares=_OMIT, **_LATER)  # type: ignore[arg-type]
 _from_plain = make_dict_structure_fn(Configuration, _CONVERTER, _cattrs_forbid_extra_keys=True)
+
+
+def _spare_mark(learner: ServerId) -> ServerId:
+    """A spare is stored as an extra key of ``incarnations``.  Earlier versions ignore that, but refuse a new field."""
+    return ServerId(f"{learner} (spare)")
 
 
 def configuration_to_plain(configuration: Configuration) -> dict[str, object]:
     """The configuration as a map for msgpack.  The index comes first, as in the first snapshots."""
-    return {"index": configuration.index, **_to_plain(configuration)}
+    marks = {_spare_mark(spare): Incarnation("spare") for spare in configuration.spares}
+    marked = attrs.evolve(configuration, incarnations={**marks, **configuration.incarnations})
+    return {"index": configuration.index, **_to_plain(marked)}
 
 
 def configuration_from_plain(plain: object) -> Configuration:
@@ -144,7 +155,11 @@ def configuration_from_plain(plain: object) -> Configuration:
     configuration = _from_plain(cast("dict[str, object]", plain), Configuration)
     if not configuration.voters:
         raise ValueError("a configuration needs at least one voter")
-    return configuration
+    incarnations = dict(configuration.incarnations)
+    spares = tuple(each for each in configuration.learners if incarnations.get(_spare_mark(each)) == "spare")
+    for spare in spares:
+        del incarnations[_spare_mark(spare)]
+    return attrs.evolve(configuration, incarnations=incarnations, spares=spares)
 
 
 def encode_configuration(configuration: Configuration) -> bytes:

@@ -788,9 +788,16 @@ async def test_removal_without_a_majority(autojump_clock: object) -> None:
     async with running_cluster(4, forwarding=False) as cluster:
         leader = await cluster.elected()
         follower, *cut_off = cluster.others(leader)
-        cluster.partition([leader.node_id, follower], cut_off)
-        with pytest.raises(trio_raft.NotLeader):
-            await leader.remove_member(follower)
+
+        async def cut_when_appended():
+            while follower in leader.members:
+                await leader._server.membership_lot.park()
+            cluster.partition([leader.node_id, follower], cut_off)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cut_when_appended)
+            with pytest.raises(trio_raft.NotLeader):
+                await leader.remove_member(follower)
         assert follower not in leader.members
         cluster.favoured = cut_off[0]
         await cluster.restart(*cut_off)

@@ -60,12 +60,14 @@ async def test_leader_that_left_campaigns_until_its_removal_is_committed() -> No
         leader = await cluster.wait_leader()
         gone, [server] = leader.node_id, [each for each in cluster.servers() if each.leadership is not None]
         [other] = [each for each in cluster.ids if each != gone]
-        cluster.partition([gone], [other])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(leader.remove_member, gone)
-            await cluster.until(lambda: server.state.configuration.voters == (other,), "the removal is appended")
+            while server.state.configuration.voters != (other,):
+                await server.membership_lot.park()
+            cluster.partition([gone], [other])
             nursery.cancel_scope.cancel()
         await cluster.clock.sleep(0.1)
+        assert gone in cluster.nodes[other].members
         await cluster.crash(gone)
         # What was on its way is lost.
         cluster.network.reset(gone, other)
@@ -172,6 +174,8 @@ CAUGHT = {
     "joint-left-before-commit": ("change members",),
     "promoted-before-catch-up": ("add voter", "isolate leader"),
     "progress-of-the-old-directory": ("wiped disk", "isolate leader", "replace member"),
+    "recent-answer-suffices": ("removal after crash",),
+    "address-stays-taken": ("reused address",),
     "readmitted-at-once": ("wiped disk",),
     "removal-never-told": ("remove member",),
     "snapshot-with-newest-configuration": ("replace member",),
@@ -189,7 +193,7 @@ FIRST_SEED = {
 
 @pytest.mark.parametrize("name", CAUGHT)
 def test_membership_mutant_is_caught(name: str) -> None:
-    """Each mistake about membership changes fails a run by a check of its rule (M1, M2, M3, M4, M5, M6, N6, O1)."""
+    """Each mistake about membership fails a run by a check of its rule (M1, M2, M3, M4, M5, M6, M7, N6, O1)."""
     overrides = Overrides(size=3, seconds=10.0, damaged_disks=1, faults=CAUGHT[name], snapshots=True)
     first = FIRST_SEED.get(name, 0)
     reports = (run_seed(seed, mutant=name, overrides=overrides) for seed in range(first, first + 20))

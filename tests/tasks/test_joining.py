@@ -41,7 +41,7 @@ async def test_places_of_members_that_refuse(monkeypatch: pytest.MonkeyPatch) ->
     assert server.addresses.told == {"n7": "a:1", "n9": "b:1"}
 
 
-@pytest.mark.parametrize("then", ["corrected", "left running"])
+@pytest.mark.parametrize("then", ["corrected", "left running", "restarted"])
 @pytest.mark.parametrize("joins", [False, True])
 async def test_start_in_another_working_directory(
     autojump_clock: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, then: str, joins: bool
@@ -81,6 +81,9 @@ async def test_start_in_another_working_directory(
             await node.aclose()
             node = await start("n1", "first")
         else:
+            if then == "restarted":
+                await node.aclose()
+                node = await start("n1", "second", by_join=joins)
             await trio.sleep(10)
         await node.propose(b"accepted")
         assert node.machine.commands == [b"accepted"]

@@ -92,6 +92,21 @@ def remove(configuration: Configuration, member: ServerId) -> Configuration:
     )
 
 
+def demote(configuration: Configuration, member: ServerId) -> Configuration:
+    """Make a member a learner that stays one.  Unchanged if it is that already."""
+    without = remove(configuration, member)
+    learners = (*without.learners, member)
+    return attrs.evolve(
+        without, learners=learners, incarnations=configuration.incarnations, addresses=configuration.addresses
+    )
+
+
+def set_spare(configuration: Configuration, learner: ServerId, *, is_spare: bool) -> Configuration:
+    """Say whether a learner may fill a vacancy among the voters."""
+    others = _without(configuration.spares, learner)
+    return _checked_size(attrs.evolve(configuration, spares=(*others, learner) if is_spare else others))
+
+
 def replace(
     configuration: Configuration, old: ServerId, new: ServerId, incarnation: Incarnation, address: str
 ) -> Configuration:
@@ -116,7 +131,7 @@ def replace(
     voters = planned - {old} | {new}
     if old in configuration.voters:
         return plan_voters(admitted, voters)
-    without = remove(admitted, old)
+    without = set_spare(remove(admitted, old), new, is_spare=old in configuration.spares)
     return plan_voters(without, voters) if old in configuration.planned_voters else without
 
 
@@ -149,8 +164,14 @@ def readmit(configuration: Configuration, member: ServerId, incarnation: Incarna
 def move(configuration: Configuration, member: ServerId, address: str) -> Configuration:
     """A member has another address.  If that was the address of another member, that one has moved, too."""
     check_address(member, address)
-    others = {other: used for other, used in configuration.addresses.items() if used != address}
+    others = vacate(configuration, member, address).addresses
     return _checked_size(attrs.evolve(configuration, addresses={**others, member: address}))
+
+
+def vacate(configuration: Configuration, server: ServerId, address: str) -> Configuration:
+    """This server is at the address now, so no other member is."""
+    kept = {member: used for member, used in configuration.addresses.items() if used != address or member == server}
+    return attrs.evolve(configuration, addresses=kept)
 
 
 # ---------------------------------------------------------------------------------------------- steps
@@ -181,6 +202,25 @@ def next_step(configuration: Configuration, caught_up: Container[ServerId]) -> C
             planned_voters=() if ready == planned else configuration.planned_voters,
         )
     )
+
+
+def has_vacancy(configuration: Configuration, wanted: int) -> bool:
+    """Will there be fewer voters than ``wanted`` when the planned change is complete?"""
+    return len(_planned(configuration)) < wanted
+
+
+def refill(configuration: Configuration, caught_up: Container[ServerId], wanted: int) -> Configuration | None:
+    """The step that promotes a spare.  None if there is no vacancy, or no spare that has caught up."""
+    ready = [spare for spare in configuration.spares if spare in caught_up]
+    if not ready or not has_vacancy(configuration, wanted):
+        return None
+    return next_step(plan_voters(configuration, _planned(configuration) | {ready[0]}), caught_up)
+
+
+def first_to_decide(before: Configuration, after: Configuration) -> Configuration:
+    """The configuration whose quorum a change needs at once: its own, or that of a step that waits for no learner."""
+    is_only_plan = after.voter_sets == before.voter_sets and after.planned_voters != before.planned_voters
+    return (next_step(after, caught_up=()) or after) if is_only_plan else after
 
 
 def outcome(configuration: Configuration) -> Configuration:
@@ -221,7 +261,7 @@ def require_own_address(configuration: Configuration, member: ServerId, address:
     """Raise MembershipRefused if this is no address, or that of another member."""
     check_address(member, address)
     for other, used in configuration.addresses.items():
-        if used == address and other != member:
+        if used == address != configuration.addresses.get(member):
             raise MembershipRefused(f"{address} is the address of {other}. Give {member} an address of its own")
 
 

@@ -61,6 +61,10 @@ class ReadRounds:
         if round_number > self._acknowledged.get(server, 0):
             self._acknowledged[server] = round_number
 
+    def has_acknowledged(self, server: ServerId, round_number: int) -> bool:
+        """True if the server acknowledged this round, or a later one."""
+        return self._acknowledged.get(server, 0) >= round_number
+
     def forget(self, server: ServerId) -> None:
         """The server left the cluster, or lost its data directory.  What it acknowledged says nothing about another."""
         self._acknowledged.pop(server, None)

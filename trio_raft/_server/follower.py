@@ -125,6 +125,8 @@ class Follower:
     """Seconds on the leader's clock."""
     ready: bool = True
     """Did its last heartbeat reply say that it may vote and acknowledge?"""
+    asks_to_return_since: float = NEVER
+    """Since when a server with its id and another data directory asks for its place; seconds on the leader's clock."""
     process: str = ""
     """Boot id of the process that answers the heartbeats; empty while there is no connection for them."""
     pipeline_boot_id: str = ""
@@ -175,7 +177,7 @@ class Follower:
         It catches up in rounds.  A round ends when it has all entries that the log had when the round began.  If that
         took less than ``within`` seconds, it would not delay commits for longer as a voter.  Ask this now and then.
         """
-        if self.progress.match_index < self.round_end or self.progress.last_contact < now - within:
+        if not self.ready or self.progress.match_index < self.round_end or self.progress.last_contact < now - within:
             return False
         took, self.round_end, self.round_began = now - self.round_began, last_index, now
         return took <= within

@@ -29,6 +29,7 @@ import trio
 from trio_raft._entry import EntryKind
 from trio_raft._environment import sleep_until_due
 from trio_raft._errors import (
+    MembershipRefused,
     NoLeader,
     NotLeader,
     OutcomeUnknown,
@@ -39,9 +40,17 @@ from trio_raft._errors import (
     leaves,
 )
 from trio_raft._events import BadInput
-from trio_raft._messages import CommandsReply, ForwardedCallReply, ForwardedCommands, LogIndex, Purpose, ServerId
+from trio_raft._messages import (
+    CommandsReply,
+    Feature,
+    ForwardedCallReply,
+    ForwardedCommands,
+    LogIndex,
+    Purpose,
+    ServerId,
+)
 from trio_raft._rules.state import Role
-from trio_raft._server.leader_calls import LeaderCall, Result, TransferLeadership
+from trio_raft._server.leader_calls import AddMember, LeaderCall, ReadIndex, Result, TransferLeadership, in_doubt
 from trio_raft._server.leader_link import ForwardedTicket, LeaderLink
 from trio_raft._server.leader_service import carry_out
 from trio_raft._server.linearizable_reads import confirm_applied, confirm_leadership, confirm_read_index
@@ -146,19 +155,39 @@ async def ask_leader(server: Server, call: LeaderCall) -> Result:
     """Let the leader carry out a call, whichever server that is, and return its result.
 
     Raises the errors of ``find_leader``, and those of the call.  If the leadership ends first, the next leader gets the
-    call, too.
+    call, too, and no error of a change says any more that nothing happened (M7).
     """
     asked: ServerId | None = None
+    may_be_appended = False
 
     async def ask(link: LeaderLink | None) -> Result:
-        nonlocal asked
+        nonlocal asked, may_be_appended
         leader = server.state.leader
         if isinstance(call, TransferLeadership) and asked not in (None, leader):
             return leader  # Another server leads, and that was the aim.
         asked = leader
-        return await carry_out(server, call) if link is None else await link.ask(call)
+        try:
+            if link is None:
+                return await carry_out(server, call)
+            _require_leader_knows(server, link.leader, call)
+            return await link.ask(call)
+        except NotLeader:
+            may_be_appended = not isinstance(call, ReadIndex | TransferLeadership)
+            raise
 
-    return await _until_answered(server, ask)
+    try:
+        return await _until_answered(server, ask)
+    except (NoLeader, NotLeader, MembershipRefused) as error:
+        if may_be_appended:
+            raise in_doubt(error) from None
+        raise
+
+
+def _require_leader_knows(server: Server, leader: ServerId, call: LeaderCall) -> None:
+    """A leader of an earlier version would report a demotion as done, and do nothing."""
+    demotes = isinstance(call, AddMember) and not call.voter and call.member in server.state.configuration.voters
+    if demotes and server.features.lacking(Feature.EXACT_VALUES, [leader]):
+        raise MembershipRefused(f"{leader} leads, and its version of trio_raft cannot demote a voter. Upgrade it first")
 
 
 async def find_read_index(server: Server) -> LogIndex:

@@ -20,7 +20,9 @@ from trio_raft._errors import (
     LeadershipLost,
     MembershipRefused,
     NoLeader,
+    NotLeader,
     OutcomeUnknown,
+    RaftError,
     Rejected,
     SessionExpired,
     StateMachineError,
@@ -118,6 +120,31 @@ _ERRORS: Mapping[str, type[Exception]] = {
     # Clients get some more.  A member finds these out by itself.
     for error in (*TRANSFERABLE, OutcomeUnknown, LeadershipLost, StateMachineError, TypeError)
 }
+
+
+class NoLeaderDuringChange(NoLeader, OutcomeUnknown):
+    """A leader got a change of the members, and then no leader was found.  The change may still happen."""
+
+
+class NotLeaderDuringChange(NotLeader, OutcomeUnknown):
+    """The leadership ended during a change of the members.  The change may still happen."""
+
+
+class RefusedDuringChange(MembershipRefused, OutcomeUnknown):
+    """A leader refuses a change of the members that an earlier one may have begun."""
+
+
+def in_doubt(error: NoLeader | NotLeader | MembershipRefused) -> RaftError:
+    """The error for a change that a leader may have appended.  Handlers of the original error catch it, too."""
+    kind: type[RaftError]
+    if isinstance(error, NoLeader):
+        kind, reason = NoLeaderDuringChange, f"no leader after {error.waited:.2f} s: {error.why}"
+    elif isinstance(error, NotLeader):
+        kind, reason = NotLeaderDuringChange, str(error).removesuffix(".")
+    else:
+        kind, reason = RefusedDuringChange, error.reason
+    text = f"{reason}. A leader had the call before, so the change may still happen. Check members, or repeat the call."
+    return made_from(kind, [text], {**fields_of(error), "reason": reason})
 
 
 def encode_call(call: LeaderCall) -> bytes:

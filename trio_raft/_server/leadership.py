@@ -103,6 +103,8 @@ class Leadership:
     newest_request: EncodedRequest = attrs.field(factory=EncodedRequest)
     no_op_index: LogIndex = LogIndex(0)
     """Index of the no-op entry that opens the term.  Until it is committed, nothing is committed or read (R2, Q3)."""
+    step_index: LogIndex = LogIndex(0)
+    """Index of the last configuration that this leader appended without a caller."""
     reads: ReadRounds = attrs.field(factory=ReadRounds)
     tickets: dict[LogIndex, Ticket[Any]] = attrs.field(factory=dict[LogIndex, Ticket[Any]])
     """The proposals that are not applied yet, by log index."""

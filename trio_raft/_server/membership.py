@@ -3,7 +3,7 @@
 ``_rules/membership.py`` has the rules.  A call appends the first configuration of a change, and waits until the change
 is complete.  The task ``manage_members`` of the leader takes all further steps: it starts the replication to new
 members, promotes learners that have caught up, and tells the servers that left.  Whatever it has to know is in the
-configuration, so the next leader goes on where this one stopped (M5).
+configuration, so the next leader goes on where this one stopped (M5).  ``change_guard.py`` appends each step.
 
 A server that is removed gets no more entries from the moment its removal is appended, so its log cannot be longer than
 those of the others while the removal is not committed.  Afterwards the leader sends it the rest, under a deadline that
@@ -13,7 +13,8 @@ House rule: waiting for a change delays no other call, and a change that is canc
 """
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
+from functools import partial
 
 import attrs
 import trio
@@ -24,6 +25,7 @@ from trio_raft._errors import (
     ConfigurationError,
     HandshakeRefused,
     MembershipRefused,
+    NotLeader,
     ProtocolError,
     Removed,
     StorageFull,
@@ -31,6 +33,7 @@ from trio_raft._errors import (
 from trio_raft._events import CatchingUp, MemberAwaited
 from trio_raft._messages import Incarnation, LogIndex, Purpose, ServerId
 from trio_raft._rules import membership
+from trio_raft._server.change_guard import Plan, append_change, require_reads_log
 from trio_raft._server.leadership import Leadership
 from trio_raft._server.peers import Backoff
 from trio_raft._server.replication import replicate_to
@@ -64,6 +67,7 @@ async def manage_members(server: Server, leadership: Leadership, nursery: trio.N
     reported, inherited = dict[Incarnation, int](), state.configuration
     # An earlier leader may have removed members, itself perhaps, without telling them all.
     committed = (state.earlier_configurations or [server.committed_configuration])[0]
+    nursery.start_soon(_take_steps, server, leadership, name="membership steps")
     while server.leadership is leadership:
         start_followers(server, leadership, nursery)
         if server.committed_configuration is not committed:
@@ -73,10 +77,10 @@ async def manage_members(server: Server, leadership: Leadership, nursery: trio.N
         is_catching_up = False
         if state.configuration is committed:
             is_catching_up = _report_progress(server, leadership, reported, inherited)
-            _take_next_step(server, leadership)
-        # How far a learner is, and whether this leader may change anything yet (M1), wakes nobody.
-        is_unfinished = is_catching_up or state.configuration.is_joint or state.configuration.planned_voters
-        with clock.move_on_after(interval if is_unfinished else math.inf):
+            if server.node_id in committed.learners:
+                server.hand_over("it is a learner now")
+        # How far a learner is wakes nobody.
+        with clock.move_on_after(interval if is_catching_up else math.inf):
             await server.membership_lot.park()
 
 
@@ -85,7 +89,7 @@ def _report_progress(
 ) -> bool:
     """Publish how far the new learners are.  Returns True if one of them has not reached 100 % yet."""
     configuration, is_catching_up = server.state.configuration, False
-    for member in configuration.learners:
+    for member in sorted({*configuration.learners} - {server.node_id}):
         follower = leadership.followers[member]
         if inherited.names(member, follower.incarnation) and member not in configuration.planned_voters:
             continue  # Otherwise each new leader would report all learners.
@@ -99,21 +103,63 @@ def _report_progress(
     return is_catching_up
 
 
-def _take_next_step(server: Server, leadership: Leadership) -> None:
-    configuration, log, now = server.state.configuration, server.state.log, server.environment.clock.now()
-    caught_up: set[ServerId] = set()
-    for member in sorted({*configuration.planned_voters} & {*configuration.learners}):
-        follower = leadership.followers[member]
-        if follower.has_caught_up(log.last_index, now, within=server.config.timeouts.election_timeout):
-            caught_up.add(member)
-    following = membership.next_step(configuration, caught_up)
-    if following is not None:
+async def _take_steps(server: Server, leadership: Leadership) -> None:
+    """Lead the configuration to the voters that were asked for, and say what that waits for."""
+    state, clock, timeouts = server.state, server.environment.clock, server.config.timeouts
+    wanted = server.config.automatic_voters if server.config.admission == "automatic" else 0
+    reported: dict[ServerId, str] = {}
+
+    def step(seen: Configuration, caught_up: Container[ServerId], current: Configuration) -> Configuration:
+        if current.index != seen.index:
+            return current
+        return membership.next_step(current, caught_up) or membership.refill(current, caught_up, wanted) or current
+
+    while server.leadership is leadership:
+        configuration, refusal = state.configuration, ""
+        spares = configuration.spares if membership.has_vacancy(configuration, wanted) else ()
+        is_unfinished = configuration.is_joint or configuration.planned_voters or spares
+        if not is_unfinished or configuration is not server.committed_configuration:
+            reported = {}
+            await server.membership_lot.park()
+            continue
+        learners = {*configuration.planned_voters, *spares} & {*configuration.learners}
+        caught_up = [
+            member
+            for member, follower in leadership.followers.items()
+            if member in learners
+            and follower.has_caught_up(state.log.last_index, clock.now(), within=timeouts.election_timeout)
+        ]
         try:
-            _require_majority(server, leadership, following)
-            server.append_configuration(leadership, following)
-        except (ConfigurationChangeInProgress, MembershipRefused, StorageFull):
-            return  # The next look is soon.
-        server.apply_now()
+            leadership.step_index = await append_change(server, leadership, partial(step, configuration, caught_up))
+        except MembershipRefused as error:
+            refusal = error.reason
+        except (ConfigurationChangeInProgress, NotLeader, StorageFull):
+            pass  # The next look is soon.
+        if server.leadership is leadership and state.configuration is configuration:
+            awaited = _awaited(server, leadership, learners, refusal)
+            for member, problem in sorted(awaited.items() - reported.items()):
+                event = MemberAwaited(member, server.addresses.of(member) or "", problem)
+                server.events.publish_problem(event, host=member)
+            reported = awaited
+            with clock.move_on_after(timeouts.heartbeat_interval):
+                await server.membership_lot.park()
+
+
+def _awaited(server: Server, leadership: Leadership, learners: set[ServerId], refusal: str) -> dict[ServerId, str]:
+    """The members for which the next step waits, each with the reason."""
+    timeouts, now = server.config.timeouts, server.environment.clock.now()
+    found: dict[ServerId, str] = {}
+    for member, follower in leadership.followers.items():
+        if member not in learners:
+            if refusal and not learners and follower.progress.match_index < server.state.commit_index:
+                found[member] = refusal
+        elif now - follower.progress.last_contact > timeouts.election_timeout:
+            found[member] = "it does not answer. Start it, or give up the change with remove_member"
+        elif refusal:
+            found[member] = refusal
+        elif now - follower.behind_since > timeouts.replication_stall_timeout:
+            found[member] = "it has not caught up with the log yet. If this lasts, check its disk and its network"
+    return found
 
 
 async def _tell_removed(server: Server, leadership: Leadership, member: ServerId, last: Configuration) -> None:
@@ -148,12 +194,21 @@ async def end_if_removed(server: Server) -> None:
 async def add_member(server: Server, member: ServerId, address: str, *, voter: bool, expected: LogIndex | None) -> None:
     """See ``Node.add_member``."""
     incarnation = await _meet(server, member, address)
-    await _change(
-        server,
-        lambda configuration: membership.admit(configuration, member, incarnation, address, voter=voter),
-        is_complete=lambda configuration: member in (configuration.voters if voter else configuration.members),
-        expected=expected,
-    )
+
+    def plan(configuration: Configuration) -> Configuration:
+        configuration = _make_way(configuration, member, address)
+        admitted = membership.admit(configuration, member, incarnation, address, voter=voter)
+        return admitted if voter else membership.demote(admitted, member)
+
+    def is_complete(configuration: Configuration) -> bool:
+        if voter:
+            return member in configuration.voters
+        return member in configuration.learners and member not in configuration.planned_voters + configuration.spares
+
+    await _change(server, plan, is_complete=is_complete, expected=expected)
+    # A leader that is a learner now hands over, and would refuse the caller's next change.
+    while server.leadership is not None and server.node_id in server.committed_configuration.learners:
+        await server.change_lot.park()
 
 
 async def remove_member(server: Server, member: ServerId, *, expected: LogIndex | None) -> None:
@@ -180,7 +235,7 @@ async def replace_member(
 
     await _change(
         server,
-        lambda configuration: membership.replace(configuration, old, new, incarnation, address),
+        lambda current: membership.replace(_make_way(current, new, address), old, new, incarnation, address),
         is_complete=is_complete,
         expected=expected,
     )
@@ -195,6 +250,7 @@ async def change_members(server: Server, voters: Mapping[ServerId, str], *, expe
     def plan(configuration: Configuration) -> Configuration:
         for member, address in voters.items():
             if member not in configuration.members:
+                configuration = _make_way(configuration, member, address)
                 configuration = membership.admit(configuration, member, incarnations[member], address, voter=False)
         return membership.plan_voters(configuration, voters)
 
@@ -205,11 +261,16 @@ async def change_members(server: Server, voters: Mapping[ServerId, str], *, expe
     await _change(server, plan, is_complete=is_complete, expected=expected)
 
 
+def _make_way(configuration: Configuration, member: ServerId, address: str) -> Configuration:
+    """A new server has proved in ``_meet`` that the address is its own now, whichever member had it before."""
+    return configuration if member in configuration.members else membership.vacate(configuration, member, address)
+
+
 async def _meet(server: Server, member: ServerId, address: str) -> Incarnation:
     """The incarnation of the server at this address.  Waits until it answers.
 
-    Raises MembershipRefused if something else answers, or a server of another cluster, and if the address is that of
-    another member; ConfigurationError if this server must not connect to the address.
+    Raises MembershipRefused if something else answers, a server of another cluster, or one that is too old;
+    ConfigurationError if this server must not connect to the address.
     """
     membership.check_address(member, address)
     backoff, reported = Backoff(server.config.timeouts), ""
@@ -241,19 +302,20 @@ async def _meet(server: Server, member: ServerId, address: str) -> Incarnation:
             if isinstance(error.__cause__, ConfigurationError):
                 # This server must not connect to this address.  Trying again would not help.
                 raise error.__cause__ from None
-            membership.require_own_address(server.configuration_with_addresses, member, address)
             if error.reason != reported:
                 reported = error.reason
                 server.events.publish_problem(MemberAwaited(member, address, error.reason), host=member)
         else:
             await channel.drop()
+            require_reads_log(server, member, channel.peer_features)
+            server.features.note(member, channel.peer_features)
             return channel.peer_incarnation
         await clock.sleep(backoff.next_pause())
 
 
 async def _change(
     server: Server,
-    plan: Callable[[Configuration], Configuration],
+    plan: Plan,
     *,
     is_complete: Callable[[Configuration], bool],
     expected: LogIndex | None,
@@ -263,25 +325,26 @@ async def _change(
     Raises NotLeader if the leadership ends first: the change may still happen.  Raises ConfigurationChangeInProgress if
     another change takes this one back before it is complete.
     """
-    state = server.state
-    while state.commit_index < (leadership := _require_leadership(server)).no_op_index:
-        # A new leader commits an entry of its own first (M1).
-        await server.change_lot.park()
-    configuration = server.configuration_with_addresses
-    # If a leadership ends, the next leader gets the same call.  By then the change may be half done, or complete.
-    is_half_done = configuration.is_joint and is_complete(membership.outcome(configuration))
-    changed = configuration if is_half_done else plan(configuration)
-    if changed != configuration:
-        if expected is not None and expected != configuration.index:
+
+    def plan_rest(configuration: Configuration) -> Configuration:
+        # If a leadership ends, the next leader gets the same call.  By then the change may be half done, or complete.
+        is_half_done = configuration.is_joint and is_complete(membership.outcome(configuration))
+        changed = configuration if is_half_done else plan(configuration)
+        if changed != configuration and expected not in (None, configuration.index):
             raise ConfigurationChangeInProgress(
                 f"you expected the configuration of entry {expected}, but that of entry {configuration.index} is in "
                 f"force"
             )
-        _require_majority(server, leadership, changed)
-        server.append_configuration(leadership, changed)
-        server.apply_now()
-    while not is_complete(server.committed_configuration):
-        if not is_complete(membership.outcome(state.configuration)):
+        return changed
+
+    try:
+        await append_change(server, _require_leadership(server), plan_rest)
+    except NotLeader:
+        server.check_open()
+        raise
+    while not is_complete(committed := server.committed_configuration):
+        # Until the other change is committed, the next leader may still finish this one.
+        if server.state.configuration is committed and not is_complete(membership.outcome(committed)):
             raise ConfigurationChangeInProgress("another change has taken this one back")
         await server.change_lot.park()
         _require_leadership(server)
@@ -290,28 +353,6 @@ async def _change(
 def _require_leadership(server: Server) -> Leadership:
     server.check_open()
     return server.require_leadership()
-
-
-def _require_majority(server: Server, leadership: Leadership, configuration: Configuration) -> None:
-    """Refuse a change of the voters unless a majority of the new ones answers.
-
-    Otherwise it could never be committed, nor taken back: this server's log would be longer than the others', so they
-    could not elect another leader.  Raises MembershipRefused; and ConfigurationChangeInProgress if this leader is so
-    new that it has not heard them yet.
-    """
-    if configuration.voter_sets == server.state.configuration.voter_sets:
-        return
-    heard_since = server.environment.clock.now() - server.config.timeouts.election_timeout
-    followers = leadership.followers.values()
-    silent = {follower.id for follower in followers if follower.progress.last_contact < heard_since}
-    unheard = {each.id for each in followers if each.round_trip is None and not each.progress.match_index}
-    if not configuration.is_quorum(set(configuration.members) - silent):
-        raise MembershipRefused(
-            f"of the voters {', '.join(configuration.voters)}, {', '.join(sorted(silent))} would be needed, but do not "
-            f"answer. Start them, or remove them first"
-        )
-    if not configuration.is_quorum(set(configuration.members) - silent - unheard):
-        raise ConfigurationChangeInProgress("this leader has just been elected, and has not heard a majority yet")
 
 
 @attrs.frozen

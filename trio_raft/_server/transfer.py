@@ -229,8 +229,8 @@ async def _hand_over_to(
         server.adopt_term(reply.term, successor.id)
     elif not reply.accepted:
         transfer.problem = f"{successor.id} does not take over: {reply.reason}"
-    elif not server.state.is_member:
-        # The successor asks only members for their votes, so its election would not end this leadership.
+    elif not server.state.configuration.is_voter(server.node_id):
+        # The successor asks only voters for their votes, so its election would not end this leadership.
         server.step_down(f"{successor.id} takes over")
     else:
         transfer.problem = f"{successor.id} campaigns, but has not won yet"

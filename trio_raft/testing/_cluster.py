@@ -127,7 +127,7 @@ class Cluster(Generic[MachineT_co]):
             cluster_id=member.cluster_id,
             members={} if member.joins else {each: f"{each}:1" for each in self._founders},
             join=[f"{each}:1" for each in self.ids if each != node_id] if member.joins else [],
-            address=f"{node_id}:1",
+            address=member.address or f"{node_id}:1",
             data_directory=DIRECTORY,
             timeouts=self.settings.timeouts,
             limits=self.settings.limits,
@@ -148,14 +148,16 @@ class Cluster(Generic[MachineT_co]):
         for program in self._programs:
             self._nursery.start_soon(self._run_beside, member, program)
 
-    async def start_new(self) -> str:
+    async def start_new(self, *, address: str = "") -> str:
         """Start one more server, with an empty disk, and return its id.  It asks to join the cluster.
 
-        It is no member before the leader has added it: ``await leader.add_member(new, f"{new}:1")``.
+        It is no member before the leader has added it: ``await leader.add_member(new, f"{new}:1")``.  It listens at
+        ``address`` instead, if that is given: for example at that of a member that is down.
         """
         node_id = f"n{len(self.ids) + 1}"
         self.ids += (node_id,)
         self.members[node_id] = Member(node_id, self.settings, rate=_draw_rate(self.settings, node_id), joins=True)
+        self.members[node_id].address = address
         await self.start(node_id)
         return node_id
 

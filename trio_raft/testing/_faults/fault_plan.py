@@ -68,6 +68,9 @@ FAULTS: Final = (
     "replace member",
     "change members",
     "abandoned change",
+    "removal after crash",
+    "reused address",
+    "demote voter",
 )
 """Every kind of fault, with its name on the command line."""
 

@@ -24,6 +24,7 @@ from trio_raft._errors import (
 )
 from trio_raft._node import Node
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
+from trio_raft.testing._world.errors import InvariantViolation
 
 MOST_SERVERS = 7
 """How many servers may run at the same time, at most."""
@@ -116,15 +117,92 @@ async def change_members(nemesis: Nemesis) -> None:
 
 
 async def abandoned_change(nemesis: Nemesis) -> None:
-    """A leader that is cut off appends a change, which the next leader removes from its log."""
+    """A leader is cut off as it appends a change, which the next leader removes from its log."""
     leader = nemesis.leader()
     if leader not in nemesis.free() or len(nemesis.cluster.configuration.voters) < 3:
         return
     with nemesis.reserve(leader):
         nemesis.record("abandoned change", leader)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(nemesis.cut_links, nemesis.links_of(leader), nemesis.draw_duration())
             nursery.start_soon(remove_member, nemesis)
+            if (server := nemesis.server(leader)) is not None:
+                with nemesis.cluster.clock.move_on_after(CHANGE_SECONDS[0]):
+                    await server.membership_lot.park()
+            await nemesis.cut_links(nemesis.links_of(leader), nemesis.draw_duration())
+
+
+async def demote_voter(nemesis: Nemesis) -> None:
+    """A voter becomes a learner: often the leader."""
+    victim, voters = nemesis.choose_member(), nemesis.cluster.configuration.voters
+    if victim is None or victim not in voters or len(voters) < 3:
+        return
+
+    async def demote(node: Node[Any], configuration: Configuration) -> None:
+        if _keeps_majority(nemesis, [voter for voter in configuration.voters if voter != victim]):
+            await node.add_member(victim, f"{victim}:1", voter=False, expected_index=configuration.index)
+
+    nemesis.record("demote voter", victim)
+    await _change(nemesis, f"demote {victim}", demote)
+
+
+async def removal_after_crash(nemesis: Nemesis) -> None:
+    """As many followers crash as the cluster can spare, and at once a healthy voter is removed."""
+    cluster, leader = nemesis.cluster, nemesis.leader()
+    server = nemesis.server(leader) if leader is not None else None
+    if server is None:
+        return
+    before = server.state.configuration
+    followers = [voter for voter in before.voters if voter != leader and voter in nemesis.free()]
+    down = nemesis.sample(followers, (len(before.voters) - 1) // 2)
+    if not down:
+        return
+    healthy = nemesis.random.choice([voter for voter in before.voters if voter not in down])
+
+    async def remove(node: Node[Any], configuration: Configuration) -> None:
+        if _keeps_majority(nemesis, [voter for voter in configuration.voters if voter != healthy]):
+            await node.remove_member(healthy, expected_index=configuration.index)
+
+    with nemesis.reserve(*down):
+        nemesis.record("removal after crash", f"{healthy}, after {', '.join(down)}")
+        await nemesis.random.choice((cluster.crash, cluster.kill))(*down)
+        # Another change may be waiting for answers that were sent before the crash.
+        is_only_change = server.leadership is not None and not server.leadership.read_lot
+        await _change(nemesis, f"remove {healthy}", remove)
+        after = server.state.configuration
+        is_removed = {*after.voters} == {*before.voters} - {healthy}
+        if is_only_change and is_removed and not after.is_quorum({*after.members} - {*down}):
+            problem = f"{leader} appended {after}, although {', '.join(down)} had crashed before the request"
+            raise InvariantViolation(cluster.seed, problem, check="A change never costs the quorum (M7)")
+        await cluster.start(*down)
+
+
+async def reused_address(nemesis: Nemesis) -> None:
+    """A voter crashes, and its successor gets its address.  In the end the successor moves, and the old one starts."""
+    cluster, old = nemesis.cluster, nemesis.choose_member()
+    if old is None or old not in cluster.configuration.voters or len(_running(nemesis)) >= MOST_SERVERS:
+        return
+    address = f"{old}:1"
+
+    async def replace(node: Node[Any], configuration: Configuration) -> None:
+        try:
+            if _keeps_majority(nemesis, [new, *(voter for voter in configuration.voters if voter != old)]):
+                await node.replace_member(old, new, address, expected_index=configuration.index)
+        except MembershipRefused as error:
+            if f"is the address of {old}" in error.reason:
+                raise InvariantViolation(cluster.seed, str(error), check="An address can be reused (M6)") from error
+            raise
+
+    with nemesis.reserve(old):
+        await cluster.crash(old)
+        new = f"n{len(cluster.ids) + 1}"
+        with nemesis.reserve(new):
+            nemesis.record("reused address", f"{new} replaces {old}")
+            await cluster.start_new(address=address)
+            await _change(nemesis, f"replace {old} by {new}", replace)
+            await nemesis.wait(nemesis.draw_duration())
+            await cluster.crash(new)
+            nemesis.member(new).address = ""
+            await cluster.start(old, new)
 
 
 # ------------------------------------------------------------------------------------ building blocks
@@ -199,4 +277,7 @@ MEMBERSHIP_FAULTS: dict[str, FaultFunction] = {
     "replace member": replace_member,
     "change members": change_members,
     "abandoned change": abandoned_change,
+    "removal after crash": removal_after_crash,
+    "reused address": reused_address,
+    "demote voter": demote_voter,
 }

@@ -120,9 +120,11 @@ async def wrong_certificate(nemesis: Nemesis) -> None:
     if len(nemesis.cluster.ids) < 3:
         return
     owner, claimed, victim = nemesis.sample(nemesis.cluster.ids, 3)
-    server = nemesis.server(claimed)
-    if server is None or nemesis.server(victim) is None:
+    server, target = nemesis.server(claimed), nemesis.server(victim)
+    if server is None or target is None:
         return
+    if nemesis.member(claimed).address or (claimed, f"{owner}:1") in list(target.addresses):
+        return  # The certificate of a host also proves a server that has taken over its address.
     nemesis.record("wrong certificate", f"that of {owner} in the place of {claimed}, shown to {victim}")
     host = f"thief of {owner}"
     nemesis.cluster.network.certificates[host] = owner

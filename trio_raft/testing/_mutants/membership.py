@@ -11,7 +11,7 @@ from trio_raft._entry import LogIndex
 from trio_raft._messages import Incarnation, RequestVote, ServerId
 from trio_raft._rules import append_entries, membership, request_vote
 from trio_raft._rules.state import State
-from trio_raft._server import admission
+from trio_raft._server import admission, change_guard
 from trio_raft._server import membership as membership_tasks
 from trio_raft._server.follower import Follower
 from trio_raft._server.leadership import Leadership
@@ -32,21 +32,15 @@ def _change_before_own_commit() -> Iterator[None]:
 
         return check_may_change
 
-    def do_not_wait(original: Any) -> Any:
-        async def change(server: Server, plan: Any, **options: Any) -> None:
-            leadership = server.require_leadership()
-            no_op_index, leadership.no_op_index = leadership.no_op_index, LogIndex(0)
+    def do_not_wait(_: Any) -> Any:
+        async def append_change(server: Server, leadership: Leadership, plan: change_guard.Plan) -> LogIndex:
+            configuration = server.configuration_with_addresses
+            changed = plan(configuration)
+            return LogIndex(0) if changed == configuration else server.append_configuration(leadership, changed)
 
-            def plan_at_once(configuration: Configuration) -> Configuration:
-                leadership.no_op_index = no_op_index
-                changed: Configuration = plan(configuration)
-                return changed
+        return append_change
 
-            await original(server, plan_at_once, **options)
-
-        return change
-
-    with patched(membership, "check_may_change", check_later), patched(membership_tasks, "_change", do_not_wait):
+    with patched(membership, "check_may_change", check_later), patched(membership_tasks, "append_change", do_not_wait):
         yield
 
 
@@ -182,7 +176,37 @@ def _never_tell() -> Iterator[None]:
         yield
 
 
+def _trust_recent_answers(original: Any) -> Any:
+    async def confirm_quorum(server: Server, leadership: Leadership, configuration: Configuration) -> None:
+        since = server.environment.clock.now() - server.config.timeouts.election_timeout
+        heard = [each.id for each in leadership.followers.values() if each.progress.last_contact >= since]
+        if not configuration.is_quorum([server.node_id, *heard]):
+            await original(server, leadership, configuration)
+
+    return confirm_quorum
+
+
+def _keep_address(configuration: Configuration, _server: ServerId, _address: str) -> Configuration:
+    return configuration
+
+
 MEMBERSHIP = (
+    mutant(
+        "recent-answer-suffices",
+        "M7",
+        "a leader changes the voters if the new majority has answered within the last election timeout",
+        change_guard,
+        "_confirm_quorum",
+        _trust_recent_answers,
+    ),
+    mutant(
+        "address-stays-taken",
+        "M6",
+        "a leader refuses a new server at the address of a member that is gone",
+        membership,
+        "vacate",
+        replace_with(_keep_address),
+    ),
     Mutant(
         "change-before-own-commit",
         "M1",

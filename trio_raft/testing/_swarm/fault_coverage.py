@@ -35,6 +35,8 @@ LEAST_SIZE: Mapping[str, int] = {
     "false claim": 2,
     "remove member": 2,
     "abandoned change": 3,
+    "removal after crash": 3,
+    "demote voter": 3,
     **dict.fromkeys(DISK_LOSSES, 3),
 }
 """How many members a cluster needs for each kind of fault; default: 1."""

@@ -52,6 +52,8 @@ FOCUSED: Mapping[str, Overrides] = {
     "joint-quorum-of-one-set": _only("change members", "isolate leader"),
     "joint-left-before-commit": _only("change members"),
     "progress-of-the-old-directory": _only("wiped disk", "isolate leader", "replace member"),
+    "recent-answer-suffices": _only("removal after crash"),
+    "address-stays-taken": _only("reused address"),
     "readmitted-at-once": _only("wiped disk"),
     "removal-never-told": _only("remove member"),
     "wiped-member-votes": _only("wiped disk", "isolate leader", "kill"),

@@ -36,6 +36,9 @@ MEMBERSHIP: Final = (
 )
 """Changes of the members, in ``MEMBERSHIP_SHARE`` of the runs.  The plans of all other seeds stay the same."""
 
+LATER_CHANGES: Final = ("removal after crash", "reused address", "demote voter")
+"""More changes for these runs.  They are drawn last, so that the others stay the same."""
+
 MEMBERSHIP_SHARE = 0.4
 
 LOCKS_SHARE = 0.5
@@ -185,7 +188,7 @@ def _draw_freely(seed: int) -> Plan:
     draws = {**dict.fromkeys(LATER, later), **{fault: divide(seed, "fault", fault) for fault in NEWEST}}
     size = random.choices((1, 3, 4, 5, 7), weights=(1, 10, 2, 4, 1))[0]
     calm = random.random() < 0.05
-    others = [fault for fault in FAULTS if fault not in MEMBERSHIP + IN_TURNS]
+    others = [fault for fault in FAULTS if fault not in MEMBERSHIP + LATER_CHANGES + IN_TURNS]
     faults = () if calm else tuple(fault for fault in others if draws.get(fault, random).random() < 0.5)
     alone = (later.choice(UNDISTURBED),) if faults and size > 1 and later.random() < UNDISTURBED_SHARE else ()
     damaged_disks = max(random.randrange((size - 1) // 2 + 1), int(alone == ("restored disk",)))
@@ -242,7 +245,9 @@ def _draw_lifetime(seed: int) -> int:
 
 def _draw_changes(seed: int) -> tuple[str, ...]:
     random = divide(seed, "membership")
-    return tuple(change for change in MEMBERSHIP if random.random() < 0.6) if random.random() < MEMBERSHIP_SHARE else ()
+    if random.random() >= MEMBERSHIP_SHARE:
+        return ()
+    return tuple(change for change in MEMBERSHIP + LATER_CHANGES if random.random() < 0.6)
 
 
 def _plan_for_measuring(seed: int, *, idle: bool) -> Plan:
@@ -258,7 +263,7 @@ def _plan_for_measuring(seed: int, *, idle: bool) -> Plan:
             heals=False,
         ),
         workload=Workload(clients=0 if idle else 5, pause=0.25, read_share=0.0),
-        faults=() if idle else tuple(fault for fault in FAULTS if fault not in MEMBERSHIP + IN_TURNS),
+        faults=() if idle else tuple(fault for fault in FAULTS if fault not in MEMBERSHIP + LATER_CHANGES + IN_TURNS),
         fault_pause=1.5,
         most_faults=2,
         damaged_disks=1,

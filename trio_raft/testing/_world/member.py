@@ -98,6 +98,8 @@ class Member(Generic[MachineT]):
     """The most that ``date_ahead`` ever was."""
     joins: bool = False
     """Whether it is no member from the beginning, but asks to join the cluster."""
+    address: str = attrs.field(default="", kw_only=True)
+    """Where it listens from its next start on; empty: at its id, port 1."""
     paused: bool = False
     changed: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Wakes clients that wait for a paused member."""

@@ -9,7 +9,7 @@ from typing import Any
 import attrs
 import trio
 
-from trio_raft._messages import Message
+from trio_raft._messages import Hello, Message
 from trio_raft._transport.codec import Frame, FrameDecoder
 from trio_raft.abc import Transport
 
@@ -75,6 +75,9 @@ class _WatchedStream(trio.abc.Stream):
         self._decoder.feed(data)
         while (frame := self._decoder.next_frame()) is not None:
             if isinstance(frame, Frame):
+                if isinstance(frame.message, Hello):
+                    # An address may have passed to another server.
+                    self._receiver = frame.message.receiver or self._receiver
                 self._transport.watch(self._transport.node_id, self._receiver, frame.message)
 
     async def wait_send_all_might_not_block(self) -> None:

@@ -1,0 +1,199 @@
+"""A change keeps the quorum, suits the members' versions, and leads to the shape that was asked for."""
+
+import attrs
+import pytest
+import trio
+
+import trio_raft
+from tests.scenarios.test_membership import THREE, join, start_automatic, start_three, voters, wait_until
+from tests.support.cluster import running_cluster
+from trio_raft._environment import Worker
+from trio_raft._messages import Feature
+from trio_raft._storage.memory import MemoryLogStore
+from trio_raft._transport.handshake import Handshake
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+LAST_RELEASE = int(Feature.LOG_TIME | Feature.COMPACT_HEADERS)
+
+
+@pytest.fixture
+def versions(monkeypatch):
+    """Server → the features that it tells in its handshakes, as an earlier release would."""
+    told = {}
+
+    def telling(original):
+        def tell(handshake, *arguments, **options):
+            message = original(handshake, *arguments, **options)
+            return attrs.evolve(message, features=told.get(message.sender, message.features))
+
+        return tell
+
+    for name in ("hello", "answer"):
+        monkeypatch.setattr(Handshake, name, telling(getattr(Handshake, name)))
+    return told
+
+
+@pytest.mark.parametrize("fault", ["crash", "hung disk"])
+async def test_change_just_after_a_failure(fault):
+    """Every call that would make a failed voter indispensable is refused, and the others go on (M7)."""
+    async with running_cluster() as cluster:
+        leader = await cluster.converged()
+        healthy, failed = cluster.others(leader)
+        if fault == "crash":
+            await cluster.crash(failed)
+        else:
+            cluster.servers[failed].workers.stall(Worker.JOURNAL)
+        before = leader.last_applied
+        for change in (
+            lambda: leader.remove_member(healthy),
+            lambda: leader.add_member(healthy, f"{healthy}:1", voter=False),
+            lambda: leader.change_members({name: f"{name}:1" for name in (healthy, failed)}),
+        ):
+            with pytest.raises(trio_raft.MembershipRefused, match=f"{failed} would be needed"):
+                await change()
+        assert leader.last_applied == before + 1
+        await cluster.write(leader, b"goes on")
+        await leader.remove_member(failed)
+        await cluster.crash(failed)
+
+
+async def test_readmission_needs_a_fresh_answer():
+    """A voter that lost its disk keeps its place while the only other follower cannot store (M7)."""
+    async with running_cluster() as cluster:
+        leader = await cluster.converged()
+        wiped, hung = cluster.others(leader)
+        await cluster.crash(wiped)
+        await trio.sleep(2)
+        cluster.servers[hung].workers.stall(Worker.JOURNAL)
+        cluster.servers[wiped].store = MemoryLogStore()
+        await cluster.start(wiped)
+        await trio.sleep(3)
+        assert voters(leader) == THREE
+        cluster.servers[hung].workers.resume()
+        await wait_until(cluster, lambda: cluster.node(wiped).leader and voters(cluster.node(wiped)) == THREE)
+
+
+@pytest.mark.parametrize("caller", ["leader", "follower", "no forwarding"])
+async def test_error_of_a_change_that_may_commit(caller):
+    """The error says that the outcome is unknown, and handlers of NoLeader and NotLeader catch it (M7)."""
+    async with running_cluster(4, start=False, forwarding=caller != "no forwarding") as cluster:
+        leader = await start_three(cluster)
+        await join(cluster, "n4")
+        await leader.add_member("n4", "n4:1", voter=False)
+        await cluster.converged()
+        await cluster.crash(*(name for name in THREE if name != leader.node_id))
+        kind = trio_raft.NotLeader if caller == "no forwarding" else trio_raft.NoLeader
+        with pytest.raises(kind, match="may still happen") as caught:
+            await (cluster.node("n4") if caller == "follower" else leader).add_member("n4", "n4:1")
+        assert isinstance(caught.value, trio_raft.OutcomeUnknown)
+        assert "not appended" not in str(caught.value)
+        assert leader.members["n4"].role == "joining"
+
+
+@pytest.mark.parametrize("who", ["leader", "follower"])
+async def test_demote_and_promote(who):
+    """A demoted voter serves on as a learner, and can lead as soon as it is a voter again (M4)."""
+    async with running_cluster() as cluster:
+        leader = await cluster.converged()
+        name = leader.node_id if who == "leader" else cluster.others(leader)[0]
+        await leader.add_member(name, f"{name}:1", voter=False)
+        assert leader.members[name].role == "learner"
+        await cluster.write(cluster.node(name), b"a")
+        assert leader.leader != name
+        await leader.add_member(name, f"{name}:1")
+        assert await leader.transfer_leadership(name) == name
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_transfer_right_after_add_member(seed):
+    """A new voter can take over at once (M4)."""
+    async with running_cluster(4, start=False, seed=seed) as cluster:
+        leader = await start_three(cluster)
+        await join(cluster, "n4")
+        await leader.add_member("n4", "n4:1")
+        assert await leader.transfer_leadership("n4") == "n4"
+
+
+async def test_spares_fill_vacancies():
+    """Any leader promotes a learner that came by itself, but none that an operator asked for or demoted (M4)."""
+    async with running_cluster(5, start=False) as cluster:
+        node = await start_automatic(cluster)
+        await node.add_member("n4", "n4:1", voter=False)
+        await node.transfer_leadership("n2")
+        await node.add_member("n3", "n3:1", voter=False)
+        await wait_until(cluster, lambda: voters(node) == ["n1", "n2", "n5"])
+        await cluster.crash("n5")
+        await node.remove_member("n5")
+        await trio.sleep(3)
+        assert voters(node) == ["n1", "n2"]
+
+
+@pytest.mark.parametrize("how", ["replace", "add", "change", "automatic"])
+async def test_address_of_a_lost_member(how):
+    """A new server may have the address of a member that is gone (M6)."""
+    async with running_cluster(4, start=False) as cluster:
+        if how == "automatic":
+            manual = cluster.config
+            cluster.config = lambda *arguments: attrs.evolve(manual(*arguments), admission="automatic")
+        leader = await start_three(cluster)
+        lost, kept = (name for name in THREE if name != leader.node_id)
+        await cluster.crash(lost)
+        address = cluster.moved["n4"] = f"{lost}:1"
+        await join(cluster, "n4")
+        wanted = {name: cluster.address(name) for name in (leader.node_id, kept, "n4")}
+        for _ in range(2):
+            if how == "replace":
+                await leader.replace_member(lost, "n4", address)
+            elif how == "add":
+                await leader.add_member("n4", address)
+            elif how == "change":
+                await leader.change_members(wanted)
+        await wait_until(cluster, lambda: "n4" in leader.members)
+        await leader.remove_member(lost)
+        await wait_until(cluster, lambda: voters(leader) == sorted(wanted))
+        assert {name: member.address for name, member in leader.members.items()} == wanted
+
+
+async def test_wait_for_a_learner_is_reported():
+    """While a promotion waits, the leader says for whom, once (M4)."""
+    async with running_cluster(4, start=False) as cluster:
+        leader = await start_three(cluster)
+        await join(cluster, "n4")
+        await leader.add_member("n4", "n4:1", voter=False)
+        await cluster.crash("n4")
+        with trio.move_on_after(3):
+            await leader.add_member("n4", "n4:1")
+        [event] = cluster.seen(leader.node_id, trio_raft.MemberAwaited)
+        assert event.member == "n4"
+        assert "does not answer" in event.problem
+
+
+@pytest.mark.parametrize("features", [0, LAST_RELEASE])
+async def test_replacement_among_two_versions(versions, features):
+    """Members that ignore configurations prevent a replacement.  Those of the last release only a demotion (M8)."""
+    versions.update(dict.fromkeys(THREE, features))
+    async with running_cluster(4, start=False) as cluster:
+        leader = await start_three(cluster)
+        old = cluster.others(leader)[0]
+        await join(cluster, "n4")
+        with pytest.raises(trio_raft.MembershipRefused, match="too old"):
+            await leader.add_member(old, f"{old}:1", voter=False)
+        await cluster.crash(old)
+        if features:
+            await leader.replace_member(old, "n4", "n4:1")
+        else:
+            with pytest.raises(trio_raft.MembershipRefused, match="too old"):
+                await leader.replace_member(old, "n4", "n4:1")
+        assert ("n4" in leader.members) == bool(features)
+
+
+async def test_server_too_old_for_the_log(versions):
+    """A cluster that has finished its upgrade adds no server of the last release (M8)."""
+    versions["n4"] = LAST_RELEASE
+    async with running_cluster(4, start=False) as cluster:
+        leader = await start_three(cluster)
+        await trio.sleep(1)
+        await join(cluster, "n4")
+        with pytest.raises(trio_raft.MembershipRefused, match="Upgrade n4"):
+            await leader.add_member("n4", "n4:1")
