@@ -24,7 +24,6 @@ from trio_raft._errors import (
 )
 from trio_raft._node import Node
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
-from trio_raft.testing._world.errors import InvariantViolation
 
 MOST_SERVERS = 7
 """How many servers may run at the same time, at most."""
@@ -171,8 +170,12 @@ async def removal_after_crash(nemesis: Nemesis) -> None:
         after = server.state.configuration
         is_removed = {*after.voters} == {*before.voters} - {healthy}
         if is_only_change and is_removed and not after.is_quorum({*after.members} - {*down}):
-            problem = f"{leader} appended {after}, although {', '.join(down)} had crashed before the request"
-            raise InvariantViolation(cluster.seed, problem, check="A change never costs the quorum (M7)")
+            cluster.invariants.fail(
+                "A change never costs the quorum (M7)",
+                server.node_id,
+                expected=f"a refusal, because {', '.join(down)} had crashed before the request",
+                seen=f"{after}",
+            )
         await cluster.start(*down)
 
 
@@ -180,6 +183,8 @@ async def reused_address(nemesis: Nemesis) -> None:
     """A voter crashes, and its successor gets its address.  In the end the successor moves, and the old one starts."""
     cluster, old = nemesis.cluster, nemesis.choose_member()
     if old is None or old not in cluster.configuration.voters or len(_running(nemesis)) >= MOST_SERVERS:
+        return
+    if nemesis.leader() is None or not nemesis.is_majority({*nemesis.free()} - {old}):
         return
     address = f"{old}:1"
 
@@ -189,7 +194,8 @@ async def reused_address(nemesis: Nemesis) -> None:
                 await node.replace_member(old, new, address, expected_index=configuration.index)
         except MembershipRefused as error:
             if f"is the address of {old}" in error.reason:
-                raise InvariantViolation(cluster.seed, str(error), check="An address can be reused (M6)") from error
+                check = "An address can be reused (M6)"
+                cluster.invariants.fail(check, node.node_id, expected=f"{new} at {address}", seen=error.reason)
             raise
 
     with nemesis.reserve(old):

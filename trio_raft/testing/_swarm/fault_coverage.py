@@ -36,6 +36,7 @@ LEAST_SIZE: Mapping[str, int] = {
     "remove member": 2,
     "abandoned change": 3,
     "removal after crash": 3,
+    "reused address": 3,
     "demote voter": 3,
     **dict.fromkeys(DISK_LOSSES, 3),
 }
