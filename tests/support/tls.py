@@ -34,14 +34,18 @@ CERTIFICATES = Path(__file__).parent / "certificates"
 class Authority:
     """Issues certificates, and writes them into a directory."""
 
-    def __init__(self, directory: Path, name: str = "authority", *, signed_by: "Authority | None" = None) -> None:
+    def __init__(
+        self, directory: Path, name: str = "authority", *, signed_by: "Authority | None" = None, days: float = 3650
+    ) -> None:
         """``signed_by``: then this is an intermediate authority, and certificates have it behind them."""
         directory.mkdir(exist_ok=True)
         self.directory = directory
         self.name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         self.key = ec.generate_private_key(ec.SECP256R1())
         self.file = directory / f"{name}.pem"
-        self.file.write_bytes((signed_by or self)._signed(self.name, self.key, x509.BasicConstraints(True, None), []))
+        self.file.write_bytes(
+            (signed_by or self)._signed(self.name, self.key, x509.BasicConstraints(True, None), [], days=(-100, days))
+        )
         self.chain = self.file.read_bytes() if signed_by else b""
 
     def issue(

@@ -11,10 +11,11 @@ House rule: loading blocks, so it runs in a worker.  ``Credentials`` never chang
 
 import errno
 import hashlib
-import math
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 import attrs
@@ -24,6 +25,9 @@ from trio_raft._environment import Environment, Worker, date_of, unix_time
 from trio_raft._errors import ConfigurationError
 from trio_raft._event_hub import EventHub
 from trio_raft._events import CertificateExpires, CertificateNotLoaded, CertificateRenewed
+from trio_raft._settings.mistakes import shown_text
+from trio_raft._settings.paths import plain_pem
+from trio_raft._transport.chain import CURVE, WARNINGS, Validity, chain_of, shake_hands
 from trio_raft._transport.identity import certificate_names, why_not_proven
 from trio_raft._transport.reasons import reason
 
@@ -36,12 +40,6 @@ LARGEST_FILE = 1 << 20
 FILES = ("certificate", "key", "authority")
 """The settings in ``TLS`` that name files."""
 
-DAY = 86400
-
-WARNINGS = ((4, 20 * DAY), (10, 3 * DAY), (math.inf, 0))
-"""Warn when a quarter of a certificate's lifetime is left, or 20 days if that is less; again at a tenth or 3 days; and
-when it has expired.  Programs that renew certificates do it when a third is left, or 30 days: that needs no warning."""
-
 
 @attrs.frozen(eq=False)
 class Credentials:
@@ -53,24 +51,13 @@ class Credentials:
     """This server's own certificate, in the form of ``ssl.SSLSocket.getpeercert``."""
     files: tuple[str, ...]
     """From ``digest_files``."""
-
-    @property
-    def begins(self) -> float:
-        """Since when the certificate is valid, in seconds since 1970."""
-        return ssl.cert_time_to_seconds(self.certificate["notBefore"])
+    chain: tuple[Validity, ...]
+    """Of the certificate, and of the CAs above it."""
 
     @property
     def ends(self) -> float:
-        """Until when it is valid, in seconds since 1970.  It is of no use without its authority."""
-        issuer = self.certificate["issuer"]
-        authorities = [each for each in self.accepting.get_ca_certs() if each["subject"] == issuer]
-        newest = max((ssl.cert_time_to_seconds(str(each["notAfter"])) for each in authorities), default=math.inf)
-        return min(ssl.cert_time_to_seconds(self.certificate["notAfter"]), newest)
-
-    def warnings_due(self, now: float) -> int:
-        """How many of ``WARNINGS`` are due."""
-        lifetime, left = self.ends - self.begins, self.ends - now
-        return sum(left <= min(lifetime / part, seconds) for part, seconds in WARNINGS)
+        """Until when the whole chain is valid, in seconds since 1970."""
+        return min(each.ends for each in self.chain)
 
 
 class CurrentCredentials:
@@ -82,8 +69,8 @@ class CurrentCredentials:
         # The program may change its working directory.
         self.settings = attrs.evolve(settings, **{name: getattr(settings, name).absolute() for name in FILES})
         self._config = config
-        self._warned = 0
-        """Warnings about the end of the current certificate."""
+        self._warned: dict[Validity, int] = {}
+        """Warnings so far about the end of each certificate in the current chain."""
 
     async def keep_current(self, environment: Environment, events: EventHub) -> None:
         """Load the files whenever they have changed, and warn before the certificate ends.  Never returns.
@@ -108,15 +95,16 @@ class CurrentCredentials:
                         reported = str(error)
                         events.publish(CertificateNotLoaded(reported))
                 else:
-                    self._warned = 0
+                    self._warned.clear()
                     events.publish(CertificateRenewed(date_of(self.current.ends)))
 
     def _warn(self, events: EventHub) -> None:
-        due = self.current.warnings_due(unix_time())
-        if due > self._warned:
-            self._warned = due
-            expires = CertificateExpires(date_of(self.current.ends), expired=due == len(WARNINGS))
-            events.publish_finding(expires)
+        for each in sorted(self.current.chain, key=lambda each: each.ends):
+            due = each.warnings_due(unix_time())
+            if due > self._warned.get(each, 0):
+                self._warned[each] = due
+                expires = CertificateExpires(date_of(each.ends), expired=due == len(WARNINGS), authority=each.authority)
+                events.publish_finding(expires)
 
 
 def digest_files(settings: TLS) -> tuple[str, ...]:
@@ -127,30 +115,62 @@ def digest_files(settings: TLS) -> tuple[str, ...]:
             with open(getattr(settings, name), "rb") as file:
                 digests.append(hashlib.sha256(file.read(LARGEST_FILE)).hexdigest())
         except OSError as error:
-            digests.append(str(error))
+            digests.append(str(error.strerror))
     return tuple(digests)
 
 
 def load_credentials(config: Config, settings: TLS) -> Credentials:
     """Load the files.  Raises ConfigurationError if the other members would refuse this server."""
     for name in FILES:
-        path = getattr(settings, name)
-        try:
-            with open(path, "rb"):
-                pass  # The errors below would not say which file is missing.
-        except OSError as error:
-            raise ConfigurationError(f"tls.{name}", f"cannot read {path}: {error.strerror}") from error
+        _read(settings, name)  # A missing file is reported before a wrong one.
     # Before they are loaded: if a file changes meanwhile, the difference is noticed the next time.
     files = digest_files(settings)
     dialling = _context(ssl.PROTOCOL_TLS_CLIENT, settings)
     accepting = _context(ssl.PROTOCOL_TLS_SERVER, settings)
+    intermediates = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    # If this fails, the file was replaced just now, and will be loaded again.
+    with suppress(OSError), _readable(settings, "certificate") as path:
+        intermediates.load_verify_locations(path)
     # A resumed session would skip the certificate.  And a peer that closes with an unread ticket resets the connection.
     accepting.num_tickets = 0
     certificate = _try_out(dialling, accepting, settings)
     addresses = {**config.members, config.node_id: config.own_address}
     if problem := why_not_proven(certificate_names(certificate), config.node_id, addresses):
         raise ConfigurationError("tls.certificate", f"the other members would refuse {settings.certificate}: {problem}")
-    return Credentials(dialling, accepting, certificate, files)
+    chain = chain_of(certificate, accepting, [(settings.authority, accepting), (settings.certificate, intermediates)])
+    return Credentials(dialling, accepting, certificate, files, chain)
+
+
+@contextmanager
+def _readable(settings: TLS, name: str) -> Iterator[Path]:
+    """A path at which OpenSSL can read one of the PEM files, once.  Raises ConfigurationError, OSError.
+
+    ``ssl`` loads a key only from a path, and a copy of a key must not reach a disk.  So a file that needs converting
+    goes through a pipe, if it fits.
+    """
+    data, original = _read(settings, name), getattr(settings, name)
+    plain = plain_pem(data)
+    if plain == data.replace(b"\r\n", b"\n"):
+        yield original
+        return
+    reading, writing = os.pipe()
+    with open(reading, "rb"):
+        with open(writing, "wb", buffering=0) as pipe:
+            os.set_blocking(writing, False)
+            fits = pipe.write(plain) == len(plain)
+        converted = Path(f"/dev/fd/{reading}")
+        yield converted if fits and converted.exists() else original
+
+
+def _read(settings: TLS, name: str) -> bytes:
+    path = getattr(settings, name)
+    try:
+        with open(path, "rb") as file:
+            return file.read(LARGEST_FILE)
+    except OSError as error:
+        problem = f"cannot read {shown_text(path)}: {error.strerror}. It must be the path of a PEM file"
+    # Not chained: the system's error has the path, which may be a key.
+    raise ConfigurationError(f"tls.{name}", problem)
 
 
 class TLSSocket(ssl.SSLSocket):
@@ -174,20 +194,21 @@ def _context(protocol: int, settings: TLS) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.sslsocket_class = TLSSocket
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # A stranger must not choose the way to exchange keys: one step with ffdhe8192 blocks the event loop for 0.1 s (A3).
-    context.set_ecdh_curve("prime256v1")
+    context.set_ecdh_curve(CURVE)
     # ``identity.py`` checks the names instead, because a certificate may name its owner by an id.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     # The authority of a cluster may be an intermediate one, without the root above it.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
-        context.load_verify_locations(settings.authority)
+        with _readable(settings, "authority") as authority:
+            context.load_verify_locations(authority)
     except (OSError, ValueError) as error:
         problem = f"{settings.authority} contains no certificates in PEM format: {reason(error)}"
         raise ConfigurationError("tls.authority", problem) from error
     try:
-        context.load_cert_chain(settings.certificate, settings.key, password=_refuse_password)
+        with _readable(settings, "certificate") as certificate, _readable(settings, "key") as key:
+            context.load_cert_chain(certificate, key, password=_refuse_password)
     except (OSError, ValueError) as error:
         if getattr(error, "reason", None) == "KEY_VALUES_MISMATCH":
             raise ConfigurationError(
@@ -205,18 +226,8 @@ def _refuse_password() -> str:
 
 def _try_out(dialling: ssl.SSLContext, accepting: ssl.SSLContext, settings: TLS) -> Mapping[str, Any]:
     """Shake hands with oneself, and return the certificate.  Raises ConfigurationError if it would be refused."""
-    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
-    sides = [
-        dialling.wrap_bio(to_client, to_server),
-        accepting.wrap_bio(to_server, to_client, server_side=True),
-    ]
     try:
-        for side in (*sides, *sides):
-            try:
-                side.do_handshake()
-            except ssl.SSLWantReadError:
-                continue
-        return sides[1].getpeercert() or {}
+        return shake_hands(dialling, accepting, mutual=True)
     except (OSError, ValueError) as error:
         raise ConfigurationError(
             "tls.certificate",

@@ -18,12 +18,12 @@ Neither wildcards nor the common name prove anything.
 House rule: this module decides, and does no I/O.  ``handshake.py`` asks it.
 """
 
-import ipaddress
 from collections.abc import Collection, Mapping
 from typing import Any
 
 from trio_raft._errors import shown_id
 from trio_raft._messages import CLIENT, ServerId
+from trio_raft._settings.names import canonical_host
 
 SHOWN_NAMES = 4
 """Names of a certificate that a message contains."""
@@ -74,11 +74,8 @@ def host_of(address: str) -> str:
 
 def _as_host(name: str) -> str:
     """The same text for all spellings of a DNS name or of an IP address."""
-    try:
-        # A link-local address may have its interface, which no certificate names.
-        return str(ipaddress.ip_address(name.partition("%")[0]))
-    except ValueError:
-        return name.lower().removesuffix(".")
+    # A link-local address may have its interface, which no certificate names.
+    return canonical_host(name.partition("%")[0] if ":" in name else name)
 
 
 def certificate_names(certificate: Mapping[str, Any] | None) -> frozenset[str]:

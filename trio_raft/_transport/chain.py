@@ -1,0 +1,95 @@
+"""When do a certificate and the CAs above it expire?
+
+Python 3.11 does not tell which chain a handshake has verified.  So this follows the issuers' names.  Two CAs may have
+one name while the first is replaced; a handshake in memory shows which of them has signed.
+
+House rule: no I/O.  ``credentials.py`` reads the files.
+"""
+
+import math
+import ssl
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+CURVE = "prime256v1"
+"""A stranger must not choose the way to exchange keys: one step with ffdhe8192 blocks the event loop for 0.1 s (A3)."""
+
+DAY = 86400
+
+WARNINGS = ((4, 20 * DAY), (10, 3 * DAY), (math.inf, 0))
+"""Warn when a quarter of a certificate's lifetime is left, or 20 days if that is less; again at a tenth or 3 days; and
+when it has expired.  Programs that renew certificates do it when a third is left, or 30 days: that needs no warning."""
+
+Certificate = Mapping[str, Any]
+"""In the form of ``ssl.SSLSocket.getpeercert``."""
+
+
+@attrs.frozen
+class Validity:
+    """When one certificate of a chain is valid, in seconds since 1970."""
+
+    begins: float
+    ends: float
+    authority: str
+    """The subject and the file of a CA; empty for the server's own certificate."""
+
+    def warnings_due(self, now: float) -> int:
+        """How many of ``WARNINGS`` are due."""
+        lifetime, left = self.ends - self.begins, self.ends - now
+        return sum(left <= min(lifetime / part, seconds) for part, seconds in WARNINGS)
+
+
+def chain_of(
+    certificate: Certificate, accepting: ssl.SSLContext, sources: Sequence[tuple[Path, ssl.SSLContext]]
+) -> tuple[Validity, ...]:
+    """The certificate that ``accepting`` presents, and the CAs above it.
+
+    ``sources``: files, each with a context that has loaded its CAs.  The first one that has an issuer counts.
+    """
+    own = _validity(certificate)
+    chain: dict[object, Validity] = {}
+    while (issuer := certificate["issuer"]) not in chain:
+        for path, source in sources:
+            authorities = zip(source.get_ca_certs(), source.get_ca_certs(binary_form=True), strict=True)
+            if found := [each for each, der in authorities if each["subject"] == issuer and _verifies(der, accepting)]:
+                certificate = max(found, key=lambda each: _validity(each).ends)
+                name = ", ".join(value for part in issuer for _, value in part)
+                chain[issuer] = _validity(certificate, f"{name!r} in {path}")
+                break
+        else:
+            break
+    return (own, *chain.values())
+
+
+def shake_hands(dialling: ssl.SSLContext, accepting: ssl.SSLContext, *, mutual: bool) -> Certificate:
+    """A handshake in memory; returns the certificate of ``accepting``.  Raises OSError, ValueError."""
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = dialling.wrap_bio(to_client, to_server)
+    server = accepting.wrap_bio(to_server, to_client, server_side=True)
+    for side in (client, server, client, server) if mutual else (client, server, client):
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    return client.getpeercert() or {}
+
+
+def _verifies(authority: bytes, accepting: ssl.SSLContext) -> bool:
+    """Would a peer that trusts only this CA accept the certificate now?"""
+    peer = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    peer.set_ecdh_curve(CURVE)
+    peer.check_hostname = False
+    peer.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    try:
+        peer.load_verify_locations(cadata=authority)
+        shake_hands(peer, accepting, mutual=False)
+    except (OSError, ValueError):
+        return False
+    return True
+
+
+def _validity(certificate: Certificate, authority: str = "") -> Validity:
+    begins, ends = (ssl.cert_time_to_seconds(certificate[field]) for field in ("notBefore", "notAfter"))
+    return Validity(begins, ends, authority)
