@@ -358,6 +358,17 @@ def test_retain_does_not_count_the_damaged() -> None:
     assert names(disk) == [path_of(each).name for each in (8, 9)]
 
 
+@pytest.mark.parametrize("damaged", [6, 7])
+def test_retain_finds_damage_that_the_start_did_not_see(damaged: int) -> None:
+    """An older snapshot, or one that was damaged after the start, does not displace a good one either."""
+    disk = disk_with(4, 5, 6, 7)
+    store = open_snapshots(disk)
+    disk.flip_bit(path_of(damaged), position=3)
+    take(store, meta(8))
+    store.retain(3)
+    assert names(disk) == [path_of(each).name for each in (5, 6, 7, 8)]
+
+
 def test_retain_removes_the_oldest_first() -> None:
     """A power cut during a removal leaves the newest snapshots (N4)."""
     disk = disk_with(5, 6, 7, 8)

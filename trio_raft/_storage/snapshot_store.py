@@ -8,8 +8,8 @@ A file with a finished name is always complete.  It is certainly *durable* only 
 ``tidy`` has synced it after ``open`` found it: a process may crash between the renaming and the sync of the directory,
 and an operator may have copied a file into the directory.
 
-House rules: the store's state changes under its mutex, and nothing blocks while it is held.  ``retain`` does not
-count snapshots that were found damaged or may not be durable, so that they never displace a good one.  Work that
+House rules: the store's state changes under its mutex, and nothing blocks while it is held.  ``retain`` checks the
+snapshots that it counts, so that one that is damaged or may not be durable never displaces a good one.  Work that
 changes a file or a name keeps the log's files open, so that the directory stays locked until the thread returns (S10).
 """
 
@@ -23,6 +23,7 @@ from pathlib import Path
 import trio
 
 from trio_raft._errors import RaftError, SnapshotCorrupt, StorageError
+from trio_raft._settings.paths import as_path
 from trio_raft._storage.files import Files, OsFiles, directory_errors, start_errors, storage_errors
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.snapshot_files import (
@@ -71,7 +72,7 @@ class FileSnapshotStore(SnapshotStore):
     def __init__(
         self, directory: Path | str, *, files: Files | None = None, log_store: FileLogStore | None = None
     ) -> None:
-        self._directory = Path(directory).absolute()
+        self._directory = as_path("data_directory", directory).absolute()
         self._log_files = log_store.open_files if log_store is not None else None
         self._files: Files = files or OsFiles()
         self._mutex = threading.Lock()
@@ -85,6 +86,8 @@ class FileSnapshotStore(SnapshotStore):
         """Of the snapshots that are known to be undamaged and durable."""
         self._doubtful: set[LogPosition] = set()
         """Snapshots that are damaged or may not be durable: they are no reason to remove an older one."""
+        self._fresh: LogPosition | None = None
+        """The snapshot that was written since the last ``retain``.  To read it back would only test the page cache."""
 
     def open(self, identity: StoreIdentity) -> SnapshotsFound:
         with start_errors():
@@ -149,21 +152,32 @@ class FileSnapshotStore(SnapshotStore):
         return _Reader(file)
 
     def retain(self, keep: int) -> None:
-        with kept_open(self._log_files):
-            self._retain(keep)
-
-    def _retain(self, keep: int) -> None:
         self._refuse_if_closed()
         if keep < 1:
             raise AssertionError("a store that has snapshots keeps at least one")
-        with storage_errors(self._directory, "removing old snapshots"):
+        with kept_open(self._log_files), storage_errors(self._directory, "removing old snapshots"):
             self._check_directory()
             positions = newest_first(self._files.list_directory(self._directory))
-            with self._mutex:
-                counted = [position for position in positions if position not in self._doubtful]
-            if len(counted) <= keep:
-                return
-            old = positions[positions.index(counted[keep - 1]) + 1 :]
+        with self._mutex:
+            candidates = [position for position in positions if position not in self._doubtful]
+            fresh, self._fresh = self._fresh, None
+        if len(candidates) <= keep:
+            return
+        kept = list(itertools.islice((each for each in candidates if each == fresh or self._is_whole(each)), keep))
+        if len(kept) == keep:
+            self._remove_old(positions[positions.index(kept[-1]) + 1 :])
+
+    def _is_whole(self, position: LogPosition) -> bool:
+        try:
+            self._verify(position, self._opened.cluster_id)
+        except RaftError:
+            return False
+        return True
+
+    def _remove_old(self, old: list[LogPosition]) -> None:
+        with kept_open(self._log_files), storage_errors(self._directory, "removing old snapshots"):
+            self._refuse_if_closed()
+            self._check_directory()
             for position in reversed(old):
                 self._remove(snapshot_path(self._directory, position))
                 with self._mutex:
@@ -246,6 +260,7 @@ class FileSnapshotStore(SnapshotStore):
         with self._mutex:
             self._doubtful.discard(snapshot.position)
             self._digests[snapshot.position] = snapshot.digest
+            self._fresh = snapshot.position
 
 
 class _Writer(SnapshotWriter):
