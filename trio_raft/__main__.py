@@ -19,9 +19,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from trio_raft._config import split_address
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._messages import CLIENT
+from trio_raft._settings.mistakes import is_key, shown
+from trio_raft._settings.names import check_address, check_id
 from trio_raft._tools import commands
 from trio_raft._tools.console import say, say_json
 from trio_raft._tools.directories import absolute
@@ -53,7 +54,11 @@ class Verbs(Protocol):
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command and return the exit status."""
-    options = _parser().parse_args(arguments)
+    parser = _parser()
+    # Before parsing, because the parser's errors repeat the arguments.
+    if any(map(is_key, sys.argv[1:] if arguments is None else arguments)):
+        parser.error("an argument is the text of a key or certificate; no command takes one")
+    options = parser.parse_args(arguments)
     command: Command = options.command
     try:
         return command(options)
@@ -193,7 +198,7 @@ def _add_recover(groups: Verbs) -> None:
 
 
 def _add_target(parser: argparse.ArgumentParser, *, required: bool) -> None:
-    parser.add_argument("--to", type=_path, metavar="NEWDIR", required=required, help="the directory to create")
+    parser.add_argument("--to", type=_path, metavar="NEWDIR", required=required, help="a new or empty directory")
     parser.add_argument("--node-id", metavar="ID", required=required, help="id of the new node")
     parser.add_argument(
         "--cluster-id", metavar="NEW", required=required, help="id of the new cluster; must differ from the old one"
@@ -212,7 +217,10 @@ def _add(verbs: Verbs, verb: str, text: str, more: str) -> argparse.ArgumentPars
 
 
 def _path(text: str) -> Path:
-    return absolute(text)
+    try:
+        return absolute(text)
+    except ConfigurationError as error:
+        raise argparse.ArgumentTypeError(error.problem) from None
 
 
 def _member(text: str) -> tuple[str, str]:
@@ -227,13 +235,13 @@ def _member(text: str) -> tuple[str, str]:
     else:
         address = f"[{host.strip('[]')}]:{DEFAULT_PORT}" if is_ipv6 else f"{host}:{DEFAULT_PORT}"
     try:
-        split_address(member, address)
-    except ConfigurationError:
-        member = ""
-    if member in ("", CLIENT):
+        check_id("ID", member)
+        check_address("HOST", address)
+    except ConfigurationError as error:
+        cause = f" ({error})" if host else ""
         raise argparse.ArgumentTypeError(
-            f"a member is ID=HOST, for example n1=10.0.0.1, not {text!r}; clients are just: client"
-        )
+            f"a member is ID=HOST, for example n1=10.0.0.1, not {shown(text)}{cause}; clients are just: client"
+        ) from None
     return member, address
 
 

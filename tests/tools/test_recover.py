@@ -461,11 +461,12 @@ def test_recover_refuses_a_snapshot_that_is_missing(place: Place) -> None:
 
 
 def test_recover_refuses_a_place_that_is_taken(place: Place) -> None:
-    """An existing directory is not changed, and neither is a remainder of an interrupted command."""
+    """A directory with content is not changed, and neither is a remainder of an interrupted command."""
     simple_directory(place.root / "old1")
-    place.to.mkdir()
+    (place.to / "other").mkdir(parents=True)
     with pytest.raises(RecoveryRefused, match="exists already"):
         place.recover()
+    (place.to / "other").rmdir()
     place.to.rmdir()
     partial_path(place.to).mkdir()
     with pytest.raises(RecoveryRefused, match="interrupted command"):

@@ -20,6 +20,9 @@ from typing import Protocol
 
 from trio_raft._errors import ConfigurationError, StorageError, StorageFull
 
+STAGING_NAME = "recovery.partial"
+"""While a data directory has a subdirectory of this name, a recovery has not finished filling it."""
+
 LOCK_NAME = "lock"
 """Name of the lock file in a data directory."""
 

@@ -28,9 +28,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from trio_raft._environment import date_after
 from trio_raft._errors import ConfigurationError
+from trio_raft._settings.paths import plain_pem
 from trio_raft._storage.files import OfflineFiles, read_file, storage_errors
 from trio_raft._tools.directories import is_there, names_in
-from trio_raft._tools.making import write_file
+from trio_raft._tools.making import is_empty, write_file
 
 LoadedT = TypeVar("LoadedT")
 
@@ -93,8 +94,8 @@ def create_certificates(directory: Path, members: Sequence[str], *, days: int, f
             f"or choose another directory for a new authority",
         )
     with storage_errors(directory, "creating", needed=0):
-        is_new = files.make_directory(directory)
-    if is_new:
+        files.make_directory(directory)
+    if {*found} <= {"lost+found"}:
         # So that nobody commits the keys by mistake.
         write_file(files, directory / ".gitignore", b"*\n")
     key = _load_or_create_key(files, directory / AUTHORITY_KEY)
@@ -125,7 +126,7 @@ def _check_member(files: OfflineFiles, directory: Path, member: str) -> None:
             f"the id {member!r} cannot be written into a certificate; use up to 64 letters, digits, '-', '.' and '_'",
         )
     path = directory / member
-    if is_there(files, path) and (names := names_in(files, path)) and not {CERTIFICATE, KEY} & {*names}:
+    if is_there(files, path) and not is_empty(names := names_in(files, path)) and not {CERTIFICATE, KEY} & {*names}:
         raise ConfigurationError(
             "", f"{path} has other files than certificates; choose another directory than its parent"
         )
@@ -164,7 +165,8 @@ def _certify(
     else:
         public_key = _load_or_create_key(files, place / KEY).public_key()
     # The whole file: after the authority that signs, it may have others that shall be trusted, too.
-    write_file(files, place / AUTHORITY, read_file(files, place.parent / AUTHORITY, max_bytes=MAX_FILE_BYTES))
+    trusted = read_file(files, place.parent / AUTHORITY, max_bytes=MAX_FILE_BYTES)
+    write_file(files, place / AUTHORITY, plain_pem(trusted))
     constraints = x509.BasicConstraints(ca=False, path_length=None)
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     unsigned = (
@@ -252,6 +254,6 @@ def _load_or_create_key(files: OfflineFiles, path: Path) -> Key:
 def _load(files: OfflineFiles, path: Path, load: Callable[[bytes], LoadedT]) -> LoadedT:
     data = read_file(files, path, max_bytes=MAX_FILE_BYTES)
     try:
-        return load(data)
+        return load(plain_pem(data))
     except (ValueError, TypeError) as error:
         raise ConfigurationError("", f"{path} cannot be used: {error}") from error

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 
 from trio_raft._entry import Entry
 from trio_raft._errors import ConfigurationError, RecoveryRefused
+from trio_raft._settings.names import canonical_address
 from trio_raft._storage.files import OsFiles
 from trio_raft._tools.console import Bar, say, say_json
 from trio_raft._tools.directories import is_directory, is_there
@@ -75,7 +76,7 @@ def certificates(options: argparse.Namespace) -> int:
             "", f"creating certificates needs the package cryptography ({error}): pip install 'trio-raft[tls]'"
         ) from error
     addresses = dict(options.members)
-    if len({*addresses.values()}) < len(options.members):
+    if len({*map(canonical_address, addresses.values())}) < len(options.members):
         raise ConfigurationError(
             "", "two members have the same id or address; members on one host need ports: n2=HOST:7102"
         )

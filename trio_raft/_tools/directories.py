@@ -15,6 +15,7 @@ from trio_raft._config import MAX_SEGMENT_HEADER_BYTES
 from trio_raft._entry import BadRecord
 from trio_raft._errors import ConfigurationError, DirectoryInUse, IncompatibleVersion
 from trio_raft._messages import Incarnation, ServerId
+from trio_raft._settings.paths import as_path
 from trio_raft._storage.files import LOCK_NAME, Files, LockHeld, OfflineFiles, read_file, storage_errors
 from trio_raft._storage.log_format import (
     FORMAT_VERSION,
@@ -33,8 +34,8 @@ NO_OWNER = StoreIdentity("", ServerId(""), Incarnation(""))
 
 
 def absolute(path: Path | str) -> Path:
-    """The absolute path without ``..``, so that its parent and its name are the real ones."""
-    return Path(os.path.abspath(path))
+    """The absolute path without ``~`` and ``..``, so that its parent and its name are the real ones."""
+    return Path(os.path.abspath(as_path("path", path)))
 
 
 def names_in(files: Files, directory: Path) -> list[str]:

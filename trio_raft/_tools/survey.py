@@ -57,6 +57,8 @@ class Survivor:
     damage: RaftError | None
     """Why the directory cannot be used: LogCorrupt, SnapshotCorrupt (the log needs that snapshot), IncompatibleVersion,
     DirectoryMismatch or StorageError.  None if it can be used."""
+    never_started: bool = False
+    """Is it as ``init`` has left it?  Then its empty log is the whole history of its cluster."""
 
     @property
     def freshness(self) -> tuple[Term, LogIndex, LogIndex]:
@@ -85,13 +87,16 @@ class Survey:
 def propose(survey: Survey) -> Survivor:
     """The best survivor: the most up-to-date one that is undamaged; of equal ones, the first that was named.
 
-    Raises RecoveryRefused if all are damaged or empty, or if they belong to different clusters.
+    Raises RecoveryRefused if they belong to different clusters, or if all are damaged or empty.  A single directory as
+    ``init`` has left it does not count as empty.
     """
     if len(survey.cluster_ids) > 1:
         raise RecoveryRefused(
             f"these directories belong to different clusters: {', '.join(sorted(survey.cluster_ids))}"
         )
     whole = [each for each in survey.survivors if each.damage is None and each.last != LOG_START]
+    if len(survey.survivors) == 1 and survey.survivors[0].never_started:
+        return survey.survivors[0]
     if not whole:
         reasons = (
             f"{each.directory}: {error_line(each.damage) if each.damage else 'it has no entry'}"
@@ -172,6 +177,9 @@ def read_survivor(files: Files, directory: Path, progress: ReportProgress) -> Op
         snapshot=report_of(snapshot) if snapshot else None,
         damaged_snapshots=damaged,
         damage=damage,
+        never_started=log is not None
+        and not (vote.term or log.last.index)
+        and log.configuration.voters == (owner.node_id,),
     )
     return OpenSurvivor(survivor, log, snapshot)
 

@@ -3,6 +3,8 @@
 House rule: reports in, lines out.  The lines contain nothing that the report does not have.
 """
 
+import json
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -200,11 +202,11 @@ def settings_lines(created: NewCluster) -> Iterator[str]:
     address = created.address or "HOST:PORT"
     place = "" if created.address else "; replace HOST:PORT by its address"
     yield f"Start {created.node_id} with these settings{place}:"
-    yield f'  node_id = "{created.node_id}"'
-    yield f'  cluster_id = "{created.cluster_id}"'
-    yield f'  data_directory = "{created.directory}"'
-    yield f'  address = "{address}"'
-    yield f'  join = ["{address}"]    # add the addresses of the servers that will join'
+    yield f"  node_id = {_toml_string(created.node_id)}"
+    yield f"  cluster_id = {_toml_string(created.cluster_id)}"
+    yield f"  data_directory = {_toml_string(created.directory)}"
+    yield f"  address = {_toml_string(address)}"
+    yield f"  join = [{_toml_string(address)}]    # add the addresses of the servers that will join"
     yield "If it loses its data after others have joined, start it with an empty directory. Do not repeat this command."
     yield "If other machines shall reach it, it also needs a certificate: see python -m trio_raft certificates --help"
 
@@ -236,9 +238,21 @@ def certificate_lines(created: "Certificates", addresses: Mapping[str, str]) -> 
     yield f"  tls=trio_raft.TLS.from_directory({str(first.certificate.parent)!r}),"
     yield "or in TOML:"
     if created.authority_created:
-        table = ", ".join(f'{member} = "{address}"' for member, address in addresses.items())
+        table = ", ".join(f"{_toml_key(member)} = {_toml_string(address)}" for member, address in addresses.items())
         yield f"  members = {{ {table} }}"
     yield "  [tls]"
-    yield f'  certificate = "{first.certificate}"'
-    yield f'  key = "{first.key}"'
-    yield f'  authority = "{first.authority}"'
+    yield f"  certificate = {_toml_string(first.certificate)}"
+    yield f"  key = {_toml_string(first.key)}"
+    yield f"  authority = {_toml_string(first.authority)}"
+
+
+# ------------------------------------------------------------------------------------ TOML
+
+
+def _toml_string(value: object) -> str:
+    """TOML has the escapes of JSON, but no surrogate pairs, and DEL needs one, too."""
+    return json.dumps(str(value), ensure_ascii=False).replace("\x7f", "\\u007f")
+
+
+def _toml_key(key: str) -> str:
+    return key if re.fullmatch(r"[A-Za-z0-9_-]+", key) else _toml_string(key)
