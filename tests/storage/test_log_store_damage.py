@@ -386,13 +386,13 @@ def test_unused_segments_are_discarded() -> None:
 
 def test_newer_format_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """A log with a newer format version is refused with that version, and nothing is changed."""
-    monkeypatch.setattr(log_format, "FORMAT_VERSION", 2)
+    monkeypatch.setattr(log_format, "FIRST_VERSION", 3)
     log = small_log()
     monkeypatch.undo()
     before = log.disk.contents(FIRST)
-    with pytest.raises(IncompatibleVersion, match="format version 2") as caught:
+    with pytest.raises(IncompatibleVersion, match="format version 3") as caught:
         recover(log.disk)
-    assert (caught.value.what, caught.value.found, caught.value.supported) == (str(FIRST), 2, 1)
+    assert (caught.value.what, caught.value.found, caught.value.supported) == (str(FIRST), 3, 2)
     assert log.disk.contents(FIRST) == before
 
 

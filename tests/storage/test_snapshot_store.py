@@ -142,11 +142,11 @@ def test_open_refuses_a_newer_format() -> None:
     """A snapshot of a later version prevents the start; it does not count as damaged."""
     disk = disk_with(5)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(snapshot_format, "SNAPSHOT_VERSION", 2)
+        patch.setattr(snapshot_format, "FIRST_VERSION", 3)
         disk.overwrite(path_of(6), encoded(meta(6)))
     with pytest.raises(IncompatibleVersion) as caught:
         find(disk)
-    assert (caught.value.what, caught.value.found, caught.value.supported) == (str(path_of(6)), 2, 1)
+    assert (caught.value.what, caught.value.found, caught.value.supported) == (str(path_of(6)), 3, 2)
 
 
 def test_open_refuses_another_cluster() -> None:
@@ -421,7 +421,7 @@ def test_receiver_remembers_what_was_wrong() -> None:
         receiver.finish()
     assert (caught.value.path.name, caught.value.offset) == ("snapshot-aa-1.partial", 0)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(snapshot_format, "SNAPSHOT_VERSION", 2)
+        patch.setattr(snapshot_format, "FIRST_VERSION", 3)
         newer = encoded(meta(6))
     receiver = store.receive(size=len(newer), digest="")
     receiver.write(newer)

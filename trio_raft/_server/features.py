@@ -17,12 +17,13 @@ from typing import Any
 import trio
 
 from trio_raft._command_codec import PREFIXES, CommandCodec
-from trio_raft._entry import COMMAND_ID_BYTES, EntryKind
+from trio_raft._entry import COMMAND_ID_BYTES, EntryKind, command_in
 from trio_raft._environment import Environment, Worker
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._messages import Feature, ServerId
 from trio_raft._server.notes import Notes
 from trio_raft._transport.handshake import FEATURES
+from trio_raft.abc import Append, JournalItem
 
 _COMMAND = EntryKind.COMMAND
 
@@ -69,6 +70,12 @@ class MemberFeatures:
         if not self.is_upgraded and not self.lacking(Feature.EXACT_VALUES, followers):
             self.note_upgraded()
         return self.is_upgraded
+
+    def note_batch(self, batch: Iterable[JournalItem]) -> None:
+        """A command in the exact form proves that the upgrade is finished.  It may arrive before the heartbeat."""
+        entries = (entry for item in batch if isinstance(item, Append) for entry in item.entries)
+        if self.codec.may_be_exact and any(command_in(entry.record).startswith(PREFIXES) for entry in entries):
+            self.note_upgraded()
 
     def save_soon(self) -> None:
         """Wake ``keep`` if there is news.  Decoding an entry cannot, because it may run in a thread."""

@@ -132,6 +132,8 @@ class Journal:
         """The commit index that the next record of a vote carries.  ``Server.save_commit_index`` sets it."""
         self.vote_to_repeat: SaveVote | None = None
         """Is written with the next entries, so that it costs no sync of its own."""
+        self.is_upgraded: Callable[[Sequence[JournalItem]], bool] | None = None
+        """Must the store be marked as upgraded before this batch?  None once it is."""
         self.full: StorageFull | None = None
         """Set while the disk has no room for more log."""
         self.statistics = JournalStatistics(way="thread" if environment.run_writes is None else "io_uring")
@@ -284,6 +286,9 @@ class Journal:
         started = clock.now()
         self._start_times.append(started)
         owner.write_starts()
+        if self.is_upgraded is not None and self.is_upgraded(batch):
+            self.is_upgraded = None
+            self._store.mark_upgraded()
         # Without prepared space, because the upkeep is behind or the disk is full, the writer waits.
         while (plan := self._store.plan(batch)) is None:
             self._upkeep_lot.unpark_all()

@@ -236,6 +236,7 @@ class SnapshotTaker:
             state_version=self._machine.state_version,
             time=self._server.sessions.time,
             has_sessions=bool(self._server.sessions),
+            upgraded=self._server.features.is_upgraded,
         )
 
     def _capture(self) -> Iterator[bytes]:

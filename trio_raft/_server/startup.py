@@ -9,7 +9,7 @@ unfinished files, and publishes an event about each.
 
 import logging
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -38,6 +38,7 @@ from trio_raft._server.snapshot_io import SnapshotIO
 from trio_raft._server.snapshots import ServerSnapshots
 from trio_raft._transport.handshake import Handshake
 from trio_raft.abc import (
+    JournalItem,
     LogStore,
     Recovered,
     SnapshotsFound,
@@ -165,6 +166,7 @@ async def recover(
         directory=_describe_directory(stores, is_new=recovered.incarnation == identity.new_incarnation),
     )
     server.log_clock.note_entry(newest_time)
+    _recover_upgrade(server, recovered, found.newest)
     if server.lost_data:
         events.publish_finding(DataLost(None, server.directory))
     environment.observe(server)
@@ -192,6 +194,21 @@ async def recover_notes(
     server.start_index = max(server.start_index, min(affected_by, state.log.last_index))
     state.raise_commit(server.start_index)
     return history, notes
+
+
+def _recover_upgrade(server: Server, recovered: Recovered, snapshot: StoredSnapshot | None) -> None:
+    """Learn from the stores whether the upgrade is finished, and let the journal mark the log when it is."""
+    features = server.features
+    if recovered.upgraded or (snapshot is not None and snapshot.meta.upgraded):
+        features.note_upgraded()
+
+    def is_upgraded(batch: Sequence[JournalItem]) -> bool:
+        if server.leadership is not None:
+            features.try_finish_upgrade(server.leadership.followers)
+        features.note_batch(batch)
+        return features.is_upgraded
+
+    server.journal.is_upgraded = is_upgraded
 
 
 def _new_incarnation(config: Config, stores: Stores, environment: Environment) -> Incarnation:

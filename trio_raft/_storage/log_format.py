@@ -20,6 +20,8 @@ since the nonce is inside it.  In place of records it contains u32 format versio
 batch header and version must keep their places in every later format version, so that this program can name a version
 that it cannot read.
 
+Versions 1 and 2 have the same layout; version 2 permits commands in the exact form (``docs/formats.md``).
+
 House rule: bytes in, values out; nothing here touches a file.
 """
 
@@ -38,8 +40,11 @@ from trio_raft._messages import Incarnation, ServerId
 from trio_raft._storage.files import SECTOR_BYTES
 from trio_raft.abc import SaveBootstrap, SaveSnapshot, SaveVote, StoreIdentity
 
-FORMAT_VERSION = 1
-"""The version that this package writes, and the newest that it reads."""
+FIRST_VERSION = 1
+"""The version of a log until its cluster has finished the upgrade."""
+
+FORMAT_VERSION = 2
+"""The version from then on, and the newest that this package reads."""
 
 BATCH_HEADER_BYTES = 32
 
@@ -237,6 +242,8 @@ class SegmentHeader:
     0: the configuration is that of the newest snapshot, or without a snapshot the first one of the cluster."""
     bootstrap: SaveBootstrap | None
     """The members' incarnations at that time."""
+    upgraded: bool = False
+    """Stored as the format version, not in the map."""
 
 
 def first_segment_header(identity: StoreIdentity, *, segment_bytes: int) -> SegmentHeader:
@@ -277,7 +284,7 @@ def encode_segment_header(header: SegmentHeader, *, number: int) -> bytearray:
     plain = attrs.asdict(header, recurse=False)
     plain["vote"] = [header.vote.term, header.vote.voted_for]
     plain["bootstrap"] = _bootstrap_to_plain(header.bootstrap)
-    parts = [_VERSION.pack(FORMAT_VERSION, 0), msgpack.packb(plain)]
+    parts = [_VERSION.pack(FORMAT_VERSION if plain.pop("upgraded") else FIRST_VERSION, 0), msgpack.packb(plain)]
     batch = _encode(_SEGMENT_MAGIC, parts, 0, number=number, salt=_salt_of_number(header.segment_number))
     if len(batch) > MAX_SEGMENT_HEADER_BYTES:
         raise AssertionError(f"a segment header of {len(batch)} bytes exceeds {MAX_SEGMENT_HEADER_BYTES}")
@@ -290,16 +297,28 @@ def decode_segment_header(buffer: bytes, batch: BatchHeader) -> SegmentHeader:
     if len(body) < _VERSION.size:
         raise BadRecord("the segment header has no format version", offset=0)
     version, _ = _VERSION.unpack_from(body)
-    if version != FORMAT_VERSION:
+    if not FIRST_VERSION <= version <= FORMAT_VERSION:
         raise NewerFormat(version)
     plain = _unpack(body[_VERSION.size :])
     try:
         fields = dict(cast(Mapping[str, Any], plain))
         fields["vote"] = SaveVote(*fields["vote"])
         fields["bootstrap"] = _bootstrap_from_plain(fields["bootstrap"])
-        return SegmentHeader(**fields)
+        return SegmentHeader(**fields, upgraded=version > FIRST_VERSION)
     except (KeyError, TypeError, ValueError) as error:
         raise BadRecord(f"the segment header has invalid contents: {error}", offset=0) from error
+
+
+def upgraded_sector(buffer: bytes, *, segment_number: int) -> bytearray | None:
+    """The first sector of this segment with ``FORMAT_VERSION``; None if its header is damaged.
+
+    The version and both checksums are in this sector, so writing it changes the version atomically.
+    """
+    batch = decode_first_batch_header(buffer, segment_number=segment_number)
+    if batch is None or not is_whole(batch, buffer, 0):
+        return None
+    parts = [_VERSION.pack(FORMAT_VERSION, 0), buffer[BATCH_HEADER_BYTES + _VERSION.size : batch.length]]
+    return _encode(_SEGMENT_MAGIC, parts, 0, number=batch.number, salt=_salt_of_number(segment_number))[:SECTOR_BYTES]
 
 
 def _salt_of_number(segment_number: int) -> bytes:

@@ -22,7 +22,9 @@ from pathlib import Path
 
 import attrs
 
-from trio_raft._storage.files import SECTOR_BYTES, Files, storage_errors
+from trio_raft._config import MAX_SEGMENT_HEADER_BYTES
+from trio_raft._storage.files import SECTOR_BYTES, Files, aligned_copy, storage_errors
+from trio_raft._storage.log_format import upgraded_sector
 from trio_raft._storage.open_files import OpenFiles
 
 SLICE_BYTES = 1 << 20
@@ -155,6 +157,21 @@ def write_zeros(files: Files, descriptor: int, *, start: int, end: int) -> None:
     """Overwrite a range with zeros.  The caller syncs."""
     for offset in range(start, end, SLICE_BYTES):
         files.write(descriptor, _ZEROS[: end - offset], offset=offset)
+
+
+def upgrade_segment(files: Files, directory: Path, number: int) -> None:
+    """Raise the format version of a segment, atomically and durably.  Raises StorageError."""
+    path = segment_path(directory, number)
+    with storage_errors(path, "writing"):
+        descriptor = files.open(path, write=True)
+        try:
+            start = files.read(descriptor, size=MAX_SEGMENT_HEADER_BYTES, offset=0)
+            # Damage must not get a valid checksum.  The next start reports it.
+            if sector := upgraded_sector(start, segment_number=number):
+                files.bypass_cache(descriptor)
+                files.write_durably(descriptor, aligned_copy(sector), offset=0)
+        finally:
+            files.close(descriptor)
 
 
 def discard_segments(files: Files, directory: Path, numbers: Iterable[int]) -> None:

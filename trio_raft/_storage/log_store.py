@@ -45,6 +45,7 @@ from trio_raft._storage.log_segments import (
     run_slice,
     segment_numbers,
     segment_path,
+    upgrade_segment,
 )
 from trio_raft._storage.log_writer import ActiveSegment, PlannedItem, WritePlan, measure, writes_of
 from trio_raft._storage.note_files import append_to_file, read_file, replace_file
@@ -106,6 +107,8 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         self._preparing: Preparation | None = None
         self._full = False
         self._planned: WritePlan | None = None
+        self._upgrades: Sequence[int] = ()
+        """``WritePlan.upgrades`` of the next plan."""
         self._batch_bytes = 0.0
         """Moving average of the size of a batch."""
         self._failure: tuple[str, BaseException] | None = None
@@ -176,6 +179,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
             cut_path=str(segment_path(directory, torn.number)) if torn else "",
             superseded=start.superseded,
             commit_index=scanned.state.vote.commit_index,
+            upgraded=self._current.header.upgraded,
         )
 
     def _read_one(self, index: LogIndex) -> Entry:
@@ -210,6 +214,14 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
 
     # ------------------------------------------------------------------------- writing
 
+    def mark_upgraded(self) -> None:
+        active = self._active
+        if not active.header.upgraded:
+            active.header = attrs.evolve(active.header, upgraded=True)
+            # Readers begin with the oldest segment, and new ones inherit from the active one.  That is marked last, so
+            # that a crash in between repeats both.
+            self._upgrades = sorted({self._old.needed_from, active.segment.number})
+
     def plan(self, batch: Sequence[JournalItem]) -> WritePlan | None:
         if self._planned:
             raise AssertionError("the plan before this one was never done")
@@ -218,7 +230,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         plan: WritePlan | None
         if active.has_room(size):
             number = self._state.batch_number + (1 if size else 0)
-            plan = WritePlan(items, size, number, active.segment, active.header, active.end)
+            plan = WritePlan(items, size, number, active.segment, active.header, active.end, upgrades=self._upgrades)
         else:
             plan = self._plan_rotation(active, items, size)
         self._planned = plan
@@ -233,12 +245,14 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
                 writes.throw(error)
 
     def writes(self, plan: WritePlan) -> Generator[DurableWrite, None, None] | None:
-        return self._writes(plan) if plan.size <= SHORT_BATCH_BYTES else None
+        return self._writes(plan) if plan.size <= SHORT_BATCH_BYTES and not plan.upgrades else None
 
     def _writes(self, plan: WritePlan) -> Generator[DurableWrite, None, None]:
         with self._open_files:
             self._refuse_after_failure("writing")
             try:
+                for number in plan.upgrades:
+                    upgrade_segment(self._files, self._directory, number)
                 yield from writes_of(plan)
             except BaseException as error:
                 self._failure = "writing", error
@@ -269,7 +283,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         if plan.first_batch:
             self._ready.popleft()
         self._current = ActiveSegment(plan.segment, plan.header, plan.offset + plan.size)
-        self._planned = None
+        self._planned, self._upgrades = None, ()
 
     def _plan_rotation(self, active: ActiveSegment, items: tuple[PlannedItem, ...], size: int) -> WritePlan | None:
         number = active.segment.number + 1
@@ -298,6 +312,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
             offset=len(first_batch),
             first_batch=first_batch,
             retired=active.segment,
+            upgrades=self._upgrades,
         )
 
     def _refuse_after_failure(self, work: str) -> None:
@@ -373,14 +388,14 @@ class OldSegments:
     def __init__(self, directory: Path, *, oldest: int) -> None:
         self._directory = directory
         self._oldest = oldest
-        self._needed_from = oldest
+        self.needed_from = oldest
         self._plans: weakref.WeakSet[ReadPlan] = weakref.WeakSet()
         self._removal: Removal | None = None
 
     def give_up(self, entries: EntryMap, up_to: LogIndex, *, active: int) -> None:
         """Entries ≤ ``up_to`` are no longer needed: remove those in whole segments from the index."""
-        self._needed_from = max(self._needed_from, entries.first_segment_above(up_to, active=active))
-        entries.drop_segments_before(self._needed_from)
+        self.needed_from = max(self.needed_from, entries.first_segment_above(up_to, active=active))
+        entries.drop_segments_before(self.needed_from)
 
     def pin(self, plan: ReadPlan) -> None:
         """Keep the segments that this plan reads from for as long as the plan exists."""
@@ -388,7 +403,7 @@ class OldSegments:
 
     def next_removal(self) -> Removal | None:
         """The removal of the oldest segment if it is no longer needed.  The same until it is done."""
-        if self._removal is None and self._oldest < self._needed_from and not self._is_read():
+        if self._removal is None and self._oldest < self.needed_from and not self._is_read():
             self._removal = Removal(segment_path(self._directory, self._oldest), self._oldest)
         return self._removal
 

@@ -60,6 +60,8 @@ class WritePlan:
     """For a new segment: the bytes of its header, to be written and synced before the batch."""
     retired: Segment | None = None
     """For a new segment: the one that was active until now, to be closed afterwards."""
+    upgrades: Sequence[int] = ()
+    """Numbers of the segments whose format version is raised first."""
     written: list[WrittenEntries] | None = None
     """The locations of the entries, one item for each ``Append``.  None until the plan was executed."""
 

@@ -31,14 +31,18 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, cast
 
+import attrs
 import msgpack
 
 from trio_raft._configuration import MAX_MEMBERS, configuration_from_plain, configuration_to_plain
 from trio_raft._entry import LogIndex, LogTime, Term
 from trio_raft.abc import LogPosition, SnapshotMeta
 
-SNAPSHOT_VERSION = 1
-"""The version that this package writes, and the newest that it reads."""
+FIRST_VERSION = 1
+"""The version of snapshots until their cluster has finished the upgrade."""
+
+SNAPSHOT_VERSION = 2
+"""The version from then on, and the newest that this package reads.  It permits results in the exact form."""
 
 PIECE_BYTES = 1 << 20
 """Bytes of state in each piece except the last.  A reader needs memory for one piece."""
@@ -108,8 +112,8 @@ class SnapshotEncoder:
         plain = msgpack.packb(_meta_to_plain(self.meta))
         if len(plain) > MAX_META_BYTES:
             raise AssertionError(f"a snapshot's header of {len(plain)} bytes exceeds {MAX_META_BYTES}")
-        checksum = header_checksum(SNAPSHOT_VERSION, plain)
-        header = HEADER.pack(HEADER_MAGIC, SNAPSHOT_VERSION, len(plain), checksum) + plain
+        version = SNAPSHOT_VERSION if self.meta.upgraded else FIRST_VERSION
+        header = HEADER.pack(HEADER_MAGIC, version, len(plain), header_checksum(version, plain)) + plain
         self._count(header)
         return header
 
@@ -321,9 +325,9 @@ class SnapshotParser:
             raise BadSnapshot("the checksum of its header is wrong", offset=0)
         if self._version > SNAPSHOT_VERSION:
             raise NewerSnapshot(self._version)
-        if self._version < 1:
+        if self._version < FIRST_VERSION:
             raise BadSnapshot(f"format version {self._version} does not exist", offset=0)
-        self.meta = decode_meta(block)
+        self.meta = attrs.evolve(decode_meta(block), upgraded=self._version > FIRST_VERSION)
         self._digest_block(block)
         self._await_piece()
 

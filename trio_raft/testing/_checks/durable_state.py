@@ -269,7 +269,8 @@ class DurableLog:
         self._segments.append(_Segment(self._next_path, segment_header.first_index))
         self._next_number += 1
         self._next_path = segment_path(self._directory, self._next_number)
-        self._remember(header)
+        # The first four bytes are the format version, which an upgrade raises in place.
+        self._remember(attrs.evolve(header, checksum=zlib.crc32(start[BATCH_HEADER_BYTES + 4 :])))
         return True
 
     @property
