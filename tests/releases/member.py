@@ -1,0 +1,85 @@
+"""A member that writes all the time, on any version that has sessions.
+
+Arguments: the parent of its data directory, its id, and settings as JSON.  It appends each acknowledged write to the
+file ``acknowledged``.  A line of its input names a method and arguments, and gets one line in reply, both as JSON.
+"""
+
+import itertools
+import json
+import logging
+import sys
+import uuid
+from pathlib import Path
+
+import trio
+
+import trio_raft
+from tests.golden.sample import Ledger, Pay, Write, config_of
+
+SETTINGS = {
+    # A member that was away needs a snapshot, and a busy machine does not change the leader.
+    "snapshots": trio_raft.Snapshots(trailing_entries=0, pinned_entries=0, chunk_bytes=4096),
+    "timeouts": trio_raft.Timeouts(heartbeat_timeout=3, election_timeout=3, disk_stall_timeout=5),
+}
+
+
+class Member:
+    def __init__(self, node):
+        self.node, self.written = node, trio.Event()
+
+    async def write(self, file):
+        process = uuid.uuid4().hex
+        await self.node.wait_leader()
+        async with self.node.session() as session:
+            for number in itertools.count():
+                print(await session.propose(Write(f"{process} {number}")), file=file, flush=True)
+                self.written.set()
+                await trio.sleep(0.02)
+
+    async def source(self):
+        return trio_raft.__file__
+
+    async def wait_writes(self):
+        for _ in range(5):
+            self.written = trio.Event()
+            await self.written.wait()
+
+    async def lead(self):
+        if await self.node.verify_leader() != self.node.node_id:
+            await self.node.transfer_leadership(self.node.node_id)
+
+    async def replace(self, old, new, address):
+        await self.node.replace_member(old, new, address)
+        return sorted(self.node.members)
+
+    async def snapshot(self):
+        await self.node.snapshot()
+
+    async def pay(self):
+        try:
+            return (await self.node.propose(Pay(1))).cents
+        except ValueError as error:
+            return str(error)
+
+    async def restores(self):
+        return self.node.machine.restores
+
+    async def commands(self):
+        return await self.node.read(lambda ledger: [command for command, _ in ledger.lines])
+
+
+async def main(config, file):
+    async with trio_raft.open_node(config, Ledger()) as node, trio.open_nursery() as nursery:
+        member = Member(node)
+        nursery.start_soon(member.write, file)
+        while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
+            name, *arguments = json.loads(line)
+            print(json.dumps(await getattr(member, name)(*arguments)), flush=True)  # noqa: T201
+        nursery.cancel_scope.cancel()
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO)
+    root = Path(sys.argv[1])
+    with (root / "acknowledged").open("a") as acknowledged:
+        trio.run(main, config_of(root, sys.argv[2], **SETTINGS, **json.loads(sys.argv[3])), acknowledged)

@@ -1,0 +1,112 @@
+"""Real processes of the last release and of this checkout in one cluster."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import trio
+
+from tests.support.ports import held_ports
+
+pytestmark = pytest.mark.processes
+
+OLD, NEW = "abc1bd2", None
+FOUNDERS = ("n1", "n2", "n3")
+
+
+class Cluster:
+    """Processes of ``member.py``."""
+
+    def __init__(self, root, python_of, ports):
+        self.root, self.python_of, self.processes = root, python_of, {}
+        self.addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
+
+    async def start(self, name, release):
+        settings = {"members": {each: self.addresses[each] for each in FOUNDERS}}
+        if name not in FOUNDERS:
+            settings = {"address": self.addresses[name], "join": [self.addresses["n1"]]}
+        command = [sys.executable, "-m", "tests.releases.member", self.root, name, json.dumps(settings)]
+        options = self.python_of(release)
+        self.processes[name] = await trio.lowlevel.open_process(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **options
+        )
+        assert Path(await self.call(name, "source")).parents[1].samefile(options["cwd"])
+
+    async def kill(self, name):
+        process = self.processes.pop(name)
+        process.kill()
+        async with process.stdio:
+            await process.wait()
+
+    async def restart(self, name, release):
+        await self.kill(name)
+        await self.start(name, release)
+        await self.call_all("wait_writes")
+
+    async def call(self, name, *request):
+        stream, reply = self.processes[name].stdio, b""
+        with trio.fail_after(60):
+            await stream.send_all(json.dumps(request).encode() + b"\n")
+            while not reply.endswith(b"\n"):
+                data = await stream.receive_some()
+                assert data, f"{name} has ended during {request}"
+                reply += data
+        return json.loads(reply)
+
+    async def call_all(self, method):
+        return [await self.call(name, method) for name in self.processes]
+
+
+@pytest.fixture
+def ports(python_of):
+    python_of(OLD)  # A skip inside Trio would arrive in an exception group.
+    with held_ports(4) as held:
+        yield held
+
+
+@pytest.fixture
+async def cluster(tmp_path, python_of, ports):
+    running = Cluster(tmp_path, python_of, ports)
+    try:
+        yield running
+    finally:
+        with trio.CancelScope(shield=True):
+            for name in list(running.processes):
+                await running.kill(name)
+
+
+async def test_rolling_upgrade_loses_nothing(cluster):
+    """Every acknowledged write is applied once, with a replacement and going back on the way (C1)."""
+    for name in FOUNDERS:
+        await cluster.start(name, OLD)
+    await cluster.call_all("wait_writes")
+    await cluster.restart("n1", NEW)
+    await cluster.call("n1", "lead")
+    assert "n2, n3 with this version" in await cluster.call("n1", "pay")
+
+    # An old member catches up by the snapshot of a new one.
+    await cluster.kill("n2")
+    await cluster.call_all("wait_writes")
+    await cluster.call("n1", "snapshot")
+    await cluster.start("n2", OLD)
+    await cluster.call_all("wait_writes")
+    assert await cluster.call("n2", "restores") == 1
+
+    await cluster.kill("n3")
+    await cluster.start("n4", NEW)
+    assert await cluster.call("n1", "replace", "n3", "n4", cluster.addresses["n4"]) == ["n1", "n2", "n4"]
+    await cluster.call_all("wait_writes")
+    await cluster.call_all("snapshot")
+
+    # The leader goes back, and so does a directory that this version has created.
+    for name, release in [("n1", OLD), ("n4", OLD), ("n2", NEW), ("n4", NEW), ("n1", NEW)]:
+        await cluster.restart(name, release)
+    assert await cluster.call_all("pay") == [100] * 3
+
+    acknowledged = (cluster.root / "acknowledged").read_text().split("\n")[:-1]
+    first, *later = await cluster.call_all("commands")
+    assert len(acknowledged) > 100
+    assert [each for each in acknowledged if first.count(each) != 1] == []
+    assert [each[: len(first)] for each in later] == [first] * 2

@@ -1,0 +1,69 @@
+"""When the members begin to store format 2."""
+
+import pytest
+
+from tests.golden.sample import Write
+from tests.support.cluster import SavedJournal, running_cluster
+from trio_raft._messages import Feature, Heartbeat
+from trio_raft._server import heartbeat
+from trio_raft._transport import handshake
+from trio_raft.abc import LogStore
+
+
+class Texts(SavedJournal):
+    command_type = str
+
+    def apply(self, entry):
+        return entry.index
+
+
+class Writes(Texts):
+    command_type = Write
+
+
+@pytest.fixture
+def marked(monkeypatch):
+    """The log stores that were marked."""
+    stores = set()
+    monkeypatch.setattr(LogStore, "mark_upgraded", lambda store: stores.add(store))  # noqa: PLW0108
+    return stores
+
+
+async def write_and_snapshot(cluster, command, *ids):
+    """The values of ``upgraded`` in new snapshots of these members."""
+    await (await cluster.elected()).propose(command)
+    await cluster.settle(1)
+    return {(await cluster.node(each).snapshot()).meta.upgraded for each in ids}
+
+
+async def test_format_changes_with_the_last_member(autojump_clock, monkeypatch, marked):
+    """An old member counts also while it is down.  Followers learn the end even if no command shows it."""
+    async with running_cluster(start=False) as cluster:
+        cluster.machine = Texts
+        with monkeypatch.context() as old:
+            old.setattr(handshake, "FEATURES", handshake.FEATURES - Feature.EXACT_VALUES)
+            await cluster.start()
+            assert await write_and_snapshot(cluster, "old", *cluster.ids) == {False}
+            await cluster.crash(*cluster.ids)
+        await cluster.start("n1", "n2")
+        assert await write_and_snapshot(cluster, "mixed", "n1", "n2") == {False}
+        assert not marked
+        await cluster.start("n3")
+        await cluster.settle(3)
+        assert await write_and_snapshot(cluster, "new", *cluster.ids) == {True}
+        assert len(marked) == 3
+
+
+async def test_exact_command_before_the_heartbeat(autojump_clock, monkeypatch, marked):
+    """The command alone makes a follower mark its log."""
+    monkeypatch.setattr(
+        heartbeat, "Heartbeat", lambda *args, **fields: Heartbeat(*args, **fields | {"upgraded": False})
+    )
+    async with running_cluster(start=False) as cluster:
+        cluster.machine = Writes
+        await cluster.start()
+        await cluster.elected()
+        await cluster.settle(1)
+        assert len(marked) == 1
+        assert await write_and_snapshot(cluster, Write("a"), *cluster.ids) == {True}
+        assert len(marked) == 3
