@@ -42,6 +42,7 @@ class MemberFeatures:
         """The one that decodes the log."""
         self.is_upgraded = False
         """Has the cluster finished its upgrade?  Then a server without ``Feature.EXACT_VALUES`` cannot follow it."""
+        self._own_id = own_id
         self._told = {own_id: FEATURES}
         self._saved: dict[ServerId, int] = {}
         self._change_lot = trio.lowlevel.ParkingLot()
@@ -65,8 +66,17 @@ class MemberFeatures:
                 self._told[member] = self._told.get(member, 0) | Feature.EXACT_VALUES.value
             self.save_soon()
 
+    def follow_leader(self, leader: ServerId, *, upgraded: bool) -> None:
+        """A heartbeat told whether the upgrade is finished.  Until it is, another follower may go back unnoticed."""
+        if upgraded:
+            self.note_upgraded()
+        elif not self.is_upgraded:
+            for member in self._told.keys() - {self._own_id, leader, _OTHERS}:
+                self._told[member] &= ~Feature.EXACT_VALUES.value
+            self.save_soon()
+
     def try_finish_upgrade(self, followers: Iterable[ServerId]) -> bool:
-        """Returns ``is_upgraded``.  Only for a leader: a follower does not notice that another one has gone back."""
+        """For a leader: finish the upgrade if all followers have this version.  Returns ``is_upgraded``."""
         if not self.is_upgraded and not self.lacking(Feature.EXACT_VALUES, followers):
             self.note_upgraded()
         return self.is_upgraded
