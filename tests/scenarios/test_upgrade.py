@@ -6,6 +6,7 @@ from tests.golden.sample import Write
 from tests.support.cluster import SavedJournal, running_cluster
 from trio_raft._messages import Feature, Heartbeat
 from trio_raft._server import heartbeat
+from trio_raft._server.features import MemberFeatures
 from trio_raft._transport import handshake
 from trio_raft.abc import LogStore
 
@@ -67,3 +68,19 @@ async def test_exact_command_before_the_heartbeat(autojump_clock, monkeypatch, m
         assert len(marked) == 1
         assert await write_and_snapshot(cluster, Write("a"), *cluster.ids) == {True}
         assert len(marked) == 3
+
+
+async def test_member_that_went_back_unnoticed(autojump_clock, monkeypatch, marked):
+    """A new leader does not trust what it had heard from another follower."""
+    async with running_cluster(start=False) as cluster:
+        cluster.machine = Writes
+        with monkeypatch.context() as unfinished:
+            unfinished.setattr(MemberFeatures, "try_finish_upgrade", lambda *_: False)
+            await cluster.start()
+            leader = await cluster.elected()
+            successor, gone_back = cluster.others(leader)
+            await cluster.crash(gone_back)
+            await cluster.settle(1)
+            await leader.transfer_leadership(successor)
+        assert await write_and_snapshot(cluster, Write("a"), successor) == {False}
+        assert not marked

@@ -671,8 +671,7 @@ class Server:
             self.accept_leader(request.term, request.leader)
             self.heartbeats_from = request.leader, process
             self.log_clock.follow_leader(request.log_time)
-            if request.upgraded:
-                self.features.note_upgraded()
+            self.features.follow_leader(request.leader, upgraded=request.upgraded)
             self.save_commit_index()
             promise = self.election_timer.promise(request.term, wanted=request.needs_lease)
             if self.vote_position > self.journal.durable_position:
