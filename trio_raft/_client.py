@@ -9,6 +9,8 @@ What happens to a call when the connection ends:
 * A command is sent again.  It belongs to a session, so the cluster applies it once (``_session.py``).
 * A question is asked again.
 
+A client stays with the cluster that served it first.  Another one with the same id has another origin.
+
 ``_server/client_service.py`` is the other side.
 
 House rule: after every await, look again which connection is in use.
@@ -31,6 +33,7 @@ from trio_raft._entry import COMMAND_ID_BYTES, LogIndex, Term
 from trio_raft._environment import Clock, Environment, random_id, refuse_simulated_time, sleep_until_due
 from trio_raft._errors import (
     ConfigurationError,
+    HandshakeRefused,
     NoLeader,
     OutcomeUnknown,
     ProtocolError,
@@ -65,6 +68,11 @@ MachineT_co = TypeVar("MachineT_co", covariant=True)
 LARGEST_COMMAND = 1 << 30
 """Bytes.  The members apply their own limit, which a client does not know."""
 
+_OTHER_CLUSTER = (
+    "it belongs to another cluster than the one that served this client, with the same cluster id. If the cluster was "
+    "created again on purpose, open a new client"
+)
+
 
 class Answers(Protocol[QuestionT_contra, AnswerT_co]):
     """A state machine that answers questions of this type."""
@@ -89,6 +97,7 @@ class Client(Generic[MachineT_co]):
             lifetime=SESSION_LIFETIME,
             pause=members.timeouts.retry_backoff,
             cluster_id=members.cluster_id,
+            origin=members,
             encode_in_turn=encoder.in_turn,
             check_result_type=codecs.results.check_type,
         )
@@ -109,6 +118,7 @@ class Client(Generic[MachineT_co]):
         * NoLeader: no member could serve the call for ``timeouts.replication_stall_timeout``; the text says why.
         * TypeError, ValueError: the command cannot be encoded, is too large, or the cluster does not know it.  But if
           the text says that the command was applied, it was, and only its result cannot be shown.
+        * HandshakeRefused: all members now belong to another cluster with the same id.  Open a new client.
         * ValueError: the key belongs to another cluster.
         * Rejected: the state machine refused the command.
 
@@ -146,9 +156,9 @@ class Client(Generic[MachineT_co]):
 
         It includes every write that completed before this call (linearizable), and writes nothing to the log.
 
-        Raises Rejected if the state machine refuses the question; NoLeader as ``propose`` does; TypeError and
-        ValueError if the question or the answer does not have the declared type, or if ``query`` fails.  Cancelled: no
-        effect.
+        Raises Rejected if the state machine refuses the question; NoLeader and HandshakeRefused as ``propose`` does;
+        TypeError and ValueError if the question or the answer does not have the declared type, or if ``query`` fails.
+        Cancelled: no effect.
         """
         data = self._codecs.questions.encode(question)
 
@@ -199,6 +209,9 @@ class _Link:
         """Why this member cannot serve the client; empty if it can.  Then the connection ends."""
         self.old_member = None if channel.peer_features & Feature.EXACT_VALUES else channel.peer
         """The member, if it cannot read the exact form."""
+        self.origin = channel.peer_origin
+        self.binds = False
+        """Must the client stay with this cluster, because it has served a call, or a key names it?"""
         self._channel = channel
         self._clock = clock
         self._timeouts = timeouts
@@ -265,6 +278,8 @@ class _Link:
             outcome = decode_outcome(reply.data) if reply.failed else None
             if isinstance(outcome, NoLeader):
                 self.problem = outcome.why or "it finds no leader"
+            elif call.decode is not None:
+                self.binds = True
             if isinstance(outcome, Exception):
                 call.fail(outcome)
             else:
@@ -337,6 +352,10 @@ class _Members:
         """Calls that wait for a connection, or for room on it."""
         self._problems: dict[str, str] = {}
         """Why each member does not serve this client."""
+        self._bound: _Link | None = None
+        """The last connection that bound this client to a cluster, and has ended."""
+        self._is_replaced = False
+        """Did all members belong to another cluster at the last attempt?"""
         self._closed = False
 
     # ------------------------------------------------------------------------------------ for callers
@@ -354,16 +373,34 @@ class _Members:
     async def submit(self, data: bytes, asks: ClientAsks) -> Ticket[Any]:
         """Make a call as soon as possible.
 
-        Raises NoLeader if no member serves this client for ``replication_stall_timeout``, ValueError, and
-        ``trio.ClosedResourceError``.  Cancelled: the call was not made.
+        Raises NoLeader if no member serves this client for ``replication_stall_timeout``, HandshakeRefused,
+        ValueError, and ``trio.ClosedResourceError``.  Cancelled: the call was not made.
         """
+        return await self._when_possible(partial(self.submit_now, data, asks))
+
+    def origin_for_keys(self) -> str:
+        """See ``Origin``."""
+        link = self._link or self._bound
+        return "" if link is None or link.old_member else link.origin
+
+    async def has_origin(self, prefix: str) -> bool:
+        """See ``Origin``."""
+        link = self._bound or await self._when_possible(lambda: self._link)
+        matches = link.origin.startswith(prefix)
+        link.binds |= matches
+        return matches
+
+    async def _when_possible(self, attempt: Callable[[], T | None]) -> T:
+        """Repeat an attempt that needs a connection, or room on it, until it returns something."""
         clock, timeout = self.clock, self.timeouts.replication_stall_timeout
         began = clock.now()
         while not self._closed:
-            ticket = self.submit_now(data, asks)
-            if ticket is not None:
+            result = attempt()
+            if result is not None:
                 self._lot.unpark()  # There may be room for the next one, too.
-                return ticket
+                return result
+            if self._is_replaced:
+                raise HandshakeRefused(", ".join(sorted(self._problems)), _OTHER_CLUSTER, code="cluster")
             if self._link is not None and not self._link.problem:
                 await self._lot.park()
                 began = clock.now()
@@ -429,13 +466,26 @@ class _Members:
                 except (ChannelBroken, ProtocolError) as error:
                     self._problems[member] = error.reason
                     continue
-                if await self._use(channel):
+                if problem := self._origin_problem(channel.peer_origin):
+                    self._problems[member] = problem
+                    await channel.drop()
+                elif await self._use(channel):
                     backoff.reset()
+            self._is_replaced = set(self._problems.values()) == {_OTHER_CLUSTER}
+            if self._is_replaced:
+                self._lot.unpark_all()
             await self.clock.sleep(backoff.next_pause())
+
+    def _origin_problem(self, origin: str) -> str:
+        if not origin:
+            # It may become a member of any cluster while the connection lasts.
+            return "it has not finished its first start: it waits for the other members, or to be admitted"
+        return _OTHER_CLUSTER if self._bound is not None and origin != self._bound.origin else ""
 
     async def _use(self, channel: Channel) -> bool:
         """Use this connection until it ends.  True if the member has answered."""
         link = self._link = _Link(channel, self.clock, self.timeouts)
+        self._is_replaced = False
         reason = "the client was closed"
         try:
             self._lot.unpark_all()
@@ -445,7 +495,7 @@ class _Members:
             # The first one is the cause of the others.
             reason = next(error.reason for error in leaves(group) if isinstance(error, ChannelBroken | ProtocolError))
         finally:
-            self._link = None
+            self._link, self._bound = None, link if link.binds else self._bound
             self._problems[channel.peer] = reason
             link.end(reason)
             self._lot.unpark_all()

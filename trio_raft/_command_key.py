@@ -13,6 +13,9 @@ import attrs
 _NUMBER = "([1-9][0-9]{0,18})"
 """Not 0, which would open or close a session, and below 2^64."""
 
+ORIGIN_DIGITS = 16
+"""How much of the cluster's origin a key holds."""
+
 
 @attrs.frozen
 class CommandKey:
@@ -29,8 +32,7 @@ class CommandKey:
     The repeated command must be the same, also in the order of its dictionaries.  A refusal by ``StateMachine.check``
     is not stored, so the repeated command is checked again.
 
-    If you delete a cluster and create another one with the same ``cluster_id``, delete the stored keys too: the new
-    cluster cannot tell them from its own.
+    A cluster that was created again under the same ``cluster_id`` refuses the keys of the old one, by their ``origin``.
     """
 
     cluster_id: str
@@ -39,19 +41,23 @@ class CommandKey:
     """Index and term of the entry that opened the key's session."""
     number: int
     """The number of the command in this session, from 1 on."""
+    origin: str = ""
+    """Tells clusters with one id apart.  Empty, and not checked, in a key from before the end of an upgrade from an
+    earlier release, which could not parse it."""
 
     def next(self) -> "CommandKey":
         """The key for the next command.  Once that command is applied, the cluster refuses all earlier keys."""
-        return CommandKey(self.cluster_id, self.session, self.number + 1)
+        return CommandKey(self.cluster_id, self.session, self.number + 1, self.origin)
 
     def __str__(self) -> str:
         """One line of text, which ``parse`` reads."""
-        return f"{self.cluster_id}:{self.session[0]}:{self.session[1]}:{self.number}"
+        text = f"{self.cluster_id}:{self.session[0]}:{self.session[1]}:{self.number}"
+        return f"{text}.{self.origin}" if self.origin else text
 
     @classmethod
     def parse(cls, text: str) -> "CommandKey":
         """The key that ``str(key)`` wrote.  Raises ValueError for a text of another form."""
-        found = re.fullmatch(f"(.+):{_NUMBER}:{_NUMBER}:{_NUMBER}", text)
+        found = re.fullmatch(f"(.+):{_NUMBER}:{_NUMBER}:{_NUMBER}(?:[.]([0-9a-f]{{{ORIGIN_DIGITS}}}))?", text)
         if found is None:
             raise ValueError(f"{text!r} is not the text of a CommandKey")
-        return cls(found[1], (int(found[2]), int(found[3])), int(found[4]))
+        return cls(found[1], (int(found[2]), int(found[3])), int(found[4]), found[5] or "")

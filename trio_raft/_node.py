@@ -67,7 +67,7 @@ from trio_raft._server.startup import Stores, recover, recover_notes
 from trio_raft._server.statistics import Statistics, take_statistics
 from trio_raft._server.tickets import Ticket
 from trio_raft._server.transfer import step_down
-from trio_raft._session import SESSION_LIFETIME, Session
+from trio_raft._session import SESSION_LIFETIME, OwnOrigin, Session
 from trio_raft._storage.files import start_errors, storage_errors
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemorySnapshotStore
@@ -199,7 +199,8 @@ class Node(Generic[MachineT_co]):
         * StorageFull: the disk has no room for more log.
         * ``trio.ClosedResourceError``: the node is closed.
         * IncarnationRefused: the cluster does not accept this server's data directory.
-        * TypeError, ValueError: the command cannot be encoded, or is larger than ``limits.max_command_bytes``.
+        * TypeError, ValueError: the command cannot be encoded, or is larger than ``limits.max_command_bytes``, or than
+          ``limits.max_frame_body`` of any member.
         * Whatever ``StateMachine.check`` raises.
         * With ``Config(forwarding=False)`` also NotLeader: another server leads; and ProposalDropped: the leadership
           ended while the command waited for room (``limits.pending_bytes``), or for the end of a leadership transfer.
@@ -285,6 +286,7 @@ class Node(Generic[MachineT_co]):
             lifetime=lifetime,
             pause=pause,
             cluster_id=self._server.config.cluster_id,
+            origin=OwnOrigin(self._server),
             encode_in_turn=self._encoder.in_turn,
             check_result_type=self._results.check_type,
         )
@@ -615,6 +617,8 @@ class Node(Generic[MachineT_co]):
         ``expiries``: each call of ``StateMachine.expire`` comes too, as an ``Expired``.  It may share its index with
         the change before it.  So after an index, an expiry with that index may come again; to prevent this, pass the
         ``Expired`` itself as ``after``.
+
+        After ``recover`` or ``snapshot restore``, the index of an entry that was lost raises LogCompacted.
 
         ``require_leader``: raise NoLeader instead of waiting on, after two election timeouts without contact with a
         leader.  You may go on afterwards.

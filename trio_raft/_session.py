@@ -8,11 +8,11 @@ session.  After any other, it is only repeated under its own.  So is a command w
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, Protocol, TypeVar, cast
 
 import trio
 
-from trio_raft._command_key import CommandKey
+from trio_raft._command_key import ORIGIN_DIGITS, CommandKey
 from trio_raft._entry import OPEN_SESSION, CommandId, EntryKind, encode_command_id, in_session
 from trio_raft._environment import Clock
 from trio_raft._errors import (
@@ -24,6 +24,9 @@ from trio_raft._errors import (
     StorageFull,
     twin_of,
 )
+from trio_raft._messages import Feature
+from trio_raft._server.forwarding import find_leader
+from trio_raft._server.server import Server
 from trio_raft._server.sessions import MOST_IN_FLIGHT, encode_lifetime
 from trio_raft._server.tickets import ADMITTED_AT_ONCE, Ticket
 
@@ -45,6 +48,37 @@ ACKNOWLEDGED_AT_ONCE = 64
 _KIND = EntryKind.SESSION_COMMAND
 
 
+class Origin(Protocol):
+    """Which of the clusters with one id gets the commands.  The ids of sessions repeat in each of them."""
+
+    def origin_for_keys(self) -> str:
+        """The origin of the cluster that has just answered.  Empty while an earlier release may have to parse keys."""
+        ...
+
+    async def has_origin(self, prefix: str) -> bool:
+        """Do all later commands go to the cluster whose origin begins so?  Raises the errors of ``Submit``."""
+        ...
+
+
+class OwnOrigin:
+    """The ``Origin`` of a member."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+
+    def origin_for_keys(self) -> str:
+        """See ``Origin``."""
+        server = self._server
+        is_mixed = server.features.lacking(Feature.EXACT_VALUES, server.state.configuration.members)
+        return "" if is_mixed else server.bootstrap.origin
+
+    async def has_origin(self, prefix: str) -> bool:
+        """See ``Origin``."""
+        if not self._server.bootstrap.done:
+            await find_leader(self._server)
+        return self._server.bootstrap.origin.startswith(prefix)
+
+
 class Session(Generic[CommandT, ResultT]):
     """Commands that are applied exactly once.  Created by ``Node.session``.  Many tasks may use one session."""
 
@@ -58,12 +92,14 @@ class Session(Generic[CommandT, ResultT]):
         lifetime: int,
         pause: float,
         cluster_id: str,
+        origin: Origin | None = None,
         encode_in_turn: Callable[[CommandT], Awaitable[bytes]] | None = None,
         check_result_type: Callable[[], object] = bool,
     ) -> None:
         """``encode`` may leave a command to ``encode_in_turn``.  ``check_result_type`` may refuse it."""
         _check_lifetime(lifetime)
         self._cluster_id = cluster_id
+        self._origin = origin
         self._submit_now = submit_now
         self._submit = submit
         self._encode = encode
@@ -125,7 +161,7 @@ class Session(Generic[CommandT, ResultT]):
             data = await self._encode_in_turn(command)
         await trio.lowlevel.checkpoint_if_cancelled()
         if key is not None:
-            return await self._repeat(self._session_of(key), key.number, data, None, has_key=True)
+            return await self._repeat(await self._session_of(key), key.number, data, None, has_key=True)
         if not self._id[0]:
             await self.open()
         while self._last_number - self._acknowledged_through >= MOST_IN_FLIGHT and not self._acknowledge():
@@ -164,7 +200,9 @@ class Session(Generic[CommandT, ResultT]):
         """
         _check_lifetime(lifetime)
         await trio.lowlevel.checkpoint_if_cancelled()
-        return CommandKey(self._cluster_id, await self._open(lifetime), 1)
+        session = await self._open(lifetime)
+        origin = self._origin.origin_for_keys() if self._origin else ""
+        return CommandKey(self._cluster_id, session, 1, origin[:ORIGIN_DIGITS])
 
     async def release_key(self, key: CommandKey) -> None:
         """Let the cluster forget this key, and all others from the same ``new_key``.  It refuses them from then on.
@@ -174,15 +212,20 @@ class Session(Generic[CommandT, ResultT]):
         Raises the errors of ``propose``.  Cancelled: the key may be released; otherwise it expires.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
-        await self._repeat(self._session_of(key), 0, b"", None, has_key=True)
+        await self._repeat(await self._session_of(key), 0, b"", None, has_key=True)
 
-    def _session_of(self, key: CommandKey) -> tuple[int, int]:
+    async def _session_of(self, key: CommandKey) -> tuple[int, int]:
         if not isinstance(cast("object", key), CommandKey):
             raise TypeError(f"the key must be a CommandKey, from new_key or CommandKey.parse, not {key!r}")
         if key.cluster_id != self._cluster_id:
             raise ValueError(f"the key belongs to the cluster {key.cluster_id!r}, not to {self._cluster_id!r}")
         if key.number < 1:
             raise ValueError(f"the number of a key must be at least 1, not {key.number}")
+        if key.origin and self._origin and not await self._origin.has_origin(key.origin):
+            raise ValueError(
+                f"the key belongs to another cluster with the same id, {key.cluster_id!r}: the cluster was created "
+                f"again. Read the state, then get a new key"
+            )
         return key.session
 
     def _acknowledge(self) -> int:

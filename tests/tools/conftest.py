@@ -2,6 +2,7 @@
 
 import pytest
 
+from trio_raft import _lost_indexes
 from trio_raft._tools import rebuild
 
 
@@ -11,3 +12,9 @@ def unix_time(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     now = [0]
     monkeypatch.setattr(rebuild, "unix_time", lambda: now[0])
     return now
+
+
+@pytest.fixture(autouse=True)
+def one_placeholder(monkeypatch):
+    """Some tests recover a hundred times, into tiny segments."""
+    monkeypatch.setattr(_lost_indexes, "PLACEHOLDERS", 1)

@@ -7,7 +7,7 @@ import attrs
 
 from tests.storage.snapshot_support import take
 from tests.storage.support import commands, keep_up, save
-from trio_raft._entry import LogIndex, Term
+from trio_raft._entry import EntryKind, LogIndex, Term
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft._storage.files import OsFiles
 from trio_raft._storage.log_store import FileLogStore
@@ -117,7 +117,7 @@ class Reopened:
 
     @property
     def commands(self) -> list[tuple[int, int, bytes]]:
-        return [(entry.index, entry.term, entry.data) for entry in self.found.tail]
+        return [(entry.index, entry.term, entry.data) for entry in self.found.tail if entry.kind is EntryKind.COMMAND]
 
 
 def reopen(directory: Path, identity: StoreIdentity) -> Reopened:

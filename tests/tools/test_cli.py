@@ -204,7 +204,7 @@ def test_snapshot_save_and_restore(directory: Path, tmp_path: Path, capsys: Capt
     assert f"created {tmp_path / 'new'}: n9 in the new cluster new" in out
     assert '  address = "host:7101"\n  join = ["host:7101"] ' in out
     assert "must stay down for ever" in out
-    assert run_json(capsys, "log", "verify", tmp_path / "new")["log"]["base"] == {"index": 6, "term": 1}
+    assert run_json(capsys, "log", "verify", tmp_path / "new")["log"]["base"] == {"index": 1_000_006, "term": 1}
 
 
 # ------------------------------------------------------------------------------------ recover

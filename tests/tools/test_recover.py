@@ -234,7 +234,7 @@ def test_recovered_directory_of_a_snapshot_that_supersedes_its_log(place: Place)
     assert (created.last, node.found.base, node.found.last_index, node.state) == (
         position(50, 2),
         position(50, 2),
-        50,
+        51,
         b"state",
     )
 
@@ -249,6 +249,7 @@ def test_recovered_directory_names_no_old_member(place: Place) -> None:
         (EntryKind.COMMAND, b"command", NO_TIME),
         (EntryKind.NO_OP, b"", time),
         (EntryKind.COMMAND, b"command", NO_TIME),
+        (EntryKind.NO_OP, (3).to_bytes(8, "little"), NO_TIME),
     ]
 
 
@@ -296,15 +297,15 @@ def handshake(node_id: str, cluster_id: str, incarnation: str) -> Handshake:
 
 
 def test_recovered_directory_takes_more(place: Place) -> None:
-    """The new node continues after the survivor's last entry."""
+    """The new node continues after the placeholders."""
     directory_with_snapshot(place.root / "old1")
     created = place.recover().created
     store = FileLogStore(place.to, segment_bytes=SEGMENT_BYTES, files=FILES)
     identity = StoreIdentity("new", ServerId("n9"), Incarnation("unused"))
     store.open(identity, memory_bytes=0, snapshot=position(6, 1))
-    save(store, commands(10, 11, term=created.term))
+    save(store, commands(11, 12, term=created.term))
     store.close()
-    assert place.reopen(created).found.last_index == 11
+    assert place.reopen(created).found.last_index == 12
 
 
 def test_recovery_is_audited(place: Place) -> None:
@@ -527,7 +528,7 @@ def test_recover_killed_at_any_point(place: Place) -> None:
             break
         if made[-1]:
             report = recovery.inspect_log(target.directory, verify=True)
-            assert (report.last, report.members_confirmed) == (position(9, 2), True)
+            assert (report.last, report.members_confirmed) == (position(10, 3), True)
             assert (target.directory / "audit.jsonl").exists()
     assert sorted(made) == made
     assert set(made) == {False, True}
@@ -604,7 +605,7 @@ def test_restore_makes_a_cluster_of_the_state(place: Place) -> None:
     restored = recovery.restore_snapshot(place.root / "saved", to=place.to, node_id="n9", cluster_id="new")
     assert (restored.snapshot.index, restored.created.term, restored.created.last) == (6, 2, position(6, 1))
     node = place.reopen(restored.created)
-    assert (node.state, node.found.base, node.found.last_index) == (b"state at 6", position(6, 1), 6)
+    assert (node.state, node.found.base, node.found.last_index) == (b"state at 6", position(1_000_006, 1), 1_000_006)
     assert (node.found.term, node.found.voted_for, node.found.superseded) == (2, None, False)
     assert node.found.bootstrap is not None
     assert node.found.bootstrap.incarnations == {"n9": restored.created.incarnation}
@@ -655,7 +656,7 @@ def test_recover_checks_its_own_copy(tmp_path: Path, monkeypatch: pytest.MonkeyP
     def copy_nothing(*_: object, **__: object) -> None:
         pass
 
-    monkeypatch.setattr(rebuild, "_copy_entries", copy_nothing)
+    monkeypatch.setattr(rebuild, "_append", copy_nothing)
     simple_directory(tmp_path / "old")
     place = Place(tmp_path)
     with pytest.raises(AssertionError, match="the new directory has"):

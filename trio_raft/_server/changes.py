@@ -23,6 +23,7 @@ from trio_raft._entry import (
     time_in,
 )
 from trio_raft._errors import LogCompacted, NoLeader
+from trio_raft._lost_indexes import lost_around
 from trio_raft._server.history import Expired, History
 from trio_raft._server.server import Server
 from trio_raft._server.sessions import Sessions
@@ -56,6 +57,8 @@ class Feed(Generic[ChangeT]):
             index = max(server.state.last_applied, server.start_index)
         else:
             index = after.index if isinstance(after, Expired) else LogIndex(after)
+        self._given = None if after is None or index == server.state.last_applied else index
+        """The position that the program gave, which may be from before a recovery."""
         self._known_expiry = (index, after.time if isinstance(after, Expired) else -math.inf)
         """The reader knows the expiries up to this index and time."""
         self._is_resuming = self._wants_expiries and after is not None
@@ -138,6 +141,10 @@ class Feed(Generic[ChangeT]):
         records = log.records(first, last, max_bytes=limits.max_batch_bytes)
         if records is None:
             records = await server.journal.read_records_back(first, last, max_bytes=limits.max_batch_bytes)
+        if records and self._read_through == self._given and self._read_through in (lost := lost_around(records[0])):
+            error = LogCompacted(lost.stop)
+            error.add_note(f"The cluster was recovered, and the entries after {lost.start - 1} were lost.")
+            raise error
         self._records.extend(records)
         self._read_through = LogIndex(self._read_through + len(records))
 

@@ -2,7 +2,7 @@
 
 The same stores write the new directory that a node of the new cluster would use.  They begin an empty log, store a term
 above every term of the old cluster and a finished bootstrap with this node as the only member, and then copy the
-survivor's snapshot, with a new header, and its entries.
+survivor's snapshot, with a new header, and its entries.  Indexes of lost entries are skipped (``_lost_indexes.py``).
 
 Cluster id, incarnation and term are new.  So servers of the old cluster cannot connect to the new one (W2), and votes
 that they gave do not bind it.
@@ -18,9 +18,10 @@ from pathlib import Path
 import attrs
 
 from trio_raft._config import MAX_SEGMENT_HEADER_BYTES, Limits, split_address
-from trio_raft._entry import LOG_START, Entry, EntryKind, LogIndex, Term, make_entry
+from trio_raft._entry import LOG_START, NO_TIME, Entry, EntryKind, LogIndex, LogTime, Term, make_entry
 from trio_raft._environment import random_id, seeded_by_the_system, unix_time
 from trio_raft._errors import ConfigurationError, RecoveryRefused
+from trio_raft._lost_indexes import lost_after, placeholders, restored_index
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft._storage.files import OfflineFiles, ReportProgress, no_progress
 from trio_raft._storage.log_store import FileLogStore
@@ -84,7 +85,7 @@ class NewCluster:
     term: Term
     """Above every term of the old cluster, also of the members that are lost."""
     last: LogPosition
-    """The last entry, in the log or in the snapshot."""
+    """The last entry that survived, as the old cluster numbered it.  New commands get much higher indexes."""
     snapshot: SnapshotReport | None
 
 
@@ -250,27 +251,34 @@ def _write(
     node_id = ServerId(target.node_id)
     incarnation = Incarnation(random_id(seeded_by_the_system()))
     members = {node_id: incarnation}
+    end = last = snapshot.position if snapshot else LOG_START
     store = FileLogStore(directory, segment_bytes=_segment_bytes(log), files=files)
     with contextlib.closing(store):
         store.open(StoreIdentity(target.cluster_id, node_id, incarnation), memory_bytes=0)
         store.mark_upgraded()  # Its only member has this version, and the entries may need it.
         _save(store, SaveVote(term, None), SaveBootstrap(members, done=True))
         if snapshot:
+            if not log:
+                end = LogPosition(restored_index(last.index, unix_time()), last.term)
             rewrite_snapshot(
                 Path(snapshot.name),
-                snapshot_path(directory, snapshot.position),
+                snapshot_path(directory, end),
+                position=end,
                 cluster_id=target.cluster_id,
                 configuration=Configuration((node_id,), (), LogIndex(0), members),
                 progress=progress,
                 files=files,
             )
-            _save(store, SaveSnapshot(snapshot.position, keep=False))
+            _save(store, SaveSnapshot(end, keep=False))
         if log:
-            _copy_entries(log, store, first=snapshot.position.index + 1 if snapshot else 1, progress=progress)
+            time = _copy_entries(log, store, first=last.index + 1, progress=progress)
+            time = max(time, snapshot.meta.time if snapshot else NO_TIME)
+            last, end = log.last, LogPosition(LogIndex(lost_after(log.last.index)[-1]), term)
+            for batch in _batches(placeholders(last.index, term, time), _room(log)):
+                _append(store, batch)
     made = read_survivor(files, directory, progress)
-    expected = log.last if log else snapshot.position if snapshot else None
-    if made.survivor.damage or (made.survivor.term, made.survivor.last) != (term, expected):
-        raise AssertionError(f"the new directory has {made.survivor} instead of term {term}, last entry {expected}")
+    if made.survivor.damage or (made.survivor.term, made.survivor.last) != (term, end):
+        raise AssertionError(f"the new directory has {made.survivor} instead of term {term}, last entry {end}")
     written = made.survivor.snapshot
     place = target.directory
     return NewCluster(
@@ -280,7 +288,7 @@ def _write(
         incarnation=incarnation,
         address=target.address,
         term=term,
-        last=made.survivor.last,
+        last=last,
         snapshot=attrs.evolve(written, path=place / written.path.name) if written else None,
     )
 
@@ -291,19 +299,30 @@ def _segment_bytes(log: OpenLog | None) -> int:
     return max(sizes, default=Limits().segment_bytes) + MAX_SEGMENT_HEADER_BYTES
 
 
-def _copy_entries(log: OpenLog, store: FileLogStore, *, first: int, progress: ReportProgress) -> None:
-    last = log.last.index
-    for batch in _batches(map(_without_configuration, log.entries(first, last))):
-        size = sum(len(entry.record) for entry in batch)
-        _save(store, Append(batch, new_durable_index=batch[-1].index, size=size))
+def _copy_entries(log: OpenLog, store: FileLogStore, *, first: int, progress: ReportProgress) -> LogTime:
+    """Returns the log time of the last one."""
+    last, time = log.last.index, NO_TIME
+    for batch in _batches(map(_without_configuration, log.entries(first, last)), _room(log)):
+        _append(store, batch)
+        time = batch[-1].time
         progress("copying entries", batch[-1].index - first + 1, last - first + 1)
+    return time
 
 
-def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+def _room(log: OpenLog) -> int:
+    """Bytes of entries in one write, which must fit into a segment."""
+    return min(COPY_BYTES, _segment_bytes(log) - MAX_SEGMENT_HEADER_BYTES)
+
+
+def _append(store: FileLogStore, batch: list[Entry]) -> None:
+    _save(store, Append(batch, new_durable_index=batch[-1].index, size=sum(len(entry.record) for entry in batch)))
+
+
+def _batches(entries: Iterable[Entry], most_bytes: int) -> Iterator[list[Entry]]:
     batch: list[Entry] = []
     size = 0
     for entry in entries:
-        if batch and size + len(entry.record) > COPY_BYTES:
+        if batch and size + len(entry.record) > most_bytes:
             yield batch
             batch, size = [], 0
         batch.append(entry)

@@ -22,7 +22,7 @@ from trio_raft._storage.snapshot_files import (
     stored_snapshot,
 )
 from trio_raft._storage.snapshot_format import SnapshotEncoder, SnapshotParser
-from trio_raft.abc import Configuration, StoredSnapshot
+from trio_raft.abc import Configuration, LogPosition, StoredSnapshot
 
 COPYING = "copying the snapshot"
 
@@ -55,10 +55,11 @@ def rewrite_snapshot(
     *,
     cluster_id: str,
     configuration: Configuration,
+    position: LogPosition | None = None,
     files: Files,
     progress: ReportProgress = no_progress,
 ) -> StoredSnapshot:
-    """Copy the state with a header for another cluster and configuration.  Index, term and state version stay the same.
+    """Copy the state with a header for another cluster and configuration.  The state version stays the same.
 
     Raises SnapshotCorrupt, IncompatibleVersion, StorageFull, and StorageError, also if ``target`` exists.
     """
@@ -70,9 +71,8 @@ def rewrite_snapshot(
         try:
             for _, states in _parsed_blocks(reading, parser, progress):
                 if encoder is None and parser.meta:
-                    encoder = SnapshotEncoder(
-                        attrs.evolve(parser.meta, cluster_id=cluster_id, configuration=configuration)
-                    )
+                    meta = attrs.evolve(parser.meta, cluster_id=cluster_id, configuration=configuration)
+                    encoder = SnapshotEncoder(attrs.evolve(meta, position=position or meta.position))
                     writing.put(encoder.header())
                 for state in states:
                     _put_state(writing, encoder, state)

@@ -143,6 +143,8 @@ class Channel:
         """Why this connection would be refused if TLS were required; empty if it would not be."""
         self.peer_role = ""
         """The role that the listening side reported in the handshake; empty on the listening side itself."""
+        self.peer_origin = ""
+        """``HelloReply.origin``; empty on the listening side itself."""
         self.purpose = Purpose.CONTROL
         self.max_frame_body = 0
         """Bytes; the largest frame body that the peer accepts."""
@@ -558,7 +560,7 @@ async def _dial_over(
             own_max_body=reply.max_frame_body if purpose is Purpose.CLIENT else 0,
         )
         channel.certificate_problem = handshake.certificate_problem(reply.sender, names, address=given)
-        channel.peer_role = reply.role
+        channel.peer_role, channel.peer_origin = reply.role, reply.origin
         return channel
     raise ChannelBroken(peer, f"{doing} took longer than {timeouts.dial_timeout} s")
 
