@@ -26,6 +26,7 @@ from trio_raft._settings.names import (
     check_cluster_id,
     check_id,
     check_listen_address,
+    same_address,
     split_address,
 )
 from trio_raft._settings.paths import as_path, decode_text
@@ -41,6 +42,7 @@ __all__ = [
     "canonical_address",
     "check_address",
     "check_id",
+    "same_address",
     "split_address",
 ]
 
@@ -545,7 +547,7 @@ class Config:
         if not self.address:
             return
         check_address("address", self.address)
-        if canonical_address(self.members.get(self.node_id, self.address)) != canonical_address(self.address):
+        if not same_address(self.members.get(self.node_id, self.address), self.address):
             raise ConfigurationError(
                 "address", f"must be the same as members.{self.node_id}, not {self.address}; name it only once"
             )

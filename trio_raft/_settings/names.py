@@ -78,6 +78,11 @@ def split_address(key: str, address: str) -> tuple[str, int]:
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
+def same_address(one: str, other: str) -> bool:
+    """Are these two spellings of one ``host:port``?"""
+    return one == other or canonical_address(one) == canonical_address(other)
+
+
 def canonical_address(address: str) -> str:
     """The same text for all spellings of a ``host:port``, to compare them.  Accepts any text."""
     host, colon, port = address.rpartition(":")
