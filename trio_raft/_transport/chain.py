@@ -44,13 +44,13 @@ class Validity:
 
 
 def chain_of(
-    certificate: Certificate, accepting: ssl.SSLContext, sources: Sequence[tuple[Path, ssl.SSLContext]]
+    presented: Certificate, accepting: ssl.SSLContext, sources: Sequence[tuple[Path, ssl.SSLContext]]
 ) -> tuple[Validity, ...]:
     """The certificate that ``accepting`` presents, and the CAs above it.
 
     ``sources``: files, each with a context that has loaded its CAs.  The first one that has an issuer counts.
     """
-    own = _validity(certificate)
+    certificate, own = presented, _validity(presented)
     chain: dict[object, Validity] = {}
     while (issuer := certificate["issuer"]) not in chain:
         for path, source in sources:
@@ -62,7 +62,8 @@ def chain_of(
                 break
         else:
             break
-    return (own, *chain.values())
+    # A self-signed certificate is its own CA, and needs only one warning.
+    return (own,) if certificate == presented else (own, *chain.values())
 
 
 def shake_hands(dialling: ssl.SSLContext, accepting: ssl.SSLContext, *, mutual: bool) -> Certificate:

@@ -159,7 +159,13 @@ def _readable(settings: TLS, name: str) -> Iterator[Path]:
             os.set_blocking(writing, False)
             fits = pipe.write(plain) == len(plain)
         converted = Path(f"/dev/fd/{reading}")
-        yield converted if fits and converted.exists() else original
+        try:
+            yield converted if fits and converted.exists() else original
+        except OSError as error:
+            if error.errno != errno.ESPIPE:
+                raise
+            # ``ssl`` reports the errno of a harmless seek in place of OpenSSL's reason.
+            raise OSError("a part is missing, damaged, or belongs to another certificate") from None
 
 
 def _read(settings: TLS, name: str) -> bytes:
