@@ -20,7 +20,9 @@ def python_of(tmp_path_factory):
         if release is not None:
             directory = tmp_path_factory.mktemp(release)
             subprocess.run(["tar", "-x"], input=archive_of(release), cwd=directory, check=True)
-        return {"cwd": directory, "env": os.environ | {"PYTHONPATH": str(CHECKOUT), "PYTHONDONTWRITEBYTECODE": ""}}
+        # io_uring can cut a blocked write to a pipe short, and an unbuffered ``print`` then drops the rest.
+        variables = {"PYTHONPATH": str(CHECKOUT), "PYTHONDONTWRITEBYTECODE": "", "PYTHONUNBUFFERED": ""}
+        return {"cwd": directory, "env": os.environ | variables}
 
     return options
 

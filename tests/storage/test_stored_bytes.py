@@ -29,10 +29,12 @@ from trio_raft._command_codec import CommandCodec
 from trio_raft._command_encoder import CommandEncoder
 from trio_raft._configuration import Configuration, encode_configuration
 from trio_raft._entry import EntryKind, in_session, log_time, make_entry
+from trio_raft._lost_indexes import placeholders
 from trio_raft._outcome_codec import OutcomeCodec
 from trio_raft._server.features import MemberFeatures
 from trio_raft._server.history import History
 from trio_raft._server.machine_notes import MachineNotes
+from trio_raft._server.member_limits import MemberLimits
 from trio_raft._server.notes import Notes
 from trio_raft._server.sessions import Sessions, encode_lifetime, encode_sessions
 from trio_raft._storage.log_format import encode_item, encode_segment_header, first_segment_header
@@ -124,9 +126,9 @@ def sessions():
     return table
 
 
-def notes_after(write):
+def notes_after(write, *args):
     store = MemoryLogStore()
-    write(Notes(store, "notes", "aa"))
+    write(Notes(store, "notes", "aa"), *args)
     return store.read_notes("notes")
 
 
@@ -146,13 +148,12 @@ def write_machine_notes(notes):
     machine.note_expiry((6, False), (5, 1, 7.5), 4)
 
 
-def write_features(notes):
+def write_told(notes, members):
     async def keep():
-        features = MemberFeatures("n1")
-        features.note("n1", 7)
-        features.note("n2", 3)
+        members.note("n1", 7)
+        members.note("n2", 3)
         with trio.move_on_after(10):
-            await features.keep(notes, make_environment(1), 1)
+            await members.keep(notes, make_environment(1), 1)
 
     trio.run(keep, clock=trio.testing.MockClock(autojump_threshold=0))
 
@@ -183,7 +184,9 @@ LAYOUTS = {
     ).header(),
     "changes.notes": lambda: notes_after(write_history),
     "machine.notes": lambda: notes_after(write_machine_notes),
-    "features.notes": lambda: notes_after(write_features),
+    "features.notes": lambda: notes_after(write_told, MemberFeatures("n1")),
+    "limits.notes": lambda: notes_after(write_told, MemberLimits()),
+    "placeholder": lambda: next(placeholders(5, 2, TIME)).record,
 }
 
 
