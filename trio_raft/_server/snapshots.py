@@ -151,6 +151,7 @@ class ServerSnapshots:
         """Does the newest snapshot cover this entry?"""
         return self.newest is not None and self.newest.position.index >= index
 
+    @trio.lowlevel.enable_ki_protection
     def want(self, index: LogIndex) -> None:
         """Take a snapshot once this entry is applied, unless one covers it."""
         if self.supported:
