@@ -27,7 +27,7 @@ import trio
 
 from trio_raft._command_encoder import CommandEncoder
 from trio_raft._command_key import CommandKey
-from trio_raft._config import TLS, Config, Timeouts
+from trio_raft._config import CLIENT_ADDRESS, TLS, Config, Timeouts
 from trio_raft._configuration import Configuration
 from trio_raft._entry import COMMAND_ID_BYTES, LogIndex, Term
 from trio_raft._environment import Clock, Environment, random_id, refuse_simulated_time, sleep_until_due
@@ -577,7 +577,7 @@ def settings_of(
         members=members,
         # Without these two, a node must be one of the members.  Nobody uses them.
         join=list(members.values()),
-        address="client:0",
+        address=CLIENT_ADDRESS,
         data_directory="client",
         tls=tls,
         insecure=insecure,

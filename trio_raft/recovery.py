@@ -82,7 +82,7 @@ def recover(
     address: str = "",
     progress: ReportProgress = no_progress,
 ) -> Recovery:
-    """Make a new cluster of one node in the new directory ``to``, from the best of these directories.
+    """Make a new cluster of one node in the empty directory ``to``, from the best of these directories.
 
     The new node has the survivor's snapshot and entries, a new cluster id, a new incarnation, and a term above every
     term in any of the directories.  ``audit.jsonl`` records the recovery.  ``survivor`` selects one of the directories
@@ -91,7 +91,7 @@ def recover(
     ``accept_data_loss`` must be True: entries after the survivor's last one may be lost, even if clients were told that
     they succeeded, and entries that were never committed become committed.
 
-    Raises RecoveryRefused (data loss was not accepted, ``to`` exists, the cluster id is the old one, the directories
+    Raises RecoveryRefused (data loss was not accepted, ``to`` has files, the cluster id is the old one, the directories
     belong to different clusters, or all are damaged or empty); DirectoryInUse; LogCorrupt and SnapshotCorrupt (found
     while copying); IncompatibleVersion; StorageFull, StorageError; ConfigurationError (a wrong argument, or a directory
     that does not exist).  After an error nothing is left behind.
@@ -115,9 +115,9 @@ def restore_snapshot(
     address: str = "",
     progress: ReportProgress = no_progress,
 ) -> Restoration:
-    """Make a new cluster of one node in the new directory ``to``, from the file of a snapshot.  See ``recover``.
+    """Make a new cluster of one node in the empty directory ``to``, from the file of a snapshot.  See ``recover``.
 
-    Everything after the snapshot is lost.  Raises RecoveryRefused (``to`` exists, or the cluster id is the old one);
+    Everything after the snapshot is lost.  Raises RecoveryRefused (``to`` has files, or the cluster id is the old one);
     SnapshotCorrupt; IncompatibleVersion; StorageFull, StorageError; ConfigurationError (a wrong argument, or a file
     that does not exist).  After an error nothing is left behind.
     """

@@ -9,6 +9,7 @@ unfinished files, and publishes an event about each.
 
 import logging
 import math
+import shlex
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -369,11 +370,13 @@ def _needs_init(config: Config) -> ConfigurationError:
 
     If it founded a cluster that has grown since, and then lost its disk, it would begin a second one beside it (O1).
     """
+    words = ["python", "-m", "trio_raft", "init", str(config.data_directory.absolute())]
+    for option, value in (("--node-id", config.node_id), ("--cluster-id", config.cluster_id)):
+        words += [f"{option}={value}"] if value.startswith("-") else [option, value]
     return ConfigurationError(
         "members",
         f"{config.node_id} is alone on the list, and {config.data_directory} is empty. To begin a new cluster, run "
-        f"this once: python -m trio_raft init {config.data_directory} --node-id {config.node_id} --cluster-id "
-        f"{config.cluster_id}. If the cluster exists already, set join to the addresses of its members",
+        f"this once: {shlex.join(words)}. If the cluster exists already, set join to the addresses of its members",
     )
 
 

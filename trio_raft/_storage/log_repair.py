@@ -10,8 +10,16 @@ import contextlib
 from collections.abc import Sequence
 from pathlib import Path
 
-from trio_raft._errors import DirectoryInUse, StorageFull
-from trio_raft._storage.files import LOCK_NAME, Files, LockHeld, aligned_copy, directory_errors, storage_errors
+from trio_raft._errors import ConfigurationError, DirectoryInUse, StorageFull
+from trio_raft._storage.files import (
+    LOCK_NAME,
+    STAGING_NAME,
+    Files,
+    LockHeld,
+    aligned_copy,
+    directory_errors,
+    storage_errors,
+)
 from trio_raft._storage.log_format import SegmentHeader, encode_segment_header
 from trio_raft._storage.log_recovery import ScannedLog
 from trio_raft._storage.log_segments import (
@@ -39,6 +47,9 @@ def lock_directory(files: Files, open_files: OpenFiles, directory: Path, *, need
         with directory_errors(directory, needed=needed):
             files.make_directory(directory)
             open_files.add_directory(files.lock_directory(directory))
+            if STAGING_NAME in files.list_directory(directory):
+                problem = f"a recovery into {directory} was interrupted. Empty the directory, and repeat the command"
+                raise ConfigurationError("data_directory", problem)
             open_files.add(files.lock(directory / LOCK_NAME))
     except LockHeld as error:
         unfinished = "a write of the previous node in this process has not returned"

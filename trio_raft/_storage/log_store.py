@@ -28,6 +28,7 @@ import attrs
 from trio_raft._entry import Entry, LogIndex
 from trio_raft._environment import DurableWrite
 from trio_raft._errors import ConfigurationError, StorageError, StorageFull
+from trio_raft._settings.paths import as_path
 from trio_raft._storage.files import Files, OsFiles, start_errors, storage_errors
 from trio_raft._storage.log_format import encode_segment_header, first_segment_header, make_nonce, sectors_up
 from trio_raft._storage.log_index import MAX_SEGMENT_BYTES, DurableState, EntryMap
@@ -92,7 +93,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         if not 0 < segment_bytes < MAX_SEGMENT_BYTES:
             problem = f"must be between 1 and {MAX_SEGMENT_BYTES - 1}, not {segment_bytes}"
             raise ConfigurationError("limits.segment_bytes", problem)
-        self._directory = Path(directory).absolute()
+        self._directory = as_path("data_directory", directory).absolute()
         self._segment_bytes = sectors_up(segment_bytes)
         longest_batch = segment_bytes if longest_batch is None else longest_batch + MARGIN_BYTES
         self._longest_batch = min(sectors_up(longest_batch), self._segment_bytes)

@@ -17,18 +17,19 @@ from pathlib import Path
 
 import attrs
 
-from trio_raft._config import MAX_SEGMENT_HEADER_BYTES, Limits, split_address
+from trio_raft._config import MAX_SEGMENT_HEADER_BYTES, Limits
 from trio_raft._entry import LOG_START, NO_TIME, Entry, EntryKind, LogIndex, LogTime, Term, make_entry
 from trio_raft._environment import random_id, seeded_by_the_system, unix_time
-from trio_raft._errors import ConfigurationError, RecoveryRefused
+from trio_raft._errors import RecoveryRefused
 from trio_raft._lost_indexes import lost_after, placeholders, restored_index
 from trio_raft._messages import Incarnation, ServerId
+from trio_raft._settings.names import check_address, check_cluster_id, check_id
 from trio_raft._storage.files import OfflineFiles, ReportProgress, no_progress
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.snapshot_files import snapshot_path
 from trio_raft._tools.audit import write_audit
 from trio_raft._tools.log import OpenLog
-from trio_raft._tools.making import new_directory, refuse_if_there
+from trio_raft._tools.making import new_directory, refuse_unless_empty
 from trio_raft._tools.snapshot_copies import rewrite_snapshot
 from trio_raft._tools.snapshots import SnapshotReport, report_of, whole_snapshot
 from trio_raft._tools.survey import OpenSurvivor, Survey, Survivor, opened_all, propose, read_survivor
@@ -65,7 +66,7 @@ class Target:
     """The new node."""
 
     directory: Path
-    """Will be created.  Its parent must exist."""
+    """Empty, or not there yet.  Its parent must exist."""
     node_id: str
     cluster_id: str
     """A new id.  It must differ from the old cluster's."""
@@ -169,10 +170,8 @@ def begin_cluster(directory: Path, *, node_id: str, cluster_id: str, files: Offl
 
     Raises RecoveryRefused if it holds the data of a node, and the errors of ``FileLogStore.open``.
     """
-    target = Target(directory=directory, node_id=node_id, cluster_id=cluster_id, address="")
-    for key in ("node_id", "cluster_id"):
-        if not getattr(target, key):
-            raise ConfigurationError(key, "must not be empty")
+    check_id("node_id", node_id)
+    check_cluster_id("cluster_id", cluster_id)
     incarnation = Incarnation(random_id(seeded_by_the_system()))
     store = FileLogStore(directory, segment_bytes=_segment_bytes(None), files=files)
     with contextlib.closing(store):
@@ -205,15 +204,14 @@ def new_term(highest: Term) -> Term:
 
 
 def _check_target(target: Target, files: OfflineFiles, directories: list[Path]) -> None:
-    for key in ("node_id", "cluster_id"):
-        if not getattr(target, key):
-            raise ConfigurationError(key, "must not be empty")
+    check_id("node_id", target.node_id)
+    check_cluster_id("cluster_id", target.cluster_id)
     if target.address:
-        split_address("address", target.address)
+        check_address("address", target.address)
     for directory in directories:
         if Path(os.path.realpath(target.directory)).is_relative_to(os.path.realpath(directory)):
             raise RecoveryRefused(f"{target.directory} is inside {directory}, which must not be changed")
-    refuse_if_there(files, target.directory)
+    refuse_unless_empty(files, target.directory)
 
 
 def _check_cluster_id(target: Target, known: frozenset[str]) -> None:
