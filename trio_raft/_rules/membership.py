@@ -23,7 +23,7 @@ from collections.abc import Collection, Container
 
 import attrs
 
-from trio_raft._config import split_address
+from trio_raft._config import same_address, split_address
 from trio_raft._configuration import MOST_BYTES, Configuration, encode_configuration
 from trio_raft._entry import LogIndex
 from trio_raft._errors import ConfigurationChangeInProgress, ConfigurationError, MembershipRefused
@@ -170,7 +170,11 @@ def move(configuration: Configuration, member: ServerId, address: str) -> Config
 
 def vacate(configuration: Configuration, server: ServerId, address: str) -> Configuration:
     """This server is at the address now, so no other member is."""
-    kept = {member: used for member, used in configuration.addresses.items() if used != address or member == server}
+    kept = {
+        member: used
+        for member, used in configuration.addresses.items()
+        if not same_address(used, address) or member == server
+    }
     return attrs.evolve(configuration, addresses=kept)
 
 
@@ -261,7 +265,7 @@ def require_own_address(configuration: Configuration, member: ServerId, address:
     """Raise MembershipRefused if this is no address, or that of another member."""
     check_address(member, address)
     for other, used in configuration.addresses.items():
-        if used == address != configuration.addresses.get(member):
+        if same_address(used, address) and not same_address(address, configuration.addresses.get(member, "")):
             raise MembershipRefused(f"{address} is the address of {other}. Give {member} an address of its own")
 
 

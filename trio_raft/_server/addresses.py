@@ -9,6 +9,7 @@ House rule: after a failure, the next attempt uses the next address.  An address
 
 from collections.abc import Iterator, Mapping
 
+from trio_raft._config import same_address
 from trio_raft._messages import ServerId
 
 ADDRESSES_PER_SERVER = 4
@@ -44,7 +45,7 @@ class AddressBook:
 
     def note_found(self, server: ServerId, address: str) -> None:
         """This server answered at this address, and no other one is there.  So one that lies cannot fill the memory."""
-        others = {other: used for other, used in self.told.items() if used != address}
+        others = {other: used for other, used in self.told.items() if not same_address(used, address)}
         self.told = {**others, server: address}
 
     def note_announced(self, server: ServerId, address: str, *, is_member: bool) -> None:
@@ -82,7 +83,7 @@ class AddressBook:
     def is_certain(self, server: ServerId, address: str) -> bool:
         """If nobody listens at this address, is the process gone that connected last?"""
         announced = self._announced.get(server)
-        return self._known[server] == [address] if announced is None else announced == address
+        return self._known[server] == [address] if announced is None else same_address(announced, address)
 
     def __iter__(self) -> Iterator[tuple[ServerId, str]]:
         """Each server with each of its addresses."""

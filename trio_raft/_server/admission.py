@@ -12,6 +12,7 @@ House rule: whatever a server says about itself was proved in the handshake, exc
 
 import trio
 
+from trio_raft._config import same_address
 from trio_raft._configuration import Configuration
 from trio_raft._errors import (
     ConfigurationChangeInProgress,
@@ -75,7 +76,7 @@ def admit(
     try:
         if configuration.names(peer, incarnation):
             # An address that is missing in the configuration is only known from the settings, which may be old.
-            has_moved = server.state.configuration.addresses.get(peer, address) != address
+            has_moved = not same_address(server.state.configuration.addresses.get(peer, address), address)
             changed = membership.move(configuration, peer, address) if has_moved else configuration
         elif config.admission == "automatic":
             require_reads_log(server, peer, features)
@@ -124,7 +125,7 @@ def _make_way(
     """A server only claims its address, so it gets that of another member only if that one is silent."""
     heard_since = server.environment.clock.now() - server.config.timeouts.election_timeout
     silent = {each.id for each in leadership.followers.values() if each.progress.last_contact < heard_since}
-    holders = {member for member, used in configuration.addresses.items() if used == address}
+    holders = {member for member, used in configuration.addresses.items() if same_address(used, address)}
     return membership.vacate(configuration, peer, address) if holders <= silent else configuration
 
 

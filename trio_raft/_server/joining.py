@@ -17,6 +17,7 @@ from contextlib import suppress
 
 import trio
 
+from trio_raft._config import same_address
 from trio_raft._errors import (
     HandshakeRefused,
     ProtocolError,
@@ -85,7 +86,7 @@ def _is_named(server: Server) -> bool:
         return False
     if bootstrap.replaced_for is not None or not configuration.names(own, server.state.incarnation):
         return False
-    return configuration.addresses.get(own, server.config.own_address) == server.config.own_address
+    return same_address(configuration.addresses.get(own, server.config.own_address), server.config.own_address)
 
 
 def _reaches_voters(server: Server) -> bool:
@@ -129,7 +130,7 @@ async def _ask_leader(server: Server, *, waited: float = 0.0) -> str:
     leaders: set[ServerId] = set()
     while waiting:
         address = waiting.pop(0)
-        if address in asked or address == server.config.own_address:
+        if address in asked or same_address(address, server.config.own_address):
             continue
         asked.add(address)
         try:
