@@ -455,14 +455,14 @@ class WaitsForAdmission(Event, subsystem="membership", level=logging.WARNING):
 
 @attrs.frozen
 class MemberAwaited(Event, subsystem="membership"):
-    """A server that shall be added does not answer yet.  It may not have been started."""
+    """A change of the members waits for this server: it does not answer yet, or lacks entries."""
 
     member: ServerId
     address: str
     problem: str
 
     def __str__(self) -> str:
-        return f"waits for {self.member} at {self.address}, which shall be added: {self.problem}"
+        return f"waits for {self.member} at {self.address}, to change the members: {self.problem}"
 
 
 @attrs.frozen

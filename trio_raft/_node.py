@@ -405,16 +405,16 @@ class Node(Generic[MachineT_co]):
 
         Start the new server with an empty data directory and ``Config.join``, before or after this call.  It first
         receives the log without counting.  Then it becomes a voter, and this returns.  With ``voter=False`` it stays a
-        learner: it receives every entry, but does not count for majorities.
+        learner: it receives every entry, but does not count for majorities.  A voter, also the leader, is demoted.
 
-        Returns at once if the server is a member already.  ``expected_index`` protects you from another administrator:
+        Returns at once if it has this role already.  ``expected_index`` protects you from another administrator:
         the call is refused unless that is ``statistics().configuration_index``.
 
-        Raises MembershipRefused if the change makes no sense, if another server answers at the address, or if no
-        majority of the new voters answers;
-        ConfigurationChangeInProgress; StorageFull; NoLeader; ``trio.ClosedResourceError``.  If the leadership ends
-        first, the next leader gets the call.  With ``Config(forwarding=False)`` this raises NotLeader instead: the
-        change may still happen.
+        Raises MembershipRefused if the change makes no sense, if another server answers at the address, if a version is
+        too old, or if no majority of the new voters answers now; ConfigurationChangeInProgress; StorageFull; NoLeader;
+        ``trio.ClosedResourceError``.  If the leadership ends first, the next leader gets the call; with
+        ``Config(forwarding=False)`` this raises NotLeader instead.  After that, NoLeader, NotLeader and
+        MembershipRefused are also OutcomeUnknown: the change may still happen.
 
         Cancelled: the change may still happen.  You may call this again.
         """
