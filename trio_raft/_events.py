@@ -496,16 +496,31 @@ class ConfigurationChanged(Event, subsystem="membership"):
 
 
 @attrs.frozen
-class CannotReturn(Event, subsystem="membership", level=logging.WARNING):
-    """This server began the cluster alone.  Others have joined, but its settings still name only itself."""
+class Quarantined(Event, subsystem="membership", level=logging.ERROR):
+    """A server serves nothing, because its data contradicts the cluster's.  It and its leader both publish this."""
 
-    others: tuple[ServerId, ...]
-    """The other members."""
+    member: ServerId
+    problem: str
 
     def __str__(self) -> str:
         return (
-            f"names no other server in its settings. If it lost its data directory, it would not return to this "
-            f"cluster, and without join it might begin a second one. Set address, and join with the addresses of "
+            f"{self.member} is quarantined and serves nothing: {self.problem}. Keep a copy of its data directory, "
+            f"which may hold acknowledged writes that the cluster lacks. Then start it with an empty one and the "
+            f"setting join, without init"
+        )
+
+
+@attrs.frozen
+class CannotReturn(Event, subsystem="membership", level=logging.WARNING):
+    """The cluster has outgrown the servers that this one's settings name.  After a loss of data it could split."""
+
+    others: tuple[ServerId, ...]
+    """The members that the settings do not name."""
+
+    def __str__(self) -> str:
+        return (
+            f"names too few servers in its settings. If these lost their data directories, they might not find this "
+            f"cluster, and without join they might begin a second one. Set address, and join with the addresses of "
             f"{', '.join(self.others)}, in place of members"
         )
 

@@ -141,6 +141,10 @@ class Hello:
     first one, and if there is none."""
     origin: str = ""
     """Digest of the first configuration, from which the sender's log begins; empty before it is settled."""
+    receiver_incarnation: Incarnation = Incarnation("")
+    """With which the sender's configuration names the receiver; empty if the receiver is no member there."""
+    has_diverged: bool = False
+    """The sender leads, and has found that the receiver's committed log contradicts the majority's (O4)."""
 
 
 @attrs.frozen
@@ -152,7 +156,7 @@ class HelloReply:
     """For people: why it refused, with the values of both sides.  Empty for a peer that has not proved who it is."""
     refusal_code: str = ""
     """``certificate``, ``version``, ``cluster``, ``receiver``, ``members``, ``incarnation``, ``removed``, ``unknown``,
-    ``process``, ``purpose`` or ``limits``."""
+    ``rival``, ``quarantined``, ``process``, ``purpose`` or ``limits``."""
     version: int = 0
     sender: ServerId = ServerId("")
     incarnation: Incarnation = Incarnation("")
@@ -166,6 +170,13 @@ class HelloReply:
     role: str = ""
     """The sender's current ``Role``.  It is empty if the sender does not report it, and then not in the header.  The
     receiver treats an unknown role as empty."""
+    term: Term = Term(0)
+    """The sender's current term.  This and the next fields are only for members (``_rules/divergence.py``)."""
+    commit_index: LogIndex = LogIndex(0)
+    commit_term: Term = Term(0)
+    """The term of the entry at ``commit_index``."""
+    fingerprints: tuple[int, ...] = ()
+    """Of some entries up to ``commit_index``, oldest first."""
 
 
 # ---------------------------------------------------------------------------------------------- elections

@@ -45,9 +45,9 @@ async def test_settle_with_a_peer(autojump_clock: MockClock, nursery: trio.Nurse
     await peer.listen(network, nursery)
     nursery.start_soon(settle_first_configuration, server)
     channel = await peer.channel(Purpose.CONTROL)
-    own, both = {N1: incarnation(N1)}, {N1: incarnation(N1), N2: incarnation(N2)}
+    both = {N1: incarnation(N1), N2: incarnation(N2)}
     frame = await channel.receive()
-    assert frame.message == BootstrapStatement(own, False)
+    assert frame.message == BootstrapStatement({}, False)  # It still listens for an existing cluster.
     await channel.send(BootstrapReply({N2: incarnation(N2)}, False), request_id=frame.request_id)
     learned = trio.current_time()
     frame = await channel.receive()

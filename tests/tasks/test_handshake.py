@@ -416,7 +416,8 @@ def test_origin(purpose: Purpose, dialling: str, listening: str, fits: bool) -> 
     """Two clusters with one id refuse each other, whatever the purpose, on both sides (W2, O1)."""
     first, second = make_handshake(N1, origin=dialling), make_handshake(N2, origin=listening)
     reply = second.answer(first.hello(receiver=N2, purpose=purpose))
-    assert (reply.accepted, reply.refusal_code) == (fits, "" if fits else "cluster")
+    code = "rival" if purpose is Purpose.JOIN else "cluster"
+    assert (reply.accepted, reply.refusal_code) == (fits, "" if fits else code)
     if not fits:
         with pytest.raises(HandshakeRefused, match="another cluster with the same cluster id") as caught:
             first.check_reply(attrs.evolve(reply, accepted=True), receiver=N2)

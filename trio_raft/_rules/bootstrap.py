@@ -15,6 +15,9 @@ Members exchange statements of the map that they have *durably* stored::
                  data directory.  So this server neither votes nor acknowledges entries until the leader has admitted
                  it as a new member (``_server/joining.py``).
 
+Founders that have all lost their data would agree just as well, beside the cluster that they once began.  So a member
+states nothing until it has listened for such a cluster, nor while it knows a *witness* of one (O3).
+
 This is safe because a member is done only after a statement of every member, and then never changes its map.  So two
 members cannot be done with different maps.  A statement counts only if it comes from the newest process of its sender
 that completed a handshake: a delayed statement from before a directory was emptied is ignored.
@@ -28,9 +31,12 @@ from collections.abc import Mapping
 import attrs
 
 from trio_raft._configuration import Configuration
-from trio_raft._entry import LogPosition
+from trio_raft._entry import LogIndex, LogPosition
 from trio_raft._errors import NO_INCARNATION
 from trio_raft._messages import Incarnation, ServerId
+
+MOST_WITNESSES = 100
+"""Bounds the memory that peers with ever new ids can take."""
 
 
 @attrs.define
@@ -47,11 +53,10 @@ class Bootstrap:
     replaced_for: Incarnation | None = None
     """The incarnation that the cluster has for this id, if it is another one than this directory's.  NO_INCARNATION if
     the cluster has none: this server is not a member."""
-    refused_by: set[ServerId] = attrs.field(factory=set[ServerId])
-    """The members that said so, and have not said anything else since."""
-    is_awaited: bool = False
-    """During the first start: has a server connected that has finished its own, and is not on this server's list?  Then
-    the cluster exists already, with other members than the settings say."""
+    witnesses: set[ServerId] = attrs.field(factory=set[ServerId])
+    """Servers that have shown that the cluster exists already.  While there is one, this server asks to join."""
+    is_listening: bool = False
+    """Does this server still give an existing cluster time to connect to it?"""
     processes: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
     """Boot id of each member's process that completed the newest handshake."""
     lost_until: LogPosition | None = None
@@ -60,6 +65,8 @@ class Bootstrap:
     """Is this the process with which a founder came back, after it had lost its data directory?"""
     removed: bool = False
     """Has the cluster removed this server?  Then its data directory must not be used any more."""
+    recalled_at: LogIndex = LogIndex(0)
+    """Index of a configuration that names this server again after its removal; its log may not reach there yet."""
     admission_problem: str = ""
     """Why the cluster does not have this server as a member yet, in words; empty if it has."""
     is_refused: bool = False
@@ -80,6 +87,23 @@ class Bootstrap:
     def origin(self) -> str:
         """A digest of the first configuration; empty before it is settled.  Two clusters never have the same."""
         return hashlib.sha256(repr(sorted(self.incarnations.items())).encode()).hexdigest() if self.done else ""
+
+    @property
+    def may_found(self) -> bool:
+        """May this server help to begin a new cluster?"""
+        return self.own_id in self.members and not (self.is_listening or self.witnesses)
+
+    @property
+    def statement(self) -> dict[ServerId, Incarnation]:
+        """The map to state.  An empty one confirms nothing, so one member that may not found holds back all."""
+        return dict(self.incarnations) if self.done or self.may_found else {}
+
+    def note_outsider(self, peer: ServerId, *, is_established: bool) -> None:
+        """A server that is not on the list has connected.  ``is_established``: it has finished its first start."""
+        if not is_established:
+            self.witnesses.discard(peer)
+        elif not self.done and len(self.witnesses) < MOST_WITNESSES:
+            self.witnesses.add(peer)
 
     def join(self, settled: Mapping[ServerId, Incarnation]) -> bool:
         """The leader of an existing cluster has admitted this server, although the first configuration does not name it
@@ -118,8 +142,8 @@ class Bootstrap:
         if stated_done:
             return self._adopt(peer, stated)
         # Its directory was emptied since: it no longer speaks for the cluster that refused this server.
-        self.refused_by.discard(peer)
-        if not self.refused_by:
+        self.witnesses.discard(peer)
+        if not self.witnesses:
             self.replaced_for = None
         changed = self.incarnations.get(peer) != incarnation
         if changed:
@@ -140,7 +164,7 @@ class Bootstrap:
         known = settled.get(self.own_id)
         if known != self.own_incarnation:
             self.replaced_for = known or Incarnation(NO_INCARNATION)
-            self.refused_by.add(peer)
+            self.witnesses.add(peer)
             return False
         self.incarnations = dict(settled)
         self._settle()
@@ -150,11 +174,11 @@ class Bootstrap:
         """This server is a member.  Whoever refused it before was of another cluster, which is gone."""
         self.done = True
         self.replaced_for = None
-        self.refused_by.clear()
+        self.witnesses.clear()
 
     def finish(self) -> bool:
         """Call this when the map is durable here.  True if bootstrap is done now because every peer confirmed it."""
-        if self.done or self.missing or self.own_id not in self.members:
+        if self.done or self.missing or not self.may_found:
             return False
         self._settle()
         return True

@@ -16,23 +16,30 @@ from trio_raft._errors import HandshakeRefused, ProtocolError
 from trio_raft._events import BootstrapWaiting, DirectoryReplaced
 from trio_raft._messages import BootstrapReply, BootstrapStatement, Incarnation, Purpose, ServerId
 from trio_raft._server.peers import Backoff, connected
+from trio_raft._server.rivals import look_for_rival
 from trio_raft._server.server import Server
 from trio_raft._transport.channel import Channel, ChannelBroken
+
+LISTENING_INTERVALS = 2.5
+"""Heartbeat intervals for which a founder listens.  Leaders and candidates dial a missing member every two."""
 
 
 async def settle_first_configuration(server: Server) -> None:
     """Return once this server may vote and acknowledge.  Returns at once on any later start."""
-    if server.ready:
-        return
     bootstrap, journal = server.bootstrap, server.journal
+    if bootstrap.done and (server.ready or server.quarantined_for):
+        if server.is_alone and not server.state.current_term:
+            # The first start after ``init``, which may have been repeated.
+            await _listen_for_cluster(server)
+        return
     async with trio.open_nursery() as nursery:
+        if bootstrap.members:
+            bootstrap.is_listening = True
+            nursery.start_soon(_listen_for_cluster, server)
         for peer in sorted(bootstrap.members):
             if peer != server.node_id:
                 nursery.start_soon(_exchange_with, server, peer, name=f"bootstrap[{peer}]")
         nursery.start_soon(_report_missing, server)
-        # A single member waits for no statement, only for its own disk.
-        await journal.wait_durable(server.bootstrap_position)
-        _finish(server)
         while not bootstrap.done:
             await server.bootstrap_lot.park()
             # Callers that wait for a leader may have to learn that this directory was replaced.
@@ -40,6 +47,19 @@ async def settle_first_configuration(server: Server) -> None:
         await journal.wait_durable(server.bootstrap_position)
         nursery.cancel_scope.cancel()
     server.become_ready()
+
+
+async def _listen_for_cluster(server: Server) -> None:
+    """Give a cluster that this server once belonged to the time to show itself (O3)."""
+    seconds = LISTENING_INTERVALS * server.config.timeouts.heartbeat_interval
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(look_for_rival, server)
+        await server.environment.clock.sleep(seconds)
+    server.bootstrap.is_listening = False
+    server.election_timer.head_start = seconds
+    server.bootstrap_lot.unpark_all()
+    # A single member waits for no statement.
+    _finish(server)
 
 
 @trio.lowlevel.enable_ki_protection
@@ -53,7 +73,7 @@ def answer_statement(server: Server, channel: Channel, statement: BootstrapState
         stated=statement.incarnations,
         stated_done=statement.done,
     )
-    return BootstrapReply(dict(server.bootstrap.incarnations), server.bootstrap.done), server.bootstrap_position
+    return BootstrapReply(server.bootstrap.statement, server.bootstrap.done), server.bootstrap_position
 
 
 @trio.lowlevel.enable_ki_protection
@@ -73,7 +93,7 @@ def learn(
     replaced_before = bootstrap.replaced_for
     if bootstrap.learn(peer, incarnation, stated=stated, stated_done=stated_done):
         _save(server)
-    elif server.journal.durable_position >= server.bootstrap_position:
+    else:
         _finish(server)
     _note_replaced(server, replaced_before)
 
@@ -90,8 +110,8 @@ def _note_replaced(server: Server, replaced_before: Incarnation | None) -> None:
 
 @trio.lowlevel.enable_ki_protection
 def _finish(server: Server) -> None:
-    """This server's map is durable.  If every member has stated the same one, the first configuration is settled."""
-    if server.bootstrap.finish():
+    """If this server's map is durable, and every member has stated the same one, the first configuration is settled."""
+    if server.journal.durable_position >= server.bootstrap_position and server.bootstrap.finish():
         _save(server)
 
 
@@ -113,7 +133,7 @@ async def _exchange_with(server: Server, peer: ServerId) -> None:
                 await _exchange_on(server, channel)
         except (ChannelBroken, ProtocolError) as error:
             server.bootstrap.problems[peer] = error.reason
-            if isinstance(error, HandshakeRefused) and error.code == "unknown":
+            if isinstance(error, HandshakeRefused) and error.code in ("unknown", "removed"):
                 replaced_before = server.bootstrap.replaced_for
                 server.bootstrap.refused(peer)
                 _note_replaced(server, replaced_before)
@@ -126,7 +146,7 @@ async def _exchange_on(server: Server, channel: Channel) -> None:
         # The map may change again while an earlier change is being written.
         while server.journal.durable_position < server.bootstrap_position:
             await server.journal.wait_durable(server.bootstrap_position)
-        statement = BootstrapStatement(dict(bootstrap.incarnations), bootstrap.done)
+        statement = BootstrapStatement(bootstrap.statement, bootstrap.done)
         # The peer writes what it learns to its disk before it answers.
         reply = await channel.request(statement, BootstrapReply, within=server.config.timeouts.request_timeout)
         if not bootstrap.is_newest(channel.peer, channel.peer_boot_id):

@@ -48,7 +48,7 @@ class ChangeLot:
     # Protected: otherwise a task may be registered here that does not wait, and waking it crashes Trio.
     @trio.lowlevel.enable_ki_protection
     async def wait_for(self, condition: Callable[[], bool]) -> None:
-        """Wait until a condition may hold, or until the node is closed.  Look again after that.
+        """Wait until a condition may hold, or until ``wake_all``.  Look again after that.
 
         If the condition raises an exception, this returns, too, so that the caller raises it.  Cancelled: no effect.
         """
@@ -69,8 +69,8 @@ class ChangeLot:
             self._lot.unpark_all()
 
     @trio.lowlevel.enable_ki_protection
-    def close(self) -> None:
-        """The node is closed: every wait ends."""
+    def wake_all(self) -> None:
+        """The node is closed, or refuses calls: every wait ends."""
         self.unpark_all()
         for waiter in list(self._waiters):
             self._wake(waiter)

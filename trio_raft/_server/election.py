@@ -135,7 +135,8 @@ class _Round:
     async def _request_vote(self, voter: ServerId) -> None:
         """Ask one voter until it has answered.  After a refused pre-vote, ask again: the answer may change."""
         server = self._server
-        backoff = Backoff(server.config.timeouts)
+        # Short pauses: a voter that has lost its data listens only briefly before it begins a new cluster (O3).
+        backoff = Backoff(server.config.timeouts, longest=2 * server.config.timeouts.heartbeat_interval)
         while self._is_current():
             try:
                 async with connected(server, voter, Purpose.CONTROL) as channel:

@@ -65,6 +65,8 @@ class ElectionTimer:
         self._failover_ends = -math.inf
         self._spread = timeouts.failover_delay
         """The longest random delay in this fast failover, in seconds."""
+        self.head_start = 0.0
+        """Seconds that a founder has already listened for a leader.  They count towards the next timeout."""
         self.restart()
 
     def leader_heard(self) -> None:
@@ -135,6 +137,8 @@ class ElectionTimer:
             self.election_deadline = max(self._now(), self._promised_until) + self.draw_delay()
         else:
             self._wait_full_timeout()
+        self.election_deadline -= self.head_start
+        self.head_start = 0.0
 
     def draw_delay(self) -> float:
         """Random seconds between two steps of a fast failover, so that followers do not act at the same moment."""

@@ -50,7 +50,7 @@ async def keep_membership(server: Server) -> None:
     """
     clock, timeouts = server.environment.clock, server.config.timeouts
     began = clock.now()
-    while True:
+    while not server.quarantined_for:
         hears_if_removed = _is_named(server) and (_reaches_voters(server) or server.is_sticky())
         if server.was_member and not (hears_if_removed or server.bootstrap.removed):
             await _ask_whether_removed(server)
@@ -73,7 +73,7 @@ async def keep_membership(server: Server) -> None:
         server.bootstrap.admission_problem = problem
         if problem and clock.now() >= began + PATIENCE * timeouts.election_timeout:
             server.bootstrap.is_refused = True
-            server.change_lot.unpark_all()
+            server.change_lot.wake_all()
             server.jobs.lot.unpark_all()
         with clock.move_on_after(timeouts.heartbeat_timeout):
             # A leader that connects may just have admitted this server.
@@ -82,9 +82,7 @@ async def keep_membership(server: Server) -> None:
 
 def _is_named(server: Server) -> bool:
     configuration, own, bootstrap = server.committed_configuration, server.node_id, server.bootstrap
-    if bootstrap.is_awaited and not bootstrap.done:
-        return False
-    if bootstrap.replaced_for is not None or not configuration.names(own, server.state.incarnation):
+    if bootstrap.witnesses or not configuration.names(own, server.state.incarnation):
         return False
     return same_address(configuration.addresses.get(own, server.config.own_address), server.config.own_address)
 

@@ -22,6 +22,7 @@ storage is not the peer's fault, so it is not caught here.
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
+import attrs
 import trio
 
 from trio_raft._errors import Contradiction, HandshakeRefused, OtherProtocol, ProtocolError, leaves
@@ -44,6 +45,7 @@ from trio_raft._server.failure_detector import FailureDetector
 from trio_raft._server.leader_service import serve_calls
 from trio_raft._server.peers import Connections, Strangers, check_sender, note_tls
 from trio_raft._server.reply_queue import ReplyQueue
+from trio_raft._server.rivals import note_hello
 from trio_raft._server.server import Server
 from trio_raft._server.snapshot_receiving import SnapshotInstaller
 from trio_raft._server.transfer import answer_timeout_now
@@ -162,7 +164,7 @@ class PeerService:
             channel = await accept(
                 server.transport,
                 stream,
-                server.handshake,
+                attrs.evolve(server.handshake, note_hello=partial(note_hello, server)),
                 environment=server.environment,
                 timeouts=server.config.timeouts,
                 arriving=self._arriving,
@@ -178,10 +180,12 @@ class PeerService:
                 server.features.note(channel.peer, channel.peer_features)
                 server.member_limits.note(channel.peer, channel.max_frame_body)
             bootstrap = server.bootstrap
-            if channel.peer_is_established and not bootstrap.done:
-                bootstrap.is_awaited |= channel.peer not in bootstrap.members
-            if channel.purpose is Purpose.REPLICATION and (bootstrap.admission_problem or bootstrap.is_awaited):
-                # The leader may just have admitted this server.  Two servers that ask must not wake each other.
+            had_witness = bool(bootstrap.witnesses)
+            if channel.peer not in bootstrap.members:
+                bootstrap.note_outsider(channel.peer, is_established=channel.peer_is_established)
+            is_admitted = channel.purpose is Purpose.REPLICATION and (bootstrap.admission_problem or had_witness)
+            if is_admitted or had_witness != bool(bootstrap.witnesses):
+                # Not for every connection: two servers that ask must not wake each other.
                 server.membership_lot.unpark_all()
             return channel
         except HandshakeRefused as error:

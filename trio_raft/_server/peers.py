@@ -12,11 +12,15 @@ import attrs
 import trio
 
 from trio_raft._config import Timeouts
-from trio_raft._errors import HandshakeRefused, ProtocolError
-from trio_raft._events import PeerRefused, TLSNotUsed, TLSUsed
-from trio_raft._messages import CLIENT, Incarnation, Purpose, ServerId
+from trio_raft._entry import LogIndex
+from trio_raft._errors import Contradiction, HandshakeRefused, ProtocolError
+from trio_raft._events import MemberContradicts, PeerRefused, Quarantined, TLSNotUsed, TLSUsed
+from trio_raft._messages import CLIENT, HelloReply, Incarnation, Purpose, ServerId
+from trio_raft._rules import divergence
+from trio_raft._server.leadership import Leadership
 from trio_raft._server.server import Server
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, dial
+from trio_raft._transport.handshake import Handshake
 
 CONNECTIONS_PER_PURPOSE = 2
 """Open connections that one peer may have for one purpose.  It uses one; the other may be its predecessor that is just
@@ -28,6 +32,51 @@ ending.  Older ones are half open: the peer is gone, nothing will arrive on them
 
 async def dial_peer(server: Server, peer: ServerId, purpose: Purpose) -> Channel:
     """A new connection to a peer, past the handshake.  Raises ChannelBroken, HandshakeRefused, ProtocolError."""
+    leadership = server.leadership
+    replies: list[HelloReply] = []
+    channel = await _dial(server, peer, purpose, attrs.evolve(server.handshake, note_reply=replies.append))
+    try:
+        if leadership is not None and server.leadership is leadership:
+            await _compare_logs(server, leadership, replies[-1], may_read=purpose is Purpose.REPLICATION)
+    except BaseException:
+        await channel.drop()
+        raise
+    return channel
+
+
+async def _compare_logs(server: Server, leadership: Leadership, reply: HelloReply, *, may_read: bool) -> None:
+    """Raise Contradiction if the follower has committed what this leader lacks.  The minority is quarantined (O4).
+
+    ``may_read``: also compare entries that are only on disk.  Heartbeats must not wait for that.
+    """
+    state, peer, term, last = server.state, reply.sender, leadership.term, reply.commit_index
+    log, agrees = state.log, server.logs_agree
+    if max(reply.term, reply.commit_term) > term:
+        return  # A later leader may have committed anything.
+    has_met = agrees.get(peer, False)
+    differs = divergence.position_differs(log, reply, term=term, no_op_index=leadership.no_op_index, has_met=has_met)
+    if not differs and reply.fingerprints:
+        entries = divergence.entries_up_to(log, last)
+        if may_read and not entries and last > log.base_index:
+            first = LogIndex(max(last - divergence.COMPARED_ENTRIES, log.base_index) + 1)
+            entries = await server.journal.read_back(first, last, max_bytes=server.config.limits.max_batch_bytes)
+        differs = divergence.entries_differ(entries, reply)
+    agrees[peer] = not differs
+    if not differs or server.leadership is not leadership:
+        return
+    problem = f"its log, which is committed up to entry {last} of term {reply.commit_term}, differs from the leader's"
+    server.events.publish_problem(MemberContradicts(peer, problem), host=peer)
+    others = sorted(member for member in agrees if not agrees[member])
+    if state.configuration.is_quorum(others):
+        server.quarantine(f"its log contradicts what {', '.join(others)} have committed")
+    elif state.commit_index >= leadership.no_op_index:
+        # A majority has this leader's log.
+        notice = await _dial(server, peer, Purpose.CONTROL, attrs.evolve(server.handshake, has_diverged=True))
+        await notice.drop()
+    raise Contradiction(peer, problem)
+
+
+async def _dial(server: Server, peer: ServerId, purpose: Purpose, handshake: Handshake) -> Channel:
     address = server.addresses.of(peer)
     if address is None:
         raise ChannelBroken(peer, "no address is known for it")
@@ -35,7 +84,7 @@ async def dial_peer(server: Server, peer: ServerId, purpose: Purpose) -> Channel
         channel = await dial(
             server.transport,
             address,
-            server.handshake,
+            handshake,
             receiver=peer,
             purpose=purpose,
             environment=server.environment,
@@ -44,6 +93,8 @@ async def dial_peer(server: Server, peer: ServerId, purpose: Purpose) -> Channel
     except HandshakeRefused as error:
         server.addresses.note_failed(peer, address)
         server.events.publish_refusal(PeerRefused(peer, error.code, error.reason))
+        if error.code == "quarantined":
+            server.events.publish_problem(Quarantined(peer, error.reason), host=peer)
         if error.code == "removed" and server.was_member:
             server.note_removed()
         raise

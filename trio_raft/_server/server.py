@@ -52,6 +52,7 @@ from trio_raft._events import (
     LoopBlocked,
     NoMajority,
     OnlyLoopback,
+    Quarantined,
     RoleChanged,
 )
 from trio_raft._messages import (
@@ -67,7 +68,7 @@ from trio_raft._messages import (
     RequestVoteReply,
     ServerId,
 )
-from trio_raft._rules import append_entries, membership, request_vote
+from trio_raft._rules import append_entries, divergence, membership, request_vote
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.progress import NEVER
 from trio_raft._rules.state import Role, State
@@ -115,6 +116,9 @@ class Server:
     only_loopback: OnlyLoopback | None = None
     """Set if members on other machines cannot connect to this server."""
 
+    quarantined_for = ""
+    """Why this server serves nothing (``quarantine.py``); empty if it serves."""
+
     clients = 0
     """Programs outside the cluster that are connected to this server."""
 
@@ -138,7 +142,7 @@ class Server:
         self.environment = environment
         self.journal = journal
         self.transport = transport
-        self.handshake = handshake
+        self.handshake = self._completed(handshake)
         self.events = events
         self.snapshots = snapshots
         self.directory = directory
@@ -170,6 +174,8 @@ class Server:
         self.acknowledged: dict[Incarnation, LogIndex] = {}
         """For data directories of members, a committed entry that each had acknowledged to an earlier leader.  A voter
         tells the candidate, so that the next leader notices, too, if a member has lost data since (R6)."""
+        self.logs_agree: dict[ServerId, bool] = {}
+        """For each follower that this leadership has reached: does its committed log agree with this one (O4)?"""
         self.candidacy_term: Term | None = None
         """The term for which a pre-vote found a majority.  Only then does ``campaign`` ask for votes in it."""
         self.ordered_term: Term | None = None
@@ -203,6 +209,15 @@ class Server:
         """One for each open replication connection of a leader to this server."""
         self.closed = False
         self.crash: BaseException | None = None
+
+    def _completed(self, handshake: Handshake) -> Handshake:
+        return attrs.evolve(
+            handshake,
+            named_at=lambda: max(handshake.named_at(), self.bootstrap.recalled_at),
+            founders=lambda: self.bootstrap.members,
+            quarantined_for=lambda: self.quarantined_for,
+            with_committed=lambda reply: divergence.with_committed(self.state, reply),
+        )
 
     # ------------------------------------------------------------------------------------ term and role
 
@@ -269,6 +284,7 @@ class Server:
 
     def _begin_leadership(self, term: Term) -> None:
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes)
+        self.logs_agree = {}
         self.knows_log_time(leadership)
         if term not in (1, self.ordered_term) and not self.is_alone:
             self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
@@ -796,7 +812,7 @@ class Server:
     @trio.lowlevel.enable_ki_protection
     def become_ready(self) -> None:
         """The first configuration is settled and durable: from now on this server votes and acknowledges."""
-        self.ready = True
+        self.ready = not self.quarantined_for
         if not self.state.configuration.index:
             self.state.configuration = self.committed_configuration = self.bootstrap.configuration
         self.events.publish(BootstrapDone(tuple(sorted(self.bootstrap.members))))
@@ -904,13 +920,37 @@ class Server:
     def _note_committed_configuration(self, after: Configuration) -> None:
         before, self.committed_configuration = self.committed_configuration, after
         self.events.publish(ConfigurationChanged(after.index, after.voters, after.learners, after.old_voters))
-        others = tuple(member for member in after.members if member != self.node_id)
-        config = self.config
-        could_ask = {*config.members.values(), *config.join} - {config.own_address}
-        if others and set(before.members) == {self.node_id} and not could_ask:
-            self.events.publish(CannotReturn(others))
-        if before.names(self.node_id, self.state.incarnation) and not self.state.is_member:
+        if not self._outgrown_by(before):
+            self.warn_if_outgrown(self.events.publish)
+        is_news = after.index > self.bootstrap.recalled_at
+        if is_news and before.names(self.node_id, self.state.incarnation) and not self.state.is_member:
             self.note_removed()
+        self.membership_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def warn_if_outgrown(self, publish: Callable[[CannotReturn], None]) -> None:
+        """Warn if the servers in the settings could begin a second cluster while this one goes on (O3)."""
+        if others := self._outgrown_by(self.committed_configuration):
+            publish(CannotReturn(others))
+
+    def _outgrown_by(self, configuration: Configuration) -> tuple[ServerId, ...]:
+        named = {self.node_id, *self.config.members}
+        others = tuple(member for member in configuration.members if member not in named)
+        can_ask = any(address != self.config.own_address for address in self.config.join)
+        return others if not can_ask and (len(named) == 1 or configuration.is_quorum(others)) else ()
+
+    @trio.lowlevel.enable_ki_protection
+    def quarantine(self, problem: str) -> None:
+        """This server's data contradicts the cluster's: serve nothing from now on (``quarantine.py``)."""
+        if self.quarantined_for:
+            return
+        self.quarantined_for, self.ready = problem, False
+        self.events.publish_finding(Quarantined(self.node_id, problem))
+        self.transition(self.state.current_term, Role.FOLLOWER, "it is quarantined")
+        if self.state.leader is not None:
+            self.state.leader = None
+            self.events.publish(LeaderChanged(None, self.state.current_term))
+        self.change_lot.wake_all()
         self.membership_lot.unpark_all()
 
     @trio.lowlevel.enable_ki_protection
@@ -928,7 +968,8 @@ class Server:
         The last configuration in the log proves nothing: it may be the only one that is not committed (M1).
         """
         committed = [self.committed_configuration, *self.state.earlier_configurations]
-        return self.ready and any(each.names(self.node_id, self.state.incarnation) for each in committed)
+        is_named = any(each.names(self.node_id, self.state.incarnation) for each in committed)
+        return self.ready and (is_named or self.bootstrap.recalled_at > 0)
 
     @property
     def configuration_with_addresses(self) -> Configuration:
@@ -972,10 +1013,13 @@ class Server:
         """Raise if this node can serve no call any more.
 
         Raises ``trio.ClosedResourceError`` once the node is closed, from the crash if there was one, and
-        IncarnationRefused if the cluster knows this id by another data directory.
+        IncarnationRefused if the cluster knows this id by another data directory, or if this server is quarantined.
         """
         if self.closed:
             raise trio.ClosedResourceError(f"{self.node_id} is closed") from self.crash
+        if self.quarantined_for:
+            own, problem = self.state.incarnation, str(Quarantined(self.node_id, self.quarantined_for))
+            raise IncarnationRefused(self.node_id, known=own, found=own, directory=self.directory, problem=problem)
         known = self.bootstrap.replaced_for
         if known is not None and self.bootstrap.is_refused:
             found, problem = self.bootstrap.own_incarnation, self.bootstrap.admission_problem
@@ -990,7 +1034,7 @@ class Server:
         self.crash = crash
         self.step_down("the node is closing" if crash is None else f"the node failed: {error_text(crash)}")
         self.links.close(self.node_id, crash)
-        self.change_lot.close()
+        self.change_lot.wake_all()
         if self.machine_thread is not None:
             self.machine_thread.close()
         self.jobs.lot.unpark_all()

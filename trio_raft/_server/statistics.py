@@ -189,6 +189,8 @@ def why_no_leader(server: Server) -> str:
 
 def _why_no_leader(server: Server) -> str:
     state, journal = server.state, server.journal
+    if server.quarantined_for:
+        return f"this server is quarantined: {server.quarantined_for}"
     if server.bootstrap.admission_problem and not (server.ready and state.is_member):
         problem = server.bootstrap.admission_problem
         return f"this server waits to be a member of the cluster: {problem}. It uses {server.directory.rstrip(',')}"

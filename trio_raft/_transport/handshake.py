@@ -11,6 +11,11 @@ Then the dialling side checks the reply.  The checks, in this order, by the ``re
 ``cluster``
     Both servers have the same cluster id, and their logs have the same beginning.  Two clusters may have been started
     with one id by mistake.
+``rival``
+    In place of ``cluster``, for the purpose ``join``: the beginnings differ, and the listening server's cluster knows
+    the other's id (``_server/rivals.py``).
+``quarantined``
+    The listening server is not quarantined (``_server/quarantine.py``).
 ``receiver``
     The listening server has the id that the dialling one expects, because addresses are reused; and it is another one
     than the dialling server.
@@ -102,6 +107,18 @@ class Handshake:
     """Where the members are, as one of them told this server when it asked to join."""
     clients: Callable[[], int] = lambda: 0
     """How many clients have a connection to this server."""
+    founders: Callable[[], Collection[ServerId]] = tuple[ServerId, ...]
+    """The members of the first configuration."""
+    quarantined_for: Callable[[], str] = lambda: ""
+    """Why this server serves nothing; empty if it serves."""
+    with_committed: Callable[[HelloReply], HelloReply] = lambda reply: reply
+    """Adds the end of the committed log to a reply."""
+    note_hello: Callable[[Hello, bool], None] = lambda _hello, _accepted: None
+    """Gets each Hello with this cluster id, unless its sender had to prove who it is and has not."""
+    note_reply: Callable[[HelloReply], None] = lambda _reply: None
+    """Gets each reply that accepts."""
+    has_diverged: bool = False
+    """See ``Hello``."""
     purposes: frozenset[Purpose] = frozenset(Purpose)
     """The kinds of connections that this server accepts."""
 
@@ -126,6 +143,8 @@ class Handshake:
             address=self.config.own_address,
             configuration_index=self.named_at(),
             origin=self.origin(),
+            receiver_incarnation=self.configuration().incarnations.get(receiver, Incarnation("")),
+            has_diverged=self.has_diverged,
         )
 
     def answer(self, hello: Hello, *, names: Collection[str] | None = None) -> HelloReply:
@@ -136,7 +155,9 @@ class Handshake:
         refusal = self.certificate_objection(hello.sender, names, address=self.address_of_newcomer(hello))
         refusal = refusal or self._objection(hello)
         code, reason = refusal or ("", "")
-        return HelloReply(
+        if hello.cluster_id == self.config.cluster_id and not self.certificate_problem(hello.sender, names):
+            self.note_hello(hello, refusal is None)
+        reply = HelloReply(
             accepted=refusal is None,
             refusal=reason,
             refusal_code=code,
@@ -151,6 +172,7 @@ class Handshake:
             origin=self.origin(),
             role=self.role(),
         )
+        return self.with_committed(reply) if reply.accepted and hello.receiver_incarnation else reply
 
     def check_reply(self, reply: HelloReply, *, receiver: ServerId) -> None:
         """Check the reply on the dialling side.
@@ -177,6 +199,11 @@ class Handshake:
             if objection:
                 code, reason = objection
                 raise HandshakeRefused(receiver, reason, code=code)
+        self.note_reply(reply)
+
+    def has_heard_of(self, peer: ServerId) -> bool:
+        """Is this the id of a founder or of a present member?"""
+        return peer in self.founders() or any(peer in each.members for each in self._known_configurations())
 
     def address_of_newcomer(self, hello: Hello) -> str:
         """The address that a server says about itself that asks to join under a new id; empty for all others.
@@ -241,6 +268,8 @@ class Handshake:
             f"{PROTOCOL_VERSION}",
             "cluster": f"it belongs to another cluster than {self.config.cluster_id!r}, or to another cluster with the "
             f"same cluster id, which was started separately",
+            "rival": f"it belongs to another cluster with the same cluster id, which knows another {own}",
+            "quarantined": "its data contradicts the cluster's; see its log",
             "receiver": f"the server at this address is not {receiver or own}",
             "members": "it was configured with other members",
             "incarnation": f"it knows {own} with another data directory",
@@ -267,9 +296,11 @@ class Handshake:
                 f"{shown_id(hello.sender)} belongs to cluster {quoted(hello.cluster_id)}, but {config.node_id} to "
                 f"{config.cluster_id!r}"
             )
-        if objection := self._origin_objection(hello.sender, hello.origin):
-            return objection
+        if self.quarantined_for() and hello.receiver in ("", config.node_id):
+            return "quarantined", self.quarantined_for()
         joins = hello.purpose == Purpose.JOIN.value
+        if objection := self._origin_objection(hello.sender, hello.origin):
+            return ("rival", objection[1]) if joins and self.has_heard_of(hello.sender) else objection
         if hello.receiver != config.node_id and not (joins and not hello.receiver):
             return "receiver", (
                 f"{shown_id(hello.sender)} expected {quoted(hello.receiver)} at this address, but it is "

@@ -275,7 +275,7 @@ def _check_entries(life: ObservedLife, message: AppendEntries) -> None:
 def _check_map(life: ObservedLife, message: BootstrapStatement | BootstrapReply) -> None:
     durable = life.durable
     stated = (dict(message.incarnations), message.done)
-    # The first bytes of a new directory contain only its own incarnation, and no map yet.  One that joins has none.
-    first = {} if life.server.config.join else {life.server.node_id: durable.incarnation}
-    if stated != (first, False) and stated not in durable.maps:
+    # A new directory contains only its own incarnation, and no map yet.  An empty map promises nothing.
+    first = {life.server.node_id: durable.incarnation}
+    if stated not in (({}, False), (first, False), *durable.maps):
         _fail(life, "O1", message, f"the map {stated}", f"{durable.maps[-1] if durable.maps else 'no map'}")

@@ -184,6 +184,10 @@ class Nemesis:
                 if self.cluster.members[member].disk_damage in ("", WIPED):
                     del self._reserved[member]
 
+    def is_reserved(self, member: str) -> bool:
+        """Whether a fault has reserved this member."""
+        return member in self._reserved
+
     def free(self) -> list[str]:
         """Servers that no fault has reserved, and that were not removed."""
         return [

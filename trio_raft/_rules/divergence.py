@@ -1,0 +1,64 @@
+"""Does a follower's committed log contradict its leader's (O4)?
+
+Raft rules that out, unless a voter has forgotten what it promised, for example because its data directory was restored
+from a backup.  Then one term may even have had two leaders, so equal terms no longer prove equal entries.  A follower
+therefore describes the end of its committed log in the handshake, with fingerprints of the entries.
+
+House rule: no false alarm.  What cannot be compared counts as equal.
+"""
+
+import hashlib
+from collections.abc import Iterable
+
+import attrs
+
+from trio_raft._entry import Entry, LogIndex, Term
+from trio_raft._messages import HelloReply
+from trio_raft._rules.log import Log
+from trio_raft._rules.state import State
+
+COMPARED_ENTRIES = 16
+"""The newest committed entries that are compared.  One is not enough: two logs may well end with the same command."""
+
+FINGERPRINTED_BYTES = 256
+"""A record begins with its checksum, so its beginning stands for all of it."""
+
+
+def with_committed(state: State, reply: HelloReply) -> HelloReply:
+    """The reply with a description of the end of this server's committed log."""
+    log, index = state.log, state.commit_index
+    fingerprints = tuple(map(fingerprint, entries_up_to(log, index)))
+    return attrs.evolve(
+        reply, term=state.current_term, commit_index=index, commit_term=log.term_at(index), fingerprints=fingerprints
+    )
+
+
+def fingerprint(entry: Entry) -> int:
+    """32 bits that tell entries apart."""
+    return int.from_bytes(hashlib.sha256(entry.record[:FINGERPRINTED_BYTES]).digest()[:4])
+
+
+def entries_up_to(log: Log, last: LogIndex) -> list[Entry]:
+    """The entries to compare that end at ``last``, as far as they are in memory."""
+    indexes = range(max(last - COMPARED_ENTRIES, log.base_index) + 1, min(last, log.last_index) + 1)
+    return [entry for index in indexes if (entry := log.entry(LogIndex(index))) is not None]
+
+
+def position_differs(log: Log, reply: HelloReply, *, term: Term, no_op_index: LogIndex, has_met: bool) -> bool:
+    """Does the leader of ``term`` lack the follower's last committed entry, against Leader Completeness (paper 5.4)?
+
+    ``has_met``: this leader has had a connection to the follower before.
+    """
+    index, committed_term = reply.commit_index, reply.commit_term
+    if committed_term == term and not has_met:
+        return True  # The entry is from another leader of the same term.
+    if index >= log.base_index:
+        return not log.matches(index, committed_term)
+    # The entry is compacted.  But terms never fall, and the leader knows where its own began.
+    return committed_term > log.base_term or (index >= no_op_index) != (committed_term == term)
+
+
+def entries_differ(entries: Iterable[Entry], reply: HelloReply) -> bool:
+    """Has the follower committed another entry in place of one of these?"""
+    theirs = dict(enumerate(reply.fingerprints, start=reply.commit_index - len(reply.fingerprints) + 1))
+    return any(entry.index in theirs and theirs[entry.index] != fingerprint(entry) for entry in entries)
