@@ -89,7 +89,7 @@ class IncarnationRefused(RaftError):
     The directory was emptied or exchanged, so this server has forgotten what it promised.  It neither votes nor
     acknowledges.  Normally the leader readmits it within seconds; ``problem`` says what prevents that, and what to do.
     If the program was started with another ``data_directory`` than before, correct that.  If ``known`` is "none", the
-    cluster does not have the id; ``add_member`` adds it.
+    cluster does not have the id; ``add_member`` adds it.  If it equals ``found``, the server is ``Quarantined``.
 
     ``directory`` names the data directory, and says if this start has created it.
     """
@@ -110,6 +110,8 @@ def wrong_incarnation(*, known: str, found: str, directory: str) -> str:
     """Why a server neither votes nor acknowledges although it runs."""
     if known == NO_INCARNATION:
         return "the cluster has no member with this id"
+    if known == found:
+        return f"{directory} contradicts the cluster"
     return (
         f"the cluster knows this id with incarnation {known}, but {directory} has {found}: it was emptied or "
         f"exchanged, or it is not the one of the last start"
@@ -440,14 +442,14 @@ class MembershipRefused(RaftError):
 class Removed(RaftError):
     """This server was removed from the cluster, so its node stopped.  The data directory is unchanged.
 
-    Next step: delete the data directory if it is no longer needed.  To add the server again, start it with an empty one
-    and ``join``, and call ``add_member``.
+    Next step: delete the data directory if it is no longer needed.  To add the server again, call ``add_member`` and
+    start the server while that call waits.
     """
 
     def __init__(self, node_id: str, *, directory: str = "its data directory") -> None:
         super().__init__(
-            f"{node_id} was removed from the cluster, so it stopped; {directory} is unchanged. To add it again, start "
-            f"it with an empty data directory and the setting join, and call add_member on any member."
+            f"{node_id} was removed from the cluster, so it stopped; {directory} is unchanged. To add it again, call "
+            f"add_member on any member, and start it while that call waits."
         )
         self.node_id = node_id
         self.directory = directory

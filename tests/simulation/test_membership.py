@@ -176,6 +176,7 @@ CAUGHT = {
     "progress-of-the-old-directory": ("wiped disk", "isolate leader", "replace member"),
     "recent-answer-suffices": ("removal after crash",),
     "address-stays-taken": ("reused address",),
+    "founders-begin-again": ("wiped founders",),
     "readmitted-at-once": ("wiped disk",),
     "removal-never-told": ("remove member",),
     "snapshot-with-newest-configuration": ("replace member",),

@@ -45,6 +45,8 @@ from trio_raft._server.listening import watch_names
 from trio_raft._server.membership import end_if_removed
 from trio_raft._server.notes import Notes
 from trio_raft._server.peer_service import PeerService
+from trio_raft._server.quarantine import save_quarantine
+from trio_raft._server.rivals import watch_for_rival
 from trio_raft._server.server import Server
 from trio_raft._server.snapshot_receiving import SnapshotInstaller
 from trio_raft._server.startup import Stores
@@ -192,6 +194,8 @@ class Services:
                     nursery.start_soon(keep_membership, server, name="membership")
                     nursery.start_soon(connect_to_leaders, server, name="forwarding")
                     nursery.start_soon(end_if_removed, server, name="removal")
+                    nursery.start_soon(watch_for_rival, server, name="rivals")
+                    nursery.start_soon(save_quarantine, server, self._stores.log, name="quarantine")
                     nursery.start_soon(trio.serve_listeners, service.serve, self._listeners, name="peers")
                     if server.features.codec.may_be_exact:
                         notes = Notes(self._stores.log, "features", server.state.incarnation)

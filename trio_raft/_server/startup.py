@@ -34,6 +34,8 @@ from trio_raft._server.history import History
 from trio_raft._server.journal import Journal
 from trio_raft._server.machine_notes import MachineNotes
 from trio_raft._server.notes import Notes
+from trio_raft._server.quarantine import load_quarantine
+from trio_raft._server.recall import is_recalled
 from trio_raft._server.server import Server
 from trio_raft._server.snapshot_io import SnapshotIO
 from trio_raft._server.snapshots import ServerSnapshots
@@ -110,7 +112,7 @@ async def recover(
     recovered = await _open_log(config, stores, identity, found, environment)
     _check_applied(config, machine, recovered, found.newest)
     bootstrap = _recovered_bootstrap(config, recovered)
-    _check_may_start(config, bootstrap, stores, may_begin_alone=may_begin_alone)
+    _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
     try:
         configurations = _configurations(bootstrap, found.newest, recovered)
     except BadRecord as error:
@@ -168,10 +170,19 @@ async def recover(
     )
     server.log_clock.note_entry(newest_time)
     _recover_upgrade(server, recovered, found.newest)
-    if server.lost_data:
-        events.publish_finding(DataLost(None, server.directory))
+    await _recover_standing(server, stores)
     environment.observe(server)
     return server
+
+
+async def _recover_standing(server: Server, stores: Stores) -> None:
+    """Find out whether this server may take part in its cluster.  Raises Removed and StorageError."""
+    await load_quarantine(server, stores.log)
+    if server.bootstrap.removed and not await is_recalled(server):
+        raise Removed(server.node_id, directory=server.directory)
+    if server.lost_data:
+        server.events.publish_finding(DataLost(None, server.directory))
+    server.warn_if_outgrown(server.events.publish_finding)
 
 
 async def recover_notes(
@@ -238,10 +249,8 @@ def _new_event_hub(config: Config, environment: Environment) -> EventHub:
     )
 
 
-def _check_may_start(config: Config, bootstrap: Bootstrap, stores: Stores, *, may_begin_alone: bool) -> None:
-    """Raise Removed, or ConfigurationError if this server would begin a cluster by itself without permission."""
-    if bootstrap.removed:
-        raise Removed(config.node_id, directory=f"the data directory {stores.directory or ''}".strip())
+def _check_may_start(config: Config, bootstrap: Bootstrap, *, may_begin_alone: bool) -> None:
+    """Raise ConfigurationError if this server would begin a cluster by itself without permission."""
     if not bootstrap.done and bootstrap.members == frozenset({config.node_id}) and not may_begin_alone:
         raise _needs_init(config)
 

@@ -71,6 +71,7 @@ FAULTS: Final = (
     "removal after crash",
     "reused address",
     "demote voter",
+    "wiped founders",
 )
 """Every kind of fault, with its name on the command line."""
 

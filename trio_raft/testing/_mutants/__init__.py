@@ -13,6 +13,7 @@ from trio_raft.testing._mutants.admission import ADMISSION
 from trio_raft.testing._mutants.durability import DURABILITY
 from trio_raft.testing._mutants.elections import ELECTIONS
 from trio_raft.testing._mutants.forwarding import FORWARDING
+from trio_raft.testing._mutants.founders import FOUNDERS
 from trio_raft.testing._mutants.jobs import JOBS
 from trio_raft.testing._mutants.leases import LEASES
 from trio_raft.testing._mutants.machines import MACHINES
@@ -28,7 +29,7 @@ __all__ = ["MUTANTS", "Mutant"]
 
 _GROUPS = (
     *(ELECTIONS, REPLICATION, DURABILITY, READS, SNAPSHOTS),
-    *(TRANSFERS, JOBS, LEASES, MEMBERSHIP, ADMISSION, SESSIONS, FORWARDING, MACHINES),
+    *(TRANSFERS, JOBS, LEASES, MEMBERSHIP, ADMISSION, SESSIONS, FORWARDING, MACHINES, FOUNDERS),
 )
 
 MUTANTS: Mapping[str, Mutant] = {mutant.name: mutant for group in _GROUPS for mutant in group}

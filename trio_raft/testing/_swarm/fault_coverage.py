@@ -38,6 +38,7 @@ LEAST_SIZE: Mapping[str, int] = {
     "removal after crash": 3,
     "reused address": 3,
     "demote voter": 3,
+    "wiped founders": 2,
     **dict.fromkeys(DISK_LOSSES, 3),
 }
 """How many members a cluster needs for each kind of fault; default: 1."""

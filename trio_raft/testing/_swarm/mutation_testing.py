@@ -54,6 +54,7 @@ FOCUSED: Mapping[str, Overrides] = {
     "progress-of-the-old-directory": _only("wiped disk", "isolate leader", "replace member"),
     "recent-answer-suffices": _only("removal after crash"),
     "address-stays-taken": _only("reused address"),
+    "founders-begin-again": _only("wiped founders"),
     "readmitted-at-once": _only("wiped disk"),
     "removal-never-told": _only("remove member"),
     "wiped-member-votes": _only("wiped disk", "isolate leader", "kill"),

@@ -24,6 +24,7 @@ from trio_raft.testing._checks.models import Model
 from trio_raft.testing._cluster import Cluster
 from trio_raft.testing._faults.clocks import CLOCK_FAULTS
 from trio_raft.testing._faults.disks import DISK_FAULTS
+from trio_raft.testing._faults.founders import FOUNDER_FAULTS
 from trio_raft.testing._faults.links import LINK_FAULTS
 from trio_raft.testing._faults.machines import MACHINE_FAULTS
 from trio_raft.testing._faults.members import MEMBERSHIP_FAULTS
@@ -53,6 +54,7 @@ FAULT_FUNCTIONS = (
     | SNAPSHOT_FAULTS
     | TRANSFER_FAULTS
     | MEMBERSHIP_FAULTS
+    | FOUNDER_FAULTS
     | STRANGER_FAULTS
     | CLOCK_FAULTS
     | MACHINE_FAULTS

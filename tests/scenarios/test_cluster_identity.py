@@ -1,0 +1,192 @@
+"""One cluster under one name: lost founders, a repeated init, logs that diverge, and servers that come back."""
+
+from contextlib import suppress
+
+import attrs
+import pytest
+import trio
+
+import trio_raft
+from tests.support.cluster import running_cluster
+from tests.support.stores import copy_of
+from trio_raft import IncarnationRefused, MemoryLogStore, MemorySnapshotStore, Quarantined
+
+
+async def grow_and_wipe(cluster, count):
+    """The first servers found the cluster, add the others, and lose their disks."""
+    founders, others = cluster.ids[:count], cluster.ids[count:]
+    await cluster.start(*founders, members=founders)
+    leader = await cluster.elected()
+    await cluster.start(*others, members=[])
+    await leader.change_members({name: f"{name}:1" for name in cluster.ids})
+    await cluster.write(leader, b"kept")
+    await cluster.converged()
+    await wipe(cluster, *founders)
+    await cluster.elected()
+    return founders, others
+
+
+async def wipe(cluster, *names):
+    await cluster.crash(*names)
+    for name in names:
+        cluster.servers[name].store, cluster.servers[name].snapshots = MemoryLogStore(), MemorySnapshotStore()
+
+
+async def assert_serves_nothing(node):
+    for call in (node.wait_leader, lambda: node.propose(b"x"), lambda: node.read(id, consistency="stale")):
+        with pytest.raises(IncarnationRefused, match="is quarantined"):
+            await call()
+
+
+def admit_automatically(cluster):
+    by_hand = cluster.config
+    cluster.config = lambda name, members=None: attrs.evolve(by_hand(name, members), admission="automatic")
+
+
+@pytest.mark.parametrize(("count", "has_leader"), [(1, True), (1, False), (2, True), (2, False), (3, True)])
+async def test_wiped_founders_rejoin(autojump_clock, count, has_leader):
+    """Founders are warned when the cluster outgrows them, and rejoin it after all have lost their disks (O3)."""
+    async with running_cluster(2 * count + 1, start=False) as cluster:
+        founders, others = await grow_and_wipe(cluster, count)
+        assert [name for name in cluster.ids if cluster.seen(name, trio_raft.CannotReturn)] == founders
+        if not has_leader:
+            await cluster.crash(others[0])
+            await cluster.settle(5)
+        await cluster.start(*founders, members=founders)
+        if not has_leader:
+            with pytest.raises(trio_raft.NoLeader, match="knows no leader"):
+                await cluster.node("n1").propose(b"refused")
+            await cluster.start(others[0], members=[])
+        await cluster.converged()
+        assert cluster.commands("n1") == [b"kept"]
+
+
+@pytest.mark.parametrize("count", [1, 2])
+async def test_second_cluster_gives_way(autojump_clock, count):
+    """A second cluster ends when the first reaches it, and cannot stop the first by adding its members (O3)."""
+    async with running_cluster(2 * count + 1, start=False) as cluster:
+        founders, others = await grow_and_wipe(cluster, count)
+        cluster.events.clear()  # The second cluster uses the same terms.
+        cluster.partition(founders, others)
+        await cluster.start(*founders, members=founders)
+        second = await cluster.elected(*founders)
+        cluster.network.heal()
+        with pytest.raises(trio_raft.RaftError):
+            await second.add_member(others[0], f"{others[0]}:1")
+        await cluster.settle(2)
+        leader = await cluster.elected(*others)
+        await cluster.write(leader, b"goes on")
+        assert {event.member for event in cluster.seen(leader.node_id, Quarantined)} == set(founders)
+        for name in founders:
+            await assert_serves_nothing(cluster.node(name))
+
+
+async def test_lone_founder_finds_the_cluster_that_removed_it(autojump_clock):
+    """Nobody dials a removed founder, but it asks the servers in ``join`` (O3)."""
+    async with running_cluster(start=False) as cluster:
+        await grow_and_wipe(cluster, 1)
+        await cluster.node("n2").remove_member("n1")
+        await cluster.settle(3)
+        cluster.events.clear()
+        await cluster.start("n1", members=["n1"])
+        await cluster.elected("n1")
+        await cluster.crash("n1")
+        await cluster.start("n1", members=[])
+        await cluster.settle(2)
+        await assert_serves_nothing(cluster.node("n1"))
+
+
+@pytest.mark.parametrize("then", ["same leader", "next leader", "snapshot", "it is elected"])
+async def test_member_whose_log_diverged(autojump_clock, then):
+    """After a restored directory has cost a write, the member that has it serves nothing, even if restarted (O4)."""
+    async with running_cluster(snapshots=trio_raft.Snapshots(trailing_entries=0)) as cluster:
+
+        async def run_only(*names, commands=()):
+            await cluster.crash(*cluster.ids)
+            cluster.events.clear()  # A term has two leaders.
+            await cluster.start(*names)
+            leader = await cluster.elected()
+            await cluster.write_many(leader, commands)
+            await cluster.settle(1)
+            return leader
+
+        await cluster.converged()
+        backup = copy_of(cluster.servers["n2"].store)
+        await run_only("n1", "n2", commands=[b"lost"])
+        if then == "it is elected":
+            await run_only("n1", "n2")
+        await cluster.crash("n1", "n2")
+        cluster.servers["n2"].store = backup
+        leader = await run_only("n2", "n3", commands=[b"a", b"b", b"c"])
+        if then == "next leader":
+            leader = await run_only("n2", "n3")
+        elif then == "snapshot":
+            await leader.snapshot()
+        cluster.favoured = "n1"
+        await cluster.start("n1")
+        if then == "it is elected":
+            await cluster.restart("n2", "n3")
+        await cluster.settle(6)
+        await assert_serves_nothing(cluster.node("n1"))
+        leader = await cluster.elected("n2", "n3")
+        await cluster.write(leader, b"goes on")
+        assert {event.member for event in cluster.seen(leader.node_id, Quarantined)} == {"n1"}
+        await cluster.crash(*cluster.ids)
+        await cluster.start("n1")
+        await assert_serves_nothing(cluster.node("n1"))
+        assert b"lost" in [command for _, command in cluster.stored("n1")]
+        for name in ("n1", "n2"):
+            cluster.servers[name].lives.clear()  # Their histories differ on purpose.
+
+
+async def test_scale_up_with_empty_volumes(autojump_clock):
+    """Removed servers that start with empty directories and the first list of members ask to join (O1)."""
+    async with running_cluster(start=False) as cluster:
+        admit_automatically(cluster)
+        await cluster.start()
+        leader = await cluster.elected()
+        for name in cluster.others(leader):
+            await leader.remove_member(name)
+            await wipe(cluster, name)
+        await cluster.settle(3)
+        await cluster.start(*cluster.others(leader))
+        await cluster.until(lambda: [member.role for member in leader.members.values()] == ["voter"] * 3)
+
+
+@pytest.mark.parametrize("was_down", [False, True])
+async def test_scale_up_with_a_kept_volume(autojump_clock, was_down):
+    """A removed server that is started again and again comes back by ``add_member``, and only by that (M6)."""
+    async with running_cluster(start=False) as cluster, trio.open_nursery() as nursery:
+
+        async def supervise():
+            while True:
+                await cluster.servers[name].ended.wait()
+                await trio.sleep(1)
+                with suppress(RuntimeError):  # The start ended with Removed.
+                    await cluster.start(name)
+
+        admit_automatically(cluster)
+        await cluster.start()
+        leader = await cluster.converged()
+        name = cluster.others(leader)[0]
+        if was_down:
+            await cluster.crash(name)
+        await leader.remove_member(name)
+        await cluster.write(leader, b"meanwhile")
+        await cluster.settle(3)
+        nursery.start_soon(supervise)
+        await cluster.settle(8)
+        assert name not in leader.members
+        await leader.add_member(name, f"{name}:1")
+        nursery.cancel_scope.cancel()
+        assert (leader.members[name].role, cluster.commands(name)) == ("voter", [b"meanwhile"])
+
+
+async def test_wait_that_has_begun_learns_of_a_refusal(autojump_clock):
+    """``wait_leader`` raises IncarnationRefused also if it was called before the refusal (O1)."""
+    async with running_cluster() as cluster:
+        await cluster.elected()
+        await wipe(cluster, "n2", "n3")
+        await cluster.start("n2", "n3")
+        with pytest.raises(IncarnationRefused):
+            await cluster.node("n3").wait_leader()
