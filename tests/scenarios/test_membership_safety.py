@@ -197,3 +197,14 @@ async def test_server_too_old_for_the_log(versions):
         await join(cluster, "n4")
         with pytest.raises(trio_raft.MembershipRefused, match="Upgrade n4"):
             await leader.add_member("n4", "n4:1")
+
+
+async def test_ids_and_addresses_that_cannot_work():
+    """They are refused at once, also beside a server for which the call would wait (M6)."""
+    async with running_cluster(1) as cluster:
+        leader = await cluster.elected()
+        for member, address in (("", "n2:1"), ("n2", "0.0.0.0:1"), ("n2", "a:1,b:1")):
+            with pytest.raises(trio_raft.MembershipRefused, match=r"^the (id|address) of"):
+                await leader.add_member(member, address)
+            with pytest.raises(trio_raft.MembershipRefused, match=r"^the (id|address) of"):
+                await leader.change_members({"n3": "n3:1", member: address})

@@ -168,7 +168,7 @@ def test_removal_notice_does_not_reach_another_directory() -> None:
 CAUGHT = {
     "change-before-own-commit": ("abandoned change", "remove member"),
     "configuration-counts-once-committed": ("add voter",),
-    "configuration-survives-truncation": ("abandoned change", "remove member"),
+    "configuration-survives-truncation": ("abandoned change",),
     "leaving-leader-counts-itself": ("remove member",),
     "joint-quorum-of-one-set": ("change members", "isolate leader"),
     "joint-left-before-commit": ("change members",),
@@ -187,7 +187,7 @@ CAUGHT = {
 FIRST_SEED = {
     "leaving-leader-counts-itself": 6,
     "progress-of-the-old-directory": 9,
-    "configuration-survives-truncation": 15,
+    "configuration-survives-truncation": 1,
 }
 """Mutants that need many seeds begin with one that shows them."""
 

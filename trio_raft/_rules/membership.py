@@ -23,7 +23,7 @@ from collections.abc import Collection, Container
 
 import attrs
 
-from trio_raft._config import same_address, split_address
+from trio_raft._config import check_address, check_id, same_address, split_address
 from trio_raft._configuration import MOST_BYTES, Configuration, encode_configuration
 from trio_raft._entry import LogIndex
 from trio_raft._errors import ConfigurationChangeInProgress, ConfigurationError, MembershipRefused
@@ -163,7 +163,7 @@ def readmit(configuration: Configuration, member: ServerId, incarnation: Incarna
 
 def move(configuration: Configuration, member: ServerId, address: str) -> Configuration:
     """A member has another address.  If that was the address of another member, that one has moved, too."""
-    check_address(member, address)
+    _check_syntax(member, address)
     others = vacate(configuration, member, address).addresses
     return _checked_size(attrs.evolve(configuration, addresses={**others, member: address}))
 
@@ -237,8 +237,17 @@ def outcome(configuration: Configuration) -> Configuration:
 # ---------------------------------------------------------------------------------------------- helpers
 
 
-def check_address(member: ServerId, address: str) -> None:
-    """Raise MembershipRefused if no server can have this address."""
+def check_newcomer(member: ServerId, address: str) -> None:
+    """Raise MembershipRefused if the id or the address of a new server cannot work."""
+    try:
+        check_id("the id of a new member", member)
+        check_address(f"the address of {member}", address)
+    except ConfigurationError as error:
+        raise MembershipRefused(f"{error.key} {error.problem}") from error
+
+
+def _check_syntax(member: ServerId, address: str) -> None:
+    """Raise MembershipRefused if this is no address.  A founder may name a wildcard as its own."""
     try:
         split_address("address", address)
     except ConfigurationError as error:
@@ -263,7 +272,7 @@ def _require_not_joint(configuration: Configuration) -> None:
 
 def require_own_address(configuration: Configuration, member: ServerId, address: str) -> None:
     """Raise MembershipRefused if this is no address, or that of another member."""
-    check_address(member, address)
+    _check_syntax(member, address)
     for other, used in configuration.addresses.items():
         if same_address(used, address) and not same_address(address, configuration.addresses.get(member, "")):
             raise MembershipRefused(f"{address} is the address of {other}. Give {member} an address of its own")

@@ -78,14 +78,15 @@ def admit(
             # An address that is missing in the configuration is only known from the settings, which may be old.
             has_moved = not same_address(server.state.configuration.addresses.get(peer, address), address)
             changed = membership.move(configuration, peer, address) if has_moved else configuration
-        elif config.admission == "automatic":
+        else:
+            membership.check_newcomer(peer, address)
+            if config.admission != "automatic":
+                return f"it is no member yet. Call add_member({peer!r}, {address!r}) on any member"
             require_reads_log(server, peer, features)
             is_voter = membership.has_vacancy(configuration, config.automatic_voters)
             changed = _make_way(server, leadership, configuration, peer, address)
             changed = membership.admit(changed, peer, incarnation, address, voter=is_voter)
             changed = membership.set_spare(changed, peer, is_spare=not is_voter)
-        else:
-            return f"it is no member yet. Call add_member({peer!r}, {address!r}) on any member"
         if changed != configuration:
             require_members_follow(server, leadership, changed)
             leadership.step_index = server.append_configuration(leadership, changed)

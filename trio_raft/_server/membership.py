@@ -39,6 +39,7 @@ from trio_raft._server.peers import Backoff
 from trio_raft._server.replication import replicate_to
 from trio_raft._server.server import Server
 from trio_raft._transport.channel import ChannelBroken, dial
+from trio_raft._transport.handshake import FEATURES
 
 REMOVAL_NOTICE_TIMEOUTS = 2
 """Heartbeat timeouts, at most, in which a leader tells a removed server that it is no member any more."""
@@ -193,11 +194,10 @@ async def end_if_removed(server: Server) -> None:
 
 async def add_member(server: Server, member: ServerId, address: str, *, voter: bool, expected: LogIndex | None) -> None:
     """See ``Node.add_member``."""
-    incarnation = await _meet(server, member, address)
+    met = await _meet(server, member, address)
 
     def plan(configuration: Configuration) -> Configuration:
-        configuration = _make_way(configuration, member, address)
-        admitted = membership.admit(configuration, member, incarnation, address, voter=voter)
+        admitted = membership.admit(met.make_way(server, configuration), member, met.incarnation, address, voter=voter)
         return admitted if voter else membership.demote(admitted, member)
 
     def is_complete(configuration: Configuration) -> bool:
@@ -227,7 +227,7 @@ async def replace_member(
     """See ``Node.replace_member``."""
     if old == new:
         raise MembershipRefused(f"{old} cannot replace itself. Give the new server an id of its own")
-    incarnation = await _meet(server, new, address)
+    met = await _meet(server, new, address)
 
     def is_complete(configuration: Configuration) -> bool:
         is_joining = new in configuration.learners and new in configuration.planned_voters
@@ -235,7 +235,7 @@ async def replace_member(
 
     await _change(
         server,
-        lambda current: membership.replace(_make_way(current, new, address), old, new, incarnation, address),
+        lambda current: membership.replace(met.make_way(server, current), old, new, met.incarnation, address),
         is_complete=is_complete,
         expected=expected,
     )
@@ -245,13 +245,15 @@ async def change_members(server: Server, voters: Mapping[ServerId, str], *, expe
     """See ``Node.change_members``."""
     if len(set(voters.values())) != len(voters):
         raise MembershipRefused(f"two members have the same address: {', '.join(sorted(voters.values()))}")
-    incarnations = {member: await _meet(server, member, address) for member, address in voters.items()}
+    for member in sorted({*voters} - {*server.state.configuration.members}):
+        membership.check_newcomer(member, voters[member])  # Before the wait for any of them.
+    met = {member: await _meet(server, member, address) for member, address in voters.items()}
 
     def plan(configuration: Configuration) -> Configuration:
         for member, address in voters.items():
             if member not in configuration.members:
-                configuration = _make_way(configuration, member, address)
-                configuration = membership.admit(configuration, member, incarnations[member], address, voter=False)
+                configuration = met[member].make_way(server, configuration)
+                configuration = membership.admit(configuration, member, met[member].incarnation, address, voter=False)
         return membership.plan_voters(configuration, voters)
 
     def is_complete(configuration: Configuration) -> bool:
@@ -261,18 +263,30 @@ async def change_members(server: Server, voters: Mapping[ServerId, str], *, expe
     await _change(server, plan, is_complete=is_complete, expected=expected)
 
 
-def _make_way(configuration: Configuration, member: ServerId, address: str) -> Configuration:
-    """A new server has proved in ``_meet`` that the address is its own now, whichever member had it before."""
-    return configuration if member in configuration.members else membership.vacate(configuration, member, address)
+@attrs.frozen
+class _Met:
+    """A member, or a server that has answered at this address."""
+
+    id: ServerId
+    address: str
+    incarnation: Incarnation
+    features: int
+
+    def make_way(self, server: Server, configuration: Configuration) -> Configuration:
+        """Check a new server's version, and free its address: the handshake proved that no other member is there."""
+        if self.id in configuration.members:
+            return configuration
+        require_reads_log(server, self.id, self.features)
+        server.features.note(self.id, self.features)
+        return membership.vacate(configuration, self.id, self.address)
 
 
-async def _meet(server: Server, member: ServerId, address: str) -> Incarnation:
-    """The incarnation of the server at this address.  Waits until it answers.
+async def _meet(server: Server, member: ServerId, address: str) -> _Met:
+    """The server at this address.  Waits until it answers.
 
-    Raises MembershipRefused if something else answers, a server of another cluster, or one that is too old;
+    Raises MembershipRefused if something else answers, or a server of another cluster;
     ConfigurationError if this server must not connect to the address.
     """
-    membership.check_address(member, address)
     backoff, reported = Backoff(server.config.timeouts), ""
     clock, timeouts = server.environment.clock, server.config.timeouts
     refused_since: float | None = None
@@ -280,7 +294,8 @@ async def _meet(server: Server, member: ServerId, address: str) -> Incarnation:
         _require_leadership(server)
         configuration = server.state.configuration
         if member in configuration.members:
-            return configuration.incarnations[member]
+            return _Met(member, address, configuration.incarnations[member], FEATURES)
+        membership.check_newcomer(member, address)
         try:
             channel = await dial(
                 server.transport,
@@ -307,9 +322,7 @@ async def _meet(server: Server, member: ServerId, address: str) -> Incarnation:
                 server.events.publish_problem(MemberAwaited(member, address, error.reason), host=member)
         else:
             await channel.drop()
-            require_reads_log(server, member, channel.peer_features)
-            server.features.note(member, channel.peer_features)
-            return channel.peer_incarnation
+            return _Met(member, address, channel.peer_incarnation, channel.peer_features)
         await clock.sleep(backoff.next_pause())
 
 

@@ -127,7 +127,8 @@ async def abandoned_change(nemesis: Nemesis) -> None:
             if (server := nemesis.server(leader)) is not None:
                 with nemesis.cluster.clock.move_on_after(CHANGE_SECONDS[0]):
                     await server.membership_lot.park()
-            await nemesis.cut_links(nemesis.links_of(leader), nemesis.draw_duration())
+            election = 2 * nemesis.plan.settings.timeouts.election_timeout
+            await nemesis.cut_links(nemesis.links_of(leader), election + nemesis.draw_duration())
 
 
 async def demote_voter(nemesis: Nemesis) -> None:

@@ -47,7 +47,7 @@ FOCUSED: Mapping[str, Overrides] = {
     "log-time-of-the-leader": _only("wrong date"),
     "change-before-own-commit": _only("abandoned change", "remove member"),
     "configuration-counts-once-committed": _only("add voter"),
-    "configuration-survives-truncation": _only("abandoned change", "remove member"),
+    "configuration-survives-truncation": _only("abandoned change"),
     "leaving-leader-counts-itself": _only("remove member"),
     "joint-quorum-of-one-set": _only("change members", "isolate leader"),
     "joint-left-before-commit": _only("change members"),
