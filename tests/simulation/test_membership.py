@@ -9,11 +9,10 @@ from tests.simulation.simulated import Counter, simulated
 from trio_raft import Removed
 from trio_raft._configuration import Configuration
 from trio_raft._messages import Hello, Incarnation, Message, Purpose, ServerId
-from trio_raft.testing import running_cluster
+from trio_raft.testing import InvariantViolation, running_cluster
 from trio_raft.testing._checks.majorities import is_majority, majority_value
 from trio_raft.testing._checks.membership_checks import unsafe_step
 from trio_raft.testing._mutants import MUTANTS
-from trio_raft.testing._swarm.mutation_testing import FOCUSED
 from trio_raft.testing._swarm.plan import MEMBERSHIP, Overrides
 from trio_raft.testing._swarm.seed_run import run_seed
 
@@ -201,11 +200,31 @@ def test_membership_mutant_is_caught(name: str) -> None:
     assert any(MUTANTS[name].is_caught_by(report.check) for report in reports)
 
 
+@simulated
+async def test_candidate_that_missed_a_readmission() -> None:
+    """It does not take the vote of the new data directory for that of the old one (M6)."""
+    async with running_cluster(Counter) as cluster:
+        leader = (await cluster.wait_leader()).node_id
+        wiped, candidate = (each for each in cluster.ids if each != leader)
+        assert await cluster.client().propose(1) == 1
+        await cluster.restart(wiped, disk="wiped")
+        servers = {server.node_id: server for server in cluster.servers()}
+        while wiped in servers[leader].state.configuration.voters:
+            await servers[leader].membership_lot.park()
+        cluster.network.cut(leader, candidate)
+        while not servers[wiped].ready:
+            await servers[wiped].change_lot.park()
+        await cluster.crash(leader)
+        await cluster.clock.sleep(5.0)
+        assert servers[candidate].state.current_term == servers[leader].state.current_term
+
+
 def test_vote_counted_by_id_is_caught() -> None:
     """This mutant shows only if a candidate reaches a returning member, and has missed its readmission (M6)."""
-    overrides = FOCUSED["vote-counted-by-id"]
-    reports = (run_seed(seed, mutant="vote-counted-by-id", overrides=overrides) for seed in range(2, 22))
-    assert any(MUTANTS["vote-counted-by-id"].is_caught_by(report.check) for report in reports)
+    mutant = MUTANTS["vote-counted-by-id"]
+    with mutant.applied(), pytest.raises(InvariantViolation) as caught:
+        test_candidate_that_missed_a_readmission()
+    assert mutant.is_caught_by(caught.value.check)
 
 
 # ------------------------------------------------------------------------------------ the checks

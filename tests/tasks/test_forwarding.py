@@ -685,7 +685,8 @@ async def test_long_errors(autojump_clock: MockClock, nursery: trio.Nursery, mon
     """An error of the leader that is too long for a reply arrives shortened, and a rejection in chunks (A5)."""
     server, network = await make_leader(nursery)
     channel = await connect(network, server, Purpose.FORWARD)
-    await channel.send(ForwardedCall(encode_call(AddMember("n4" * 20_000, "nowhere", True, None))), request_id=1)
+    call = TransferLeadership("n4" * 20_000)
+    await channel.send(ForwardedCall(encode_call(call)), request_id=1)
     reply = (await channel.receive()).message
     assert isinstance(reply, ForwardedCallReply)
     assert "n4n4" in str(decode_outcome(reply.result))
