@@ -47,4 +47,6 @@ async def is_recalled(server: Server) -> bool:
         await trio.serve_listeners(shake_hands, list(listeners))
     if not bootstrap.removed:
         server.save_bootstrap()
+        # It can hear heartbeats only from now on (E12).
+        server.election_timer.silent_until = environment.clock.now() + timeouts.heartbeat_timeout
     return not bootstrap.removed

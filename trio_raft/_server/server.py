@@ -116,6 +116,11 @@ class Server:
     only_loopback: OnlyLoopback | None = None
     """Set if members on other machines cannot connect to this server."""
 
+    campaign_report = ""
+    """How the last campaign went, in words."""
+
+    closed = False
+    crash: BaseException | None = None
     quarantined_for = ""
     """Why this server serves nothing (``quarantine.py``); empty if it serves."""
 
@@ -180,8 +185,6 @@ class Server:
         """The term for which a pre-vote found a majority.  Only then does ``campaign`` ask for votes in it."""
         self.ordered_term: Term | None = None
         """The term for which a leader ordered this server to campaign, without a pre-vote (``transfer.py``)."""
-        self.campaign_report = ""
-        """How the last campaign went, in words."""
         self.no_majority: NoMajority | None = None
         """The last ``NoMajority`` event since this server became a candidate."""
         self.election_timer = ElectionTimer(environment, config.timeouts, restarted=bootstrap.done)
@@ -207,8 +210,6 @@ class Server:
         """Where callers wait for a change that is visible from outside."""
         self.reply_queues: list[ReplyQueue] = []
         """One for each open replication connection of a leader to this server."""
-        self.closed = False
-        self.crash: BaseException | None = None
 
     def _completed(self, handshake: Handshake) -> Handshake:
         return attrs.evolve(

@@ -22,38 +22,42 @@ STEP_SECONDS = 5.0
 async def wiped_founders(nemesis: Nemesis) -> None:
     """Two new servers and one founder become the voters.  Then all founders are wiped.  At most once in a run."""
     cluster, founders = nemesis.cluster, nemesis.plan.settings.ids
+    members = [nemesis.member(founder) for founder in founders]
     kept = nemesis.random.choice(founders)
-    if len(founders) < 2 or not _are_available(nemesis, founders) or not await _outgrow(nemesis, kept):
-        return
+
+    def are_free() -> bool:
+        return not any(map(nemesis.is_reserved, founders))
+
+    def have_first_settings() -> bool:
+        return not any(member.joins for member in members)
 
     def may_wipe() -> bool:
-        others_ended = all(isinstance(nemesis.member(each).failure, Removed) for each in founders if each != kept)
-        return others_ended and _are_available(nemesis, founders) and cluster.can_lose(kept)
+        others_ended = all(isinstance(member.failure, Removed) for member in members if member.id != kept)
+        return others_ended and have_first_settings() and cluster.can_lose(kept)
 
-    if await nemesis.wait_until(may_wipe, within=STEP_SECONDS):
-        with nemesis.reserve(*founders):
+    if len(founders) < 2 or not have_first_settings() or not await nemesis.wait_until(are_free, within=STEP_SECONDS):
+        return
+    with nemesis.reserve(*founders):
+        if await _outgrow(nemesis, kept) and await nemesis.wait_until(may_wipe, within=STEP_SECONDS):
             nemesis.record("wiped founders", ", ".join(founders))
             await _wipe(nemesis, founders)
 
 
-def _are_available(nemesis: Nemesis, founders: tuple[str, ...]) -> bool:
-    """Do all have their first settings and disks, and does no other fault use them?"""
-    return not any(
-        member.joins or member.disk_damage or nemesis.is_reserved(member.id) for member in map(nemesis.member, founders)
-    )
-
-
 async def _outgrow(nemesis: Nemesis, kept: str) -> bool:
-    cluster, size = nemesis.cluster, nemesis.plan.settings.size
-    while len(cluster.ids) < size + 2:
+    """Returns whether this founder and the two newest servers have become the voters."""
+    cluster = nemesis.cluster
+    await nemesis.wait_until(lambda: cluster.leader() is not None, within=STEP_SECONDS)
+    while len(cluster.ids) < nemesis.plan.settings.size + 2:
         await cluster.start_new()
-    voters = {each: f"{each}:1" for each in (kept, *cluster.ids[-2:])}
-    leader = cluster.leader()
-    if leader is None or any(each not in nemesis.free() or nemesis.member(each).disk_damage for each in voters):
+    new, leader = cluster.ids[-2:], cluster.leader()
+    voters = {each: f"{each}:1" for each in (kept, *new)}
+    is_intact = not any(nemesis.member(each).disk_damage or nemesis.member(each).failure for each in voters)
+    if leader is None or not is_intact or any(map(nemesis.is_reserved, new)):
         return False
-    with nemesis.reserve(*voters), cluster.clock.move_on_after(STEP_SECONDS), suppress(MembershipRefused, *NOT_DONE):
-        await leader.change_members(voters)
-    return set(cluster.configuration.voters) == set(voters)
+    with nemesis.reserve(*new):
+        with cluster.clock.move_on_after(STEP_SECONDS), suppress(MembershipRefused, *NOT_DONE):
+            await leader.change_members(voters)
+        return await nemesis.wait_until(lambda: {*cluster.configuration.voters} == {*voters}, within=STEP_SECONDS)
 
 
 async def _wipe(nemesis: Nemesis, founders: tuple[str, ...]) -> None:
