@@ -71,6 +71,7 @@ FAULTS: Final = (
     "removal after crash",
     "reused address",
     "demote voter",
+    "missed readmission",
     "wiped founders",
 )
 """Every kind of fault, with its name on the command line."""
@@ -104,7 +105,7 @@ WEIGHTS: Final = {
 IN_TURNS: Final = ("wandering dates", "pause all", "firewall", "lagging leader", "kill at expiry")
 """Short faults for runs with locks.  Among all others they would be too rare, so they take turns beside them."""
 
-DISK_LOSSES: Final = ("bit flip", "wiped disk", "snapshot flip", "restored disk")
+DISK_LOSSES: Final = ("bit flip", "wiped disk", "snapshot flip", "restored disk", "missed readmission")
 """Faults that damage a disk.  After them, the member may refuse to take part until others have repaired it, or for the
 rest of the run."""
 

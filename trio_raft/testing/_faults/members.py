@@ -23,6 +23,7 @@ from trio_raft._errors import (
     StorageFull,
 )
 from trio_raft._node import Node
+from trio_raft.testing._faults.disks import wiped_disk
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 
 MOST_SERVERS = 7
@@ -129,6 +130,29 @@ async def abandoned_change(nemesis: Nemesis) -> None:
                     await server.membership_lot.park()
             election = 2 * nemesis.plan.settings.timeouts.election_timeout
             await nemesis.cut_links(nemesis.links_of(leader), election + nemesis.draw_duration())
+
+
+async def missed_readmission(nemesis: Nemesis) -> None:
+    """A member loses its disk.  The leader is cut off when it has told only that member of its readmission."""
+    cluster, leader = nemesis.cluster, nemesis.leader()
+    if leader not in nemesis.free() or (server := nemesis.server(leader)) is None:
+        return
+    seconds = 4 * nemesis.plan.settings.timeouts.election_timeout
+    with nemesis.reserve(leader):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(wiped_disk, nemesis)
+            with cluster.clock.move_on_after(seconds):
+                await server.membership_lot.park()
+                learners = server.state.configuration.learners
+                returning = next((each for each in cluster.servers() if each.node_id in learners), None)
+                if returning is None or returning.ready:
+                    return
+                nemesis.record("missed readmission", returning.node_id)
+                others = [link for link in nemesis.links_of(leader) if returning.node_id not in link]
+                nursery.start_soon(nemesis.cut_links, others, seconds)
+                while not returning.ready:
+                    await returning.change_lot.park()
+                nursery.start_soon(nemesis.cut_links, nemesis.links_of(leader), seconds)
 
 
 async def demote_voter(nemesis: Nemesis) -> None:
@@ -287,4 +311,5 @@ MEMBERSHIP_FAULTS: dict[str, FaultFunction] = {
     "removal after crash": removal_after_crash,
     "reused address": reused_address,
     "demote voter": demote_voter,
+    "missed readmission": missed_readmission,
 }

@@ -58,7 +58,7 @@ FOCUSED: Mapping[str, Overrides] = {
     "readmitted-at-once": _only("wiped disk"),
     "removal-never-told": _only("remove member"),
     "wiped-member-votes": _only("wiped disk", "isolate leader", "kill"),
-    "vote-counted-by-id": Overrides(size=5, seconds=12.0, damaged_disks=1, faults=("wiped disk", "bridge", "ring")),
+    "vote-counted-by-id": _only("missed readmission"),
 }
 """These mutants need a situation that few random plans reach.  They run with these options, unless the command line
 has others than ``--snapshots on``."""

@@ -36,7 +36,7 @@ MEMBERSHIP: Final = (
 )
 """Changes of the members, in ``MEMBERSHIP_SHARE`` of the runs.  The plans of all other seeds stay the same."""
 
-LATER_CHANGES: Final = ("removal after crash", "reused address", "demote voter", "wiped founders")
+LATER_CHANGES: Final = ("removal after crash", "reused address", "demote voter", "missed readmission", "wiped founders")
 """More changes for these runs.  They are drawn last, so that the others stay the same."""
 
 MEMBERSHIP_SHARE = 0.4
