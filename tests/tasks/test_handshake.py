@@ -742,3 +742,12 @@ async def dial_and_drop(pair: Pair) -> None:
 
 async def accept_and_keep(pair: Pair, stream: trio.abc.Stream) -> None:
     await pair.accept(stream)
+
+
+@pytest.mark.parametrize(("names", "is_noted"), [(["n1"], True), (["elsewhere"], False)])
+def test_only_a_proven_peer_is_believed(names, is_noted):
+    """What could quarantine a server counts only from a peer whose certificate names it (O3, A1)."""
+    noted = []
+    listening = attrs.evolve(make_handshake(N2, origin="y"), note_hello=lambda hello, _: noted.append(hello))
+    listening.answer(make_handshake(N1, origin="x").hello(receiver=N2, purpose=Purpose.CONTROL), names=names)
+    assert bool(noted) is is_noted
