@@ -34,6 +34,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
             "_configuration",
             "_command_codec",
             "_outcome_codec",
+            *("_lost_indexes", "_settings", "_settings.*"),
             *("_command_encoder", "_machine_types", "_rejection_codec", "_values", "_values.*"),
         ),
         *("_config", "abc", "_deprecated", "_events", "_event_hub"),

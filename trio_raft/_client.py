@@ -385,7 +385,7 @@ class _Members:
 
     async def has_origin(self, prefix: str) -> bool:
         """See ``Origin``."""
-        link = self._bound or await self._when_possible(lambda: self._link)
+        link: _Link = await self._when_possible(lambda: self._link) if self._bound is None else self._bound
         matches = link.origin.startswith(prefix)
         link.binds |= matches
         return matches

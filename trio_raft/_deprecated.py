@@ -89,7 +89,7 @@ def accept_two_types(generic: Any) -> None:
 
     def with_machine(cls: Any, types: Any) -> Any:
         is_old = cls is generic and types.__class__ == tuple and len(types) == 2  # noqa: E721
-        parent: Any = super(generic, cls)
+        parent = cast("Any", super(generic, cls))
         return parent.__class_getitem__(cast("Any", StateMachine)[types] if is_old else types)
 
     generic.__class_getitem__ = classmethod(with_machine)

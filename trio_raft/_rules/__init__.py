@@ -20,6 +20,7 @@ and the parts of Raft that the figure leaves out::
     InstallSnapshot RPC, log compaction (section 7, Figure 13)  install_snapshot.py
     linearizable reads (section 8)                              reads.py
     the first configuration (not in the paper)                  bootstrap.py
+    committed logs that contradict (not in the paper)           divergence.py
     how much may be in flight to a follower (not in the paper)  window.py
 
 Majorities are in ``trio_raft/_configuration.py``, because snapshots and the network know configurations, too.

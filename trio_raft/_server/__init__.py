@@ -12,7 +12,7 @@ Reading order:
    ``apply`` (the state machine) with ``machine_thread`` (a slow one) and ``sessions`` (commands that are sent twice),
    ``tickets`` (the callers' futures), ``change_lot`` (waiting for a change of the server).  Beside ``apply``:
    ``machine`` (its start and end), ``expiry``, and ``notes`` with ``machine_notes`` and ``history`` (what a restart
-   cannot learn from the log).
+   cannot learn from the log), ``hooks`` (its optional methods).
 2. Elections: ``election_timer``, ``election``, ``failure_detector``, ``transfer`` (the leader chooses its successor).
 3. The leader: ``leadership`` (its state), ``leader`` (its tasks), ``command_check`` and ``log_time`` (what an entry
    needs before it is appended); for each follower, ``follower`` (the state), ``replication`` and ``heartbeat`` (the
@@ -25,7 +25,9 @@ Reading order:
 7. Snapshots: ``snapshots`` (the newest one, and log compaction), ``snapshot_taking``, ``snapshot_sending``,
    ``snapshot_receiving``, and ``snapshot_io`` below them.
 8. Members: ``membership`` (changes, for the leader and its callers), ``joining`` (a server that asks to be a member),
-   ``admission`` (the answer), ``addresses`` (where the others are), ``features`` (what they can read).
+   ``admission`` (the answer), ``addresses`` (where the others are), ``features`` (what they can read),
+   ``member_limits`` (how much), ``change_guard`` (what a change needs first), ``recall`` (a removed server is added
+   again), ``rivals`` and ``quarantine`` (a server of a second cluster serves nothing).
 9. Start and end: ``startup`` (recovery), ``listening`` (the node's own address), ``bootstrap`` (the first start of a
    cluster), ``services`` (the tasks of a node), ``statistics``.
 """

@@ -21,6 +21,7 @@ side (``answer_…``); what both share.
 
 import math
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 import attrs
@@ -217,7 +218,7 @@ class Server:
             named_at=lambda: max(handshake.named_at(), self.bootstrap.recalled_at),
             founders=lambda: self.bootstrap.members,
             quarantined_for=lambda: self.quarantined_for,
-            with_committed=lambda reply: divergence.with_committed(self.state, reply),
+            with_committed=partial(divergence.with_committed, self.state),
         )
 
     # ------------------------------------------------------------------------------------ term and role

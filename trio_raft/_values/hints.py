@@ -9,7 +9,7 @@ import sys
 import types
 import typing
 from collections import abc
-from typing import Annotated, Any, ForwardRef, NamedTuple, NewType, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, ForwardRef, NamedTuple, NewType, TypeVar, Union, cast, get_args, get_origin
 
 from trio_raft._values.classes import find_class, is_model, type_of
 
@@ -134,7 +134,7 @@ def _behind(hint: Hint) -> list[Hint]:
         return [origin]
     if isinstance(origin, TypeVar):
         return [hint.bound()]
-    if origin is typing.Self:
+    if origin is cast("Any", typing).Self:
         return [meant for variable, meant in hint.variables if variable is origin]
     if origin in _PATHS:
         return [Hint(_PATHS[origin])]

@@ -73,7 +73,7 @@ def _encoder(find: Find) -> Encode:
             return [kind.__name__, sorted(items, key=msgpack.Packer().pack) if kind in (set, frozenset) else items]
         if (isinstance(value, enum.Enum) or is_record(kind)) and find(*class_name(kind)) is kind:
             budget.spend(0, 30)
-            if isinstance(value, enum.Enum) and kind.__members__.get(value._name_) is value:
+            if isinstance(value, enum.Enum) and type(value).__members__.get(value._name_) is value:
                 return [":".join(class_name(kind)), {"name": value._name_}]  # Its value may be anything.
             state = value.value if isinstance(value, enum.Enum) else state_of(value)
             return [":".join(class_name(kind)), encode(state, budget, depth + 1)]
