@@ -176,8 +176,7 @@ async def recover(
 
 
 async def _recover_standing(server: Server, stores: Stores) -> None:
-    """Find out whether this server may take part in its cluster.  Raises Removed and StorageError."""
-    await load_quarantine(server, stores.log)
+    """Find out whether this server may take part in its cluster.  Raises Removed."""
     if server.bootstrap.removed and not await is_recalled(server):
         raise Removed(server.node_id, directory=server.directory)
     if server.lost_data:
@@ -188,8 +187,9 @@ async def _recover_standing(server: Server, stores: Stores) -> None:
 async def recover_notes(
     server: Server, stores: Stores, machine: MachineInfo, *, has_expiry: bool
 ) -> tuple[History, MachineNotes | None]:
-    """Read the history, and the notes about a machine with its own storage.  Raises StorageError."""
+    """Read a quarantine, the history, and the notes about a machine with its own storage.  Raises StorageError."""
     state, run_blocking = server.state, server.environment.run_blocking
+    await load_quarantine(server, stores.log)
     history = History(Notes(stores.log, "changes", state.incarnation), has_expiry=has_expiry)
     if server.snapshots.newest is not None:
         await run_blocking(Worker.JOURNAL, history.load)
