@@ -19,7 +19,7 @@ import trio
 from trio_raft._command_codec import PREFIXES, CommandCodec
 from trio_raft._entry import COMMAND_ID_BYTES, EntryKind, command_in
 from trio_raft._environment import Environment, Worker
-from trio_raft._errors import StorageError, StorageFull
+from trio_raft._errors import RaftError, StorageError, StorageFull
 from trio_raft._messages import Feature, ServerId
 from trio_raft._server.notes import Notes
 from trio_raft._transport.handshake import FEATURES
@@ -100,7 +100,7 @@ class MemberFeatures:
     async def keep(self, notes: Notes, environment: Environment, interval: float) -> None:
         """Load what was known before the start, and save changes until cancelled."""
         # Without the notes, this server only refuses some commands while a member is down.
-        with suppress(StorageError):
+        with suppress(RaftError):
             self._saved = dict(await environment.run_blocking(Worker.READ, notes.read))
         self._told.update(self._saved | self._told)
         while True:

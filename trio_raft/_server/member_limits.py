@@ -14,7 +14,7 @@ import trio
 
 from trio_raft._entry import record_size
 from trio_raft._environment import Environment, Worker
-from trio_raft._errors import StorageError, StorageFull
+from trio_raft._errors import RaftError, StorageError, StorageFull
 from trio_raft._messages import ServerId
 from trio_raft._server.features import MOST_KEPT
 from trio_raft._server.notes import Notes
@@ -47,7 +47,7 @@ class MemberLimits:
         """Load what was known before the start, and save changes until cancelled."""
         saved: dict[ServerId, int] = {}
         # Without the notes, a member that is down may need a snapshot when it returns.
-        with suppress(StorageError):
+        with suppress(RaftError):
             saved = dict(await environment.run_blocking(Worker.READ, notes.read))
         for member, limit in (saved | self.told).items():
             self.note(member, limit)
