@@ -7,7 +7,6 @@ House rule: ``expire`` gets only an index that is safe to store.  A machine that
 come, and then crashed, would lose that command (S8).
 """
 
-import inspect
 import math
 from collections.abc import Callable
 from typing import Any
@@ -15,7 +14,7 @@ from typing import Any
 from trio_raft._entry import LOG_START, LogIndex, LogPosition, Term, commands_in, is_in_session
 from trio_raft._errors import ConfigurationError, Rejected, StateMachineError, StorageError, StorageFull
 from trio_raft._server.history import ExpiryPlace, History
-from trio_raft._server.hooks import hooks_of
+from trio_raft._server.hooks import declared_signature, hooks_of, outer_signature
 from trio_raft._server.machine import problem_of
 from trio_raft._server.machine_notes import MachineNotes
 from trio_raft.abc import Committed, StateMachine
@@ -119,13 +118,12 @@ def defines_expiry(machine: StateMachine[Any, Any]) -> bool:
 
 def expire_of(machine: StateMachine[Any, Any]) -> Callable[[float, LogIndex, Term], None]:
     """The machine's ``expire`` as a function of time, index and term.  Raises ConfigurationError."""
-    signature = inspect.signature(machine.expire)
+    signature = declared_signature(machine.expire)
     wanted = [each for each in list(signature.parameters.values())[1:] if each.name in ("index", "term")]
     by_place = [each.name for each in wanted if each.kind is each.POSITIONAL_ONLY]
     by_name = [each.name for each in wanted if each.name not in by_place]
     try:
-        # A decorator may supply further arguments.
-        inspect.signature(machine.expire, follow_wrapped=False).bind(0.0, *by_place, **dict.fromkeys(by_name))
+        outer_signature(machine.expire).bind(0.0, *by_place, **dict.fromkeys(by_name))
     except TypeError as error:
         problem = f"{type(machine).__name__}.expire cannot be called ({error})"
         raise ConfigurationError(

@@ -31,6 +31,13 @@ class Hooks:
     node_closed: bool
 
 
+_ANY_ARGUMENTS = inspect.Signature(
+    [
+        inspect.Parameter("_", inspect.Parameter.VAR_POSITIONAL),
+        inspect.Parameter("__", inspect.Parameter.VAR_KEYWORD),
+    ]
+)
+
 _known: "weakref.WeakKeyDictionary[type[object], Hooks]" = weakref.WeakKeyDictionary()
 
 
@@ -77,10 +84,27 @@ def _method(machine: StateMachine[Any, Any], name: str) -> Any:
     return None
 
 
+def outer_signature(method: Any) -> inspect.Signature:
+    """How the method must be called: a decorator may supply further arguments.  Compiled code may take any."""
+    try:
+        return inspect.signature(method, follow_wrapped=False)
+    except ValueError:
+        return _ANY_ARGUMENTS
+
+
+def declared_signature(method: Any) -> inspect.Signature:
+    """The signature inside the decorators."""
+    with suppress(Exception):  # Annotations may name what only a type checker knows.
+        return inspect.signature(method, eval_str=True)
+    try:
+        return inspect.signature(method)
+    except ValueError:
+        return _ANY_ARGUMENTS
+
+
 def _can_call(machine: StateMachine[Any, Any], name: str, *arguments: object) -> bool:
     try:
-        # A decorator may supply further arguments.
-        inspect.signature(_method(machine, name), follow_wrapped=False).bind(*arguments)
+        outer_signature(_method(machine, name)).bind(*arguments)
     except TypeError:
         return False
     return True
@@ -91,19 +115,25 @@ def _takes(machine: StateMachine[Any, Any], name: str, argument: str, kind: obje
     method = _method(machine, name)
     if method is None:
         return False
-    signature = inspect.signature(method)
-    with suppress(Exception):  # Annotations may name what only a type checker knows.
-        signature = inspect.signature(method, eval_str=True)
+    signature = declared_signature(method)
     first = next(iter(signature.parameters.values()), None)
     if first is None:
         return False
     is_named = first.name.strip("_") in (argument, "")
-    if not is_named and _are_unrelated(first.annotation, kind):
+    if not is_named and _are_unrelated(first.annotation, kind) and not _is_supplied(method, argument):
         return False
     if not is_named or signature.return_annotation not in (None, "None", signature.empty):
         advice = f"If that is meant, declare it as {name}(self, {argument}) -> None"
         _warn(machine, name, f"is called by the node with a {argument}, as StateMachine.{name}. {advice}")
     return True
+
+
+def _is_supplied(method: Any, argument: str) -> bool:
+    """May a decorator supply the first parameter?  Then its type says nothing."""
+    outer, declared = outer_signature(method).parameters, declared_signature(method).parameters
+    if any(each.kind is each.VAR_POSITIONAL for each in outer.values()):
+        return argument in declared
+    return len(outer) < len(declared)
 
 
 def _are_unrelated(declared: Any, given: Any) -> bool:
