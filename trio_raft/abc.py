@@ -201,8 +201,8 @@ class Committed(Generic[CommandT]):
     index: LogIndex
     """Higher in every call.  Indexes of other entries, such as no-ops and configurations, are left out.
 
-    A cluster that was recovered after a loss of data uses lost indexes again.  Where a number must never go back, use
-    ``token``."""
+    A cluster that was recovered after a loss of data may use lost indexes again.  Where a number must never go back,
+    use ``token``."""
     term: Term
     command: CommandT
     time: float = 0.0

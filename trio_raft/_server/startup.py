@@ -25,7 +25,7 @@ from trio_raft._environment import Environment, Worker, random_id
 from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
 from trio_raft._event_hub import EventHub
 from trio_raft._events import DataLost, MembersDiffer, SnapshotIgnored, TornTailCut
-from trio_raft._lost_indexes import lost_around
+from trio_raft._lost_indexes import PLACEHOLDERS, lost_around
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft._rules.bootstrap import Bootstrap, incarnation_in
 from trio_raft._rules.log import Log
@@ -110,7 +110,7 @@ async def recover(
     found = await run_blocking(Worker.SNAPSHOT, stores.snapshots.open, identity)
     _check_restore(config, machine, found.newest)
     recovered = await _open_log(config, stores, identity, found, environment)
-    _check_applied(config, machine, recovered, found.newest)
+    await _check_applied(config, machine, stores, recovered, found.newest, environment)
     bootstrap = _recovered_bootstrap(config, recovered)
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
     try:
@@ -299,12 +299,23 @@ def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapsho
         )
 
 
-def _check_applied(config: Config, machine: MachineInfo, recovered: Recovered, snapshot: StoredSnapshot | None) -> None:
+async def _check_applied(
+    config: Config,
+    machine: MachineInfo,
+    stores: Stores,
+    recovered: Recovered,
+    snapshot: StoredSnapshot | None,
+    environment: Environment,
+) -> None:
     """Raise ConfigurationError if the state machine has applied entries that the log does not hold (S8)."""
     applied = machine.applied_index or LogIndex(0)
     last: int = recovered.last_index
-    if recovered.tail and (lost := lost_around(recovered.tail[-1].record)):
-        last = max(lost.start - 1, snapshot.position.index if snapshot else 0)
+    # A snapshot replaces an older state.  No other state ends at a placeholder, unless it has applied a lost entry.
+    if last >= PLACEHOLDERS and (snapshot.position.index if snapshot else 0) < applied <= last:
+        plan = stores.log.plan_read(applied, applied, max_bytes=config.limits.max_batch_bytes)
+        [entry] = await environment.run_blocking(Worker.READ, stores.log.execute_read, plan)
+        if lost := lost_around(entry.record):
+            last = lost.start - 1
     if applied > last:
         raise ConfigurationError(
             "data_directory",
