@@ -145,6 +145,8 @@ class Hello:
     """With which the sender's configuration names the receiver; empty if the receiver is no member there."""
     has_diverged: bool = False
     """The sender leads, and has found that the receiver's committed log contradicts the majority's (O4)."""
+    leads: bool = False
+    """The sender leads, so its cluster has a quorum (O3)."""
 
 
 @attrs.frozen

@@ -10,6 +10,7 @@ import trio_raft
 from tests.support.cluster import running_cluster
 from tests.support.stores import copy_of
 from trio_raft import IncarnationRefused, MemoryLogStore, MemorySnapshotStore, Quarantined
+from trio_raft.abc import SaveBootstrap, StoreIdentity
 
 
 async def grow_and_wipe(cluster, count):
@@ -94,6 +95,73 @@ async def test_lone_founder_finds_the_cluster_that_removed_it(autojump_clock):
         await cluster.start("n1", members=[])
         await cluster.settle(2)
         await assert_serves_nothing(cluster.node("n1"))
+
+
+async def test_leftover_does_not_stop_a_rebuilt_cluster(autojump_clock):
+    """A member of a cluster that was given up cannot be elected, so nobody gives way to it (O3)."""
+    async with running_cluster() as cluster:
+        await cluster.converged()
+        await cluster.crash("n3")
+        await wipe(cluster, "n1", "n2")
+        cluster.events.clear()
+        await cluster.start("n1", "n2", members=["n1", "n2"])
+        leader = await cluster.elected()
+        await cluster.start("n3")
+        await cluster.settle(5)
+        assert cluster.seen("n1", trio_raft.PeerRefused)
+        await cluster.write(leader, b"goes on")
+
+
+async def test_second_cluster_that_has_grown(autojump_clock):
+    """Members that the first cluster does not know give way with their founder, which can then return (O3)."""
+    async with running_cluster(5, start=False) as cluster:
+
+        async def begin_with(*others):
+            await cluster.start("n1", members=["n1"])
+            leader = await cluster.elected("n1")
+            await cluster.start(*others, members=[])
+            await leader.change_members({name: f"{name}:1" for name in ("n1", *others)})
+            await cluster.settle(1)
+
+        await begin_with("n2", "n3")
+        await cluster.crash("n2", "n3")
+        await wipe(cluster, "n1")
+        await begin_with("n4", "n5")
+        await cluster.start("n2", "n3", members=[])
+        await cluster.settle(8)
+        cluster.events.clear()  # Both clusters use the same terms.
+        for name in ("n1", "n4", "n5"):
+            await assert_serves_nothing(cluster.node(name))
+        await wipe(cluster, "n1")
+        await cluster.start("n1", members=[])
+        await cluster.write(await cluster.elected("n2", "n3"), b"goes on")
+        await cluster.until(lambda: cluster.commands("n1") == [b"goes on"])
+
+
+@pytest.mark.parametrize(("living", "is_cut_off"), [(["n1"], False), (["n1", "n2"], False), (["n1", "n2"], True)])
+async def test_init_on_a_new_server(autojump_clock, living, is_cut_off):
+    """After ``init``, a server gives way to the cluster in ``join`` also if that has never heard of it (O3)."""
+    async with running_cluster(start=False) as cluster:
+        await cluster.start(*living, members=living)
+        await cluster.elected()
+        await cluster.crash(*living)
+        await cluster.start(*living, members=[])
+        leader = await cluster.elected()
+        store = cluster.servers["n3"].store
+        store.open(StoreIdentity("scenario", "n3", "first"), memory_bytes=0)
+        store.execute(store.plan([SaveBootstrap({"n3": "first"}, True)]))
+        store.close()
+        cluster.events.clear()
+        if is_cut_off:
+            cluster.partition(living, ["n3"])
+        await cluster.start("n3", members=[])
+        if is_cut_off:
+            await cluster.elected("n3")
+            cluster.network.heal()
+            await cluster.settle(5)
+        await assert_serves_nothing(cluster.node("n3"))
+        await cluster.settle(3)
+        await cluster.write(leader, b"goes on")
 
 
 @pytest.mark.parametrize("then", ["same leader", "next leader", "snapshot", "it is elected"])

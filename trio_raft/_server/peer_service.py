@@ -45,7 +45,7 @@ from trio_raft._server.failure_detector import FailureDetector
 from trio_raft._server.leader_service import serve_calls
 from trio_raft._server.peers import Connections, Strangers, check_sender, note_tls
 from trio_raft._server.reply_queue import ReplyQueue
-from trio_raft._server.rivals import note_hello
+from trio_raft._server.rivals import disowns, note_hello
 from trio_raft._server.server import Server
 from trio_raft._server.snapshot_receiving import SnapshotInstaller
 from trio_raft._server.transfer import answer_timeout_now
@@ -164,7 +164,9 @@ class PeerService:
             channel = await accept(
                 server.transport,
                 stream,
-                attrs.evolve(server.handshake, note_hello=partial(note_hello, server)),
+                attrs.evolve(
+                    server.handshake, note_hello=partial(note_hello, server), disowns=partial(disowns, server)
+                ),
                 environment=server.environment,
                 timeouts=server.config.timeouts,
                 arriving=self._arriving,

@@ -18,6 +18,7 @@ from trio_raft._events import MemberContradicts, PeerRefused, Quarantined, TLSNo
 from trio_raft._messages import CLIENT, HelloReply, Incarnation, Purpose, ServerId
 from trio_raft._rules import divergence
 from trio_raft._server.leadership import Leadership
+from trio_raft._server.rivals import give_way
 from trio_raft._server.server import Server
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, dial
 from trio_raft._transport.handshake import Handshake
@@ -95,6 +96,8 @@ async def _dial(server: Server, peer: ServerId, purpose: Purpose, handshake: Han
         server.events.publish_refusal(PeerRefused(peer, error.code, error.reason))
         if error.code == "quarantined":
             server.events.publish_problem(Quarantined(peer, error.reason), host=peer)
+        if error.code == "disowned":
+            give_way(server, f"its founder {peer} has given way to the first one")
         if error.code == "removed" and server.was_member:
             server.note_removed()
         raise

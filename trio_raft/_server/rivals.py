@@ -1,9 +1,13 @@
 """Two clusters under one name: which of them gives way (O3)?
 
 Founders that have lost their data cannot tell that from a first start.  If they begin a second cluster, the first one
-still knows their ids, but they know nothing of the members that were added later.  Hence one rule, whichever side
-dials: **a server gives way to a cluster that has its id as a member, if it has never heard of the server that says
-so.**  A newcomer cannot say that of the living cluster.  To give way is to be quarantined (``quarantine.py``).
+still knows their ids, but they know nothing of the members that were added later.  Hence the rule: **a server gives
+way to a leader that has its id as a member, if it has never heard of that leader.**  A newcomer cannot say that of the
+living cluster, and a leftover of an earlier one is not elected.  To give way is to be quarantined (``quarantine.py``).
+
+The first cluster does not dial the servers that the second one has added.  They give way when a founder has.
+
+A lone founder, which is what a repeated ``init`` makes, needs no leader's word.  It also asks the servers in ``join``.
 """
 
 import trio
@@ -12,6 +16,9 @@ from trio_raft._errors import HandshakeRefused, ProtocolError, shown_id
 from trio_raft._messages import CLIENT, Hello, Purpose, ServerId
 from trio_raft._server.server import Server
 from trio_raft._transport.channel import ChannelBroken, dial
+
+SECOND_CLUSTER = "it belongs to a second cluster"
+"""How the stored reason for this kind of quarantine begins."""
 
 
 def note_hello(server: Server, hello: Hello, accepted: bool) -> None:
@@ -22,7 +29,18 @@ def note_hello(server: Server, hello: Hello, accepted: bool) -> None:
         if accepted and hello.has_diverged and hello.receiver_incarnation == server.state.incarnation:
             server.quarantine(f"its committed log contradicts that of the leader {shown_id(hello.sender)}")
     elif hello.origin and hello.receiver_incarnation and not server.handshake.has_heard_of(hello.sender):
-        _give_way(server, shown_id(hello.sender))
+        evidence = f"that of {shown_id(hello.sender)} knows {server.node_id} with another data directory"
+        if hello.leads or _is_lone_founder(server):
+            give_way(server, evidence)
+
+
+def disowns(server: Server) -> bool:
+    """Must the other members give way with this server?
+
+    Only with a founder.  A server that has joined may be dialled by a second cluster to which its id belonged before.
+    """
+    is_founder = server.bootstrap.incarnations.get(server.node_id) == server.state.incarnation
+    return is_founder and server.quarantined_for.startswith(SECOND_CLUSTER)
 
 
 async def watch_for_rival(server: Server) -> None:
@@ -36,7 +54,7 @@ async def watch_for_rival(server: Server) -> None:
 
 
 async def look_for_rival(server: Server) -> None:
-    """Give way if a server in ``join`` belongs to another cluster that knows this id.  Takes up to ``dial_timeout``."""
+    """Give way if a server in ``join`` belongs to another cluster of this name.  Takes up to ``dial_timeout``."""
     async with trio.open_nursery() as nursery:
         for address in server.config.join:
             if address != server.config.own_address:
@@ -56,8 +74,10 @@ async def _look_at(server: Server, address: str) -> None:
             is_given=True,
         )
     except (ChannelBroken, ProtocolError) as error:
-        if isinstance(error, HandshakeRefused) and error.code == "rival" and _is_lone_founder(server):
-            _give_way(server, address)
+        # Of two lone founders, only one that has not served yet knows that it is the second.
+        codes = ("rival",) if server.state.current_term else ("rival", "namesake")
+        if isinstance(error, HandshakeRefused) and error.code in codes and _is_lone_founder(server):
+            give_way(server, f"{address}, in the setting join, belongs to another one")
     else:
         await channel.drop()
 
@@ -67,8 +87,6 @@ def _is_lone_founder(server: Server) -> bool:
     return server.ready and server.state.is_member and not configuration.index and len(configuration.members) == 1
 
 
-def _give_way(server: Server, other: str) -> None:
-    server.quarantine(
-        f"it belongs to a second cluster named {server.config.cluster_id!r}: the cluster of {other} has that name, "
-        f"and knows {server.node_id} with another data directory"
-    )
+def give_way(server: Server, evidence: str) -> None:
+    """Quarantine this server as a member of a second cluster."""
+    server.quarantine(f"{SECOND_CLUSTER} named {server.config.cluster_id!r}: {evidence}")

@@ -11,11 +11,12 @@ Then the dialling side checks the reply.  The checks, in this order, by the ``re
 ``cluster``
     Both servers have the same cluster id, and their logs have the same beginning.  Two clusters may have been started
     with one id by mistake.
-``rival``
-    In place of ``cluster``, for the purpose ``join``: the beginnings differ, and the listening server's cluster knows
-    the other's id (``_server/rivals.py``).
-``quarantined``
-    The listening server is not quarantined (``_server/quarantine.py``).
+``rival``, ``namesake``
+    In place of ``cluster``, for the purpose ``join``, if the beginnings differ (``_server/rivals.py``).  ``namesake``:
+    the listening server is its cluster's only member, and does not know the other's id.
+``quarantined``, ``disowned``
+    The listening server is not quarantined (``_server/quarantine.py``).  ``disowned``: it is a founder of the other's
+    cluster, and has given way to a rival.
 ``receiver``
     The listening server has the id that the dialling one expects, because addresses are reused; and it is another one
     than the dialling server.
@@ -111,6 +112,8 @@ class Handshake:
     """The members of the first configuration."""
     quarantined_for: Callable[[], str] = lambda: ""
     """Why this server serves nothing; empty if it serves."""
+    disowns: Callable[[], bool] = lambda: False
+    """Has this server founded its cluster, and then given way to a rival?"""
     with_committed: Callable[[HelloReply], HelloReply] = lambda reply: reply
     """Adds the end of the committed log to a reply."""
     note_hello: Callable[[Hello, bool], None] = lambda _hello, _accepted: None
@@ -145,6 +148,7 @@ class Handshake:
             origin=self.origin(),
             receiver_incarnation=self.configuration().incarnations.get(receiver, Incarnation("")),
             has_diverged=self.has_diverged,
+            leads=self.role() == "leader",
         )
 
     def answer(self, hello: Hello, *, names: Collection[str] | None = None) -> HelloReply:
@@ -268,7 +272,9 @@ class Handshake:
             f"{PROTOCOL_VERSION}",
             "cluster": f"it belongs to another cluster than {self.config.cluster_id!r}, or to another cluster with the "
             f"same cluster id, which was started separately",
-            "rival": f"it belongs to another cluster with the same cluster id, which knows another {own}",
+            "rival": "it belongs to another cluster with the same cluster id, which was started separately",
+            "namesake": "it is the only member of another cluster with the same cluster id",
+            "disowned": "it has founded this cluster, and given way to another one with the same cluster id",
             "quarantined": "its data contradicts the cluster's; see its log",
             "receiver": f"the server at this address is not {receiver or own}",
             "members": "it was configured with other members",
@@ -297,10 +303,12 @@ class Handshake:
                 f"{config.cluster_id!r}"
             )
         if self.quarantined_for() and hello.receiver in ("", config.node_id):
-            return "quarantined", self.quarantined_for()
+            disowns = hello.origin == self.origin() and self.disowns()
+            return "disowned" if disowns else "quarantined", self.quarantined_for()
         joins = hello.purpose == Purpose.JOIN.value
         if objection := self._origin_objection(hello.sender, hello.origin):
-            return ("rival", objection[1]) if joins and self.has_heard_of(hello.sender) else objection
+            is_rival = self.has_heard_of(hello.sender) or len(self.configuration().members) > 1
+            return ("rival" if is_rival else "namesake", objection[1]) if joins else objection
         if hello.receiver != config.node_id and not (joins and not hello.receiver):
             return "receiver", (
                 f"{shown_id(hello.sender)} expected {quoted(hello.receiver)} at this address, but it is "
