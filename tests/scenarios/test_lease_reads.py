@@ -126,7 +126,7 @@ async def test_no_lease_for_a_leader_that_removes_itself(autojump_clock: object)
         is_removed = trio.Event()
 
         def cut(sender: str, _receiver: str, message: object) -> None:
-            if sender == last and isinstance(message, AppendEntriesReply):
+            if sender == last and isinstance(message, AppendEntriesReply) and old.node_id not in old.members:
                 cluster.partition([old.node_id], [last])
                 is_removed.set()
 

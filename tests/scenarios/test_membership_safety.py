@@ -208,3 +208,13 @@ async def test_ids_and_addresses_that_cannot_work():
                 await leader.add_member(member, address)
             with pytest.raises(trio_raft.MembershipRefused, match=r"^the (id|address) of"):
                 await leader.change_members({"n3": "n3:1", member: address})
+
+
+async def test_change_members_is_exact_despite_spares():
+    """An operator who names all voters gets no more than these (M4)."""
+    async with running_cluster(5, start=False) as cluster:
+        node = await start_automatic(cluster)
+        await cluster.crash("n3")
+        await node.change_members({"n1": "n1:1", "n2": "n2:1"})
+        await trio.sleep(3)
+        assert voters(node) == ["n1", "n2"]

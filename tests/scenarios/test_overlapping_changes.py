@@ -149,12 +149,26 @@ async def test_replace_by_a_voter(autojump_clock: object) -> None:
 
 
 async def test_address_of_a_member_that_is_down(autojump_clock: object) -> None:
-    """The address of another member is refused, also if no server answers there."""
+    """A new server may come at that address, so the call waits and says so.  Until then the member keeps it."""
     async with running_cluster() as cluster:
         leader = await cluster.elected()
         await cluster.crash(down := cluster.others(leader)[0])
-        with trio.fail_after(5), pytest.raises(trio_raft.MembershipRefused, match=f"is the address of {down}"):
-            await leader.add_member("n4", f"{down}:1")
+        add = partial(leader.add_member, "n4", f"{down}:1")
+        await begin(cluster, add, until=lambda: bool(cluster.seen(leader.node_id, trio_raft.MemberAwaited)))
+        assert (list(leader.members), leader.members[down].address) == (list(THREE), f"{down}:1")
+
+
+async def test_removal_right_after_that_of_the_leader(autojump_clock):
+    """The second call waits for the successor (M4)."""
+    async with running_cluster(4, forwarding=True) as cluster:
+        leader = await cluster.elected()
+        caller, stays, leaves = cluster.others(leader)
+        cluster.expected_failures += [leader.node_id, leaves]
+        for member in (leader.node_id, leaves):
+            await cluster.node(caller).remove_member(member)
+        assert list(cluster.node(caller).members) == [caller, stays]
+        for member in (leader.node_id, leaves):
+            await ends_removed(cluster, member)
 
 
 async def test_taking_a_change_back_needs_a_majority(autojump_clock: object) -> None:
@@ -217,9 +231,10 @@ async def test_leaving_leader_does_not_count_its_disk(autojump_clock: object) ->
     async with running_cluster() as cluster:
         leader = await cluster.elected()
         cluster.expected_failures.append(own := leader.node_id)
-        slow, committed = cluster.workers(cluster.others(leader)[0]), leader.commit_index
-        slow.stall(Worker.JOURNAL)
+        slow = cluster.workers(cluster.others(leader)[0])
         await begin(cluster, partial(leader.remove_member, own), until=lambda: own not in leader.members)
+        slow.stall(Worker.JOURNAL)
+        committed = leader.commit_index
         ticket = await leader.submit(b"behind the removal")
         await cluster.settle(0.5)
         assert leader.commit_index == committed
@@ -317,9 +332,10 @@ async def test_candidate_that_missed_a_readmission(
         wiped, behind = cluster.others(leader)
         await cluster.crash(wiped)
         await cluster.settle(2)
-        cluster.partition([leader.node_id], [behind])
         cluster.servers[wiped].store = trio_raft.MemoryLogStore()
         await join(cluster, wiped)
+        await cluster.until(lambda: leader.members[wiped].role == "joining", within=1, step=0.0001)
+        cluster.partition([leader.node_id], [behind])
         await cluster.until(lambda: cluster.node(wiped)._server.bootstrap.done, within=1, step=0.0001)
         await cluster.crash(leader.node_id)
         if counts_by_id:

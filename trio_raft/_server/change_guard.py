@@ -42,6 +42,10 @@ async def append_change(server: Server, leadership: Leadership, plan: Plan) -> L
         changed = plan(configuration)
         if changed == configuration:
             return LogIndex(0)
+        if not server.committed_configuration.is_voter(server.node_id):
+            # The last change has removed or demoted this leader.  Its successor gets the call in a moment.
+            await server.change_lot.park()
+            continue
         membership.check_may_change(state, no_op_index=leadership.no_op_index)
         require_members_follow(server, leadership, changed)
         deciding = membership.first_to_decide(configuration, changed)

@@ -254,6 +254,8 @@ async def change_members(server: Server, voters: Mapping[ServerId, str], *, expe
             if member not in configuration.members:
                 configuration = met[member].make_way(server, configuration)
                 configuration = membership.admit(configuration, member, met[member].incarnation, address, voter=False)
+        if len(voters) < server.config.automatic_voters:
+            configuration = attrs.evolve(configuration, spares=())  # They would fill the places again.
         return membership.plan_voters(configuration, voters)
 
     def is_complete(configuration: Configuration) -> bool:
