@@ -312,7 +312,7 @@ async def test_flipped_bit_is_explained() -> None:
             await cluster.client().propose(number)
         await cluster.crash("n1")
         disk = cluster.disks["n1"]
-        [path] = disk.paths()[:1]
+        path = next(path for path in disk.paths() if path.suffix == ".segment")
         disk.flip_bit(path, position=700)
         await cluster.start("n1")
         assert isinstance(cluster.failures["n1"], LogCorrupt)
