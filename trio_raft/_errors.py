@@ -206,16 +206,21 @@ class SnapshotUnavailable(RaftError):
 
 
 class LogCompacted(RaftError):
-    """The log no longer has the entries that a reader of changes wants next: a snapshot covers them.
+    """The log no longer has the entries that a reader of changes wants next.
+
+    A snapshot covers them, or a restore or recovery has rolled the cluster back.
 
     Next step: read the present state with ``Node.read``, and follow the changes after it.  ``first_index`` is the first
     entry that the log has.
     """
 
-    def __init__(self, first_index: int) -> None:
+    def __init__(self, first_index: int, *, rollback: str = "") -> None:
         super().__init__(
-            f"the log begins at index {first_index}, because a snapshot covers the entries before it. Read the present "
-            f"state, and follow the changes after it. To keep more entries, raise snapshots.trailing_entries."
+            f"{rollback}. Discard what you derived from earlier changes, read the present state, and follow the "
+            f"changes after it."
+            if rollback
+            else f"the log begins at index {first_index}, because a snapshot covers the entries before it. Read the "
+            f"present state, and follow the changes after it. To keep more entries, raise snapshots.trailing_entries."
         )
         self.first_index = first_index
 
@@ -440,7 +445,7 @@ class MembershipRefused(RaftError):
 
 
 class Removed(RaftError):
-    """This server was removed from the cluster, so its node stopped.  The data directory is unchanged.
+    """This server was removed from the cluster, so its node stopped.  The data directory is kept.
 
     Next step: delete the data directory if it is no longer needed.  To add the server again, call ``add_member`` and
     start the server while that call waits.
@@ -448,7 +453,7 @@ class Removed(RaftError):
 
     def __init__(self, node_id: str, *, directory: str = "its data directory") -> None:
         super().__init__(
-            f"{node_id} was removed from the cluster, so it stopped; {directory} is unchanged. To add it again, call "
+            f"{node_id} was removed from the cluster, so it stopped; {directory} is kept. To add it again, call "
             f"add_member on any member, and start it while that call waits."
         )
         self.node_id = node_id

@@ -18,6 +18,11 @@ INDEXES_PER_SECOND = 1_000_000
 """More than a cluster uses, and few enough for an index to be exact as a JSON number, below 2^53."""
 
 
+def was_rebuilt(term: Term) -> bool:
+    """Was a cluster with this term ever recovered or restored?  Only then do its terms count from a Unix time."""
+    return term > 1_000_000_000
+
+
 def restored_index(index: LogIndex, unix_time: int) -> LogIndex:
     """The new index of a snapshot.  It depends on the time, because one snapshot may be restored twice."""
     return LogIndex(max(index + INDEXES_PER_SECOND, unix_time * INDEXES_PER_SECOND))

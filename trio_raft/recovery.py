@@ -86,7 +86,7 @@ def recover(
 
     The new node has the survivor's snapshot and entries, a new cluster id, a new incarnation, and a term above every
     term in any of the directories.  ``audit.jsonl`` records the recovery.  ``survivor`` selects one of the directories
-    instead of the best one.  The directories are never changed.
+    instead of the one that ``propose`` returns.  The directories are never changed.
 
     ``accept_data_loss`` must be True: entries after the survivor's last one may be lost, even if clients were told that
     they succeeded, and entries that were never committed become committed.

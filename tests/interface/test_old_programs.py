@@ -138,6 +138,10 @@ def takes_key(self, key: "str"):
     raise AssertionError("called")
 
 
+def takes_key_and_lifetime(self, key: str, lifetime):
+    raise AssertionError("called")
+
+
 def takes_function(self, where: Callable[[int], bool], limit):
     raise AssertionError("called")
 
@@ -150,7 +154,7 @@ def sets_attributes(self):
     "members",
     [
         {"check": takes_nothing, "next_expiry": takes_nothing, "node_closed": takes_key},
-        {"check": takes_key, "expire": takes_key, "next_expiry": takes_nothing},
+        {"expire": takes_key_and_lifetime, "next_expiry": takes_nothing},
         {"check": takes_function, "expire": takes_function, "query": takes_function},
         dict.fromkeys(["check", "query", "expire", "next_expiry", "node_closed"], 0),
         dict.fromkeys(["check", "query", "expire", "next_expiry", "node_closed"], property(takes_nothing)),
@@ -172,13 +176,27 @@ async def test_own_attributes_in_the_simulation(raft_cluster):
 
 
 async def test_doubtful_check_is_called_with_a_warning(leader, caplog):
-    """A machine for abc1bd2 may name the parameter as it likes."""
+    """A machine for abc1bd2 may name and annotate the parameter as it likes."""
 
     class Doubtful(Counter):
-        def check(self, amount: float):
+        def check(self, amount: str):
             raise trio_raft.Rejected("no")
 
     async with leader(Doubtful()) as node:
         with pytest.raises(trio_raft.Rejected):
             await node.propose(1)
     assert "Doubtful.check is called by the node with a command" in caplog.text
+
+
+async def test_doubtful_expire_is_called(leader):
+    """As in abc1bd2, a wrong annotation does not matter."""
+
+    class Doubtful(Counter):
+        def next_expiry(self):
+            return 0 if self.value else float("inf")
+
+        def expire(self, now: str):
+            self.value = 0
+
+    async with leader(Doubtful()) as node:
+        assert [await node.propose(1), await node.propose(1)] == [1, 1]

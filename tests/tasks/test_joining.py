@@ -75,7 +75,7 @@ async def test_start_in_another_working_directory(
         await trio.sleep(1.5)
         with pytest.raises(trio_raft.NoLeader, match="another working directory") as caught:
             await node.propose(b"refused")
-        assert f"{tmp_path}/second/n1, whose log this start has just created" in str(caught.value)
+        assert f"{tmp_path}/second/n1, which had no log when this node started" in str(caught.value)
         await trio.sleep(20)
         if then == "corrected":
             await node.aclose()

@@ -44,10 +44,11 @@ def test_unclear_size(text):
 @pytest.mark.parametrize(
     ("address", "cause"),
     [
-        *((each, "wildcard") for each in ("0.0.0.0:1", "[::]:1", "0:1", "[::ffff:0.0.0.0]:1")),
+        *((each, "wildcard") for each in ("*:1", "0.0.0.0:1", "[::]:1", "0:1", "[::ffff:0.0.0.0]:1")),
         *((each, "brackets") for each in ("::1", "::1:7000", "[::1:7000", "a:1:2")),
         *((each, "of its own") for each in ("a:1,b:2", "a:1 b:2", "[::1]:1;[::1]:2")),
-        *((each, "host:port") for each in ("*:1", "n2=a:1", "a\n:1", "[]:1", "10.0.0.256:1")),
+        *((each, "host:port") for each in ("*.a:1", "n2=a:1", "a\n:1", "[]:1", "10.0.0.256:1")),
+        *((f"{host}:1", "host:port") for host in ("${HOST}", "%HOST%", "<host>", "me@a", "a..b", ".a", "a" * 64)),
         ("a:0", "from 1 to 65535"),
     ],
 )
@@ -56,6 +57,12 @@ def test_address_that_cannot_work(address, cause):
     for change in ({"members": {"n1": "a:9", "n2": address}}, {"join": [address]}, {"address": address}):
         with pytest.raises(ConfigurationError, match=cause):
             config(**change)
+
+
+@pytest.mark.parametrize("host", ["*", "db_1", "a-b.example.", "bücher.example", "127.1", "[fe80::1%eth0]"])
+def test_unusual_host(host):
+    """What a resolver can know stays valid."""
+    assert config(listen=f"{host}:7000").listen_address == f"{host}:7000"
 
 
 def test_settings_of_earlier_releases():

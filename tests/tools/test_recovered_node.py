@@ -90,7 +90,7 @@ async def test_position_of_a_lost_entry(tmp_path, monkeypatch, how):
         for number in range(5):
             await node.propose(b"%d" % number)
         for lost in (9, 12, 60_000):
-            with pytest.raises(LogCompacted):
+            with pytest.raises(LogCompacted, match="rolled back"):
                 await anext(node.changes(after=lost))
         for index in known:
             assert (await anext(node.changes(after=index))).command == b"0"

@@ -23,7 +23,7 @@ from trio_raft._entry import (
     time_in,
 )
 from trio_raft._errors import LogCompacted, NoLeader
-from trio_raft._lost_indexes import lost_around
+from trio_raft._lost_indexes import lost_around, was_rebuilt
 from trio_raft._server.history import Expired, History
 from trio_raft._server.server import Server
 from trio_raft._server.sessions import Sessions
@@ -136,17 +136,27 @@ class Feed(Generic[ChangeT]):
         await self._wait_until_applied(first)
         log = server.state.log
         if first <= log.base_index:
-            raise LogCompacted(log.first_index)
+            raise self._compacted()
         last = LogIndex(min(server.state.last_applied, self._read_through + limits.apply_batch_entries))
         records = log.records(first, last, max_bytes=limits.max_batch_bytes)
         if records is None:
             records = await server.journal.read_records_back(first, last, max_bytes=limits.max_batch_bytes)
         if records and self._read_through == self._given and self._read_through in (lost := lost_around(records[0])):
-            error = LogCompacted(lost.stop)
-            error.add_note(f"The cluster was recovered, and the entries after {lost.start - 1} were lost.")
-            raise error
+            rollback = f"the cluster was recovered and rolled back: the entries after {lost.start - 1} were lost"
+            raise LogCompacted(lost.stop, rollback=rollback)
         self._records.extend(records)
         self._read_through = LogIndex(self._read_through + len(records))
+
+    def _compacted(self) -> LogCompacted:
+        """A snapshot does not say where a rollback was, so any stored position before it may name a lost entry."""
+        state = self._server.state
+        if not (self._given and self._read_through == self._given and was_rebuilt(state.current_term)):
+            return LogCompacted(state.log.first_index)
+        rollback = (
+            f"the log begins at index {state.log.first_index}, and the cluster was restored or recovered: if position "
+            f"{self._given} is from before that, changes up to it may have been rolled back"
+        )
+        return LogCompacted(state.log.first_index, rollback=rollback)
 
     async def _wait_until_applied(self, index: LogIndex) -> None:
         server = self._server

@@ -8,16 +8,12 @@ House rule: whatever is left alone, or called in doubt, is logged, once for each
 
 import inspect
 import logging
-import numbers
 import weakref
 from contextlib import suppress
-from types import UnionType
-from typing import Any, Union, get_args, get_origin
+from typing import Any
 
 import attrs
 
-from trio_raft._errors import ConfigurationError
-from trio_raft._machine_types import declared_command_type
 from trio_raft.abc import StateMachine
 
 
@@ -50,13 +46,10 @@ def hooks_of(machine: StateMachine[Any, Any]) -> Hooks:
 
 
 def _find_hooks(machine: StateMachine[Any, Any]) -> Hooks:
-    commands: object = object
-    with suppress(ConfigurationError):  # ``open_node`` reports it.
-        commands = declared_command_type(machine)
     hooks = Hooks(
-        check=_can_call(machine, "check", None) and _takes(machine, "check", "command", commands),
+        check=_can_call(machine, "check", None) and _takes(machine, "check", "command"),
         # ``expire_of`` looks at further parameters.
-        expiry=_can_call(machine, "next_expiry") and _takes(machine, "expire", "time", float),
+        expiry=_can_call(machine, "next_expiry") and _takes(machine, "expire", "time"),
         node_closed=_can_call(machine, "node_closed"),
     )
     pair = "both next_expiry(self) and expire(self, time)"
@@ -110,39 +103,22 @@ def _can_call(machine: StateMachine[Any, Any], name: str, *arguments: object) ->
     return True
 
 
-def _takes(machine: StateMachine[Any, Any], name: str, argument: str, kind: object) -> bool:
+def _takes(machine: StateMachine[Any, Any], name: str, argument: str) -> bool:
     """Can the first parameter of this method be meant for such an argument?"""
     method = _method(machine, name)
     if method is None:
         return False
     signature = declared_signature(method)
     first = next(iter(signature.parameters.values()), None)
-    if first is None:
-        return False
-    is_named = first.name.strip("_") in (argument, "")
-    if not is_named and _are_unrelated(first.annotation, kind) and not _is_supplied(method, argument):
+    is_named = first is not None and first.name.strip("_") in (argument, "")
+    # Annotations may be wrong, so they count only if the plain call is impossible.
+    is_foreign = first is None or (not is_named and first.annotation in (str, bytes, bool))
+    if is_foreign and not _can_call(machine, name, None) and argument not in signature.parameters:
         return False
     if not is_named or signature.return_annotation not in (None, "None", signature.empty):
         advice = f"If that is meant, declare it as {name}(self, {argument}) -> None"
         _warn(machine, name, f"is called by the node with a {argument}, as StateMachine.{name}. {advice}")
     return True
-
-
-def _is_supplied(method: Any, argument: str) -> bool:
-    """May a decorator supply the first parameter?  Then its type says nothing."""
-    outer, declared = outer_signature(method).parameters, declared_signature(method).parameters
-    if any(each.kind is each.VAR_POSITIONAL for each in outer.values()):
-        return argument in declared
-    return len(outer) < len(declared)
-
-
-def _are_unrelated(declared: Any, given: Any) -> bool:
-    """Is a parameter of this built-in type certainly not meant for the given type?"""
-    if get_origin(given) in (Union, UnionType):
-        return all(_are_unrelated(declared, case) for case in get_args(given))
-    if declared not in (str, bytes, int, float, bool) or given in (Any, object) or not inspect.isclass(given):
-        return False
-    return not issubclass(given, numbers.Number if declared in (int, float) else declared)
 
 
 def _warn(machine: StateMachine[Any, Any], name: str, text: str) -> None:

@@ -36,8 +36,7 @@ class Notes:
     def read(self) -> list[Any]:
         """The notes up to the first torn one.  Empty if they belong to another log or version."""
         with self._errors():
-            notes = list(_decode(self._store.read_notes(self._name)))
-        return notes[1:] if notes[:1] == [(NOTES_VERSION, self._incarnation)] else []
+            return notes_in(self._store.read_notes(self._name), self._incarnation)
 
     def replace(self, notes: Iterable[object]) -> int:
         """Replace all notes, durably.  Returns the bytes written."""
@@ -63,6 +62,12 @@ class Notes:
             raise
         except Exception as error:
             raise StorageError(Path(type(self._store).__name__), "keeping notes", error_text(error)) from error
+
+
+def notes_in(data: bytes, incarnation: Incarnation) -> list[Any]:
+    """What ``Notes.read`` finds in these bytes."""
+    notes = list(_decode(data))
+    return notes[1:] if notes[:1] == [(NOTES_VERSION, incarnation)] else []
 
 
 def _decode(data: bytes) -> Iterator[Any]:

@@ -170,12 +170,12 @@ async def recover(
     )
     server.log_clock.note_entry(newest_time)
     _recover_upgrade(server, recovered, found.newest)
-    await _recover_standing(server, stores)
+    await _recover_standing(server)
     environment.observe(server)
     return server
 
 
-async def _recover_standing(server: Server, stores: Stores) -> None:
+async def _recover_standing(server: Server) -> None:
     """Find out whether this server may take part in its cluster.  Raises Removed."""
     if server.bootstrap.removed and not await is_recalled(server):
         raise Removed(server.node_id, directory=server.directory)
@@ -257,7 +257,7 @@ def _check_may_start(config: Config, bootstrap: Bootstrap, *, may_begin_alone: b
 
 def _describe_directory(stores: Stores, *, is_new: bool) -> str:
     name = "the data directory" if stores.directory is None else f"the data directory {stores.directory}"
-    return f"{name}, whose log this start has just created," if is_new else name
+    return f"{name}, which had no log when this node started," if is_new else name
 
 
 def _publish_findings(

@@ -17,6 +17,8 @@ LONGEST_ID = 1000
 LONGEST_HOST = 255
 """Characters (RFC 1035)."""
 
+_LABEL = r"[A-Za-z0-9_\x80-\U0010ffff-]{1,63}"
+
 _ADDRESS = "host:port, for example 127.0.0.1:7000"
 
 
@@ -61,7 +63,7 @@ def check_listen_address(key: str, value: str) -> None:
     host, _ = split_address(key, value)
     if value.count("[") != value.count("]"):
         raise _needs_brackets(key, value)
-    if not 0 < len(host) <= LONGEST_HOST or not host.isprintable() or set(host) & set(",;=*[]\"'\\") or is_key(host):
+    if not 0 < len(host) <= LONGEST_HOST or not _is_well_formed(host) or is_key(host):
         raise must_be(key, _ADDRESS, value)
     if ":" in host and _as_ip(host) is None:
         raise _needs_brackets(key, value)
@@ -102,9 +104,16 @@ def _as_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
         return None
 
 
+def _is_well_formed(host: str) -> bool:
+    """Names may have underscores and be international, as resolvers allow.  glibc also resolves ``*``."""
+    # ``_as_ip`` judges IPv6 addresses.
+    is_name = re.fullmatch(rf"{_LABEL}(\.{_LABEL})*\.?", host) is not None
+    return host.isprintable() and (is_name or host == "*" or ":" in host)
+
+
 def _is_wildcard(host: str) -> bool:
     # The resolver also reads "0" and "0.0" as 0.0.0.0.
-    return set(host) <= set("0.:") or _as_ip(host) == ipaddress.ip_address("::ffff:0:0")
+    return host == "*" or set(host) <= set("0.:") or _as_ip(host) == ipaddress.ip_address("::ffff:0:0")
 
 
 def _needs_brackets(key: str, value: str) -> ConfigurationError:

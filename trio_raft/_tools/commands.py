@@ -99,16 +99,17 @@ def log(options: argparse.Namespace) -> int:
             checked = opened.check_records(progress=bar)
             opened.check_older_snapshots(progress=bar)
         report = opened.report(records_checked=checked)
+        # The log itself is sound, but the directory needs an operator.
+        is_ok = not (report.damaged_snapshots or report.quarantined_for)
         bar.clear()
         entries = opened.entries(*options.entries) if options.entries else ()
         if options.json:
             listed = {"entries": [_entry_plain(entry) for entry in entries]} if options.entries else {}
-            say_json({"ok": not report.damaged_snapshots, "log": report, **listed})
+            say_json({"ok": is_ok, "log": report, **listed})
         else:
             _say_all(log_lines(report))
             _say_all(map(entry_line, entries))
-    # The log does not need these snapshots, but something in this directory is damaged.
-    return 1 if report.damaged_snapshots else 0
+    return 0 if is_ok else 1
 
 
 def _entry_plain(entry: Entry) -> dict[str, object]:

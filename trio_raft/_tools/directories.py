@@ -15,6 +15,8 @@ from trio_raft._config import MAX_SEGMENT_HEADER_BYTES
 from trio_raft._entry import BadRecord
 from trio_raft._errors import ConfigurationError, DirectoryInUse, IncompatibleVersion
 from trio_raft._messages import Incarnation, ServerId
+from trio_raft._server.notes import notes_in
+from trio_raft._server.quarantine import NOTES_NAME
 from trio_raft._settings.paths import as_path
 from trio_raft._storage.files import LOCK_NAME, Files, LockHeld, OfflineFiles, read_file, storage_errors
 from trio_raft._storage.log_format import (
@@ -155,3 +157,12 @@ def owner_of(headers: list[SegmentHeader]) -> StoreIdentity:
         return NO_OWNER
     first = headers[0]
     return StoreIdentity(first.cluster_id, first.node_id, first.incarnation)
+
+
+def quarantine_of(files: Files, directory: Path, incarnation: Incarnation) -> str:
+    """Why the directory's server is quarantined; empty if it is not.  Raises StorageError."""
+    path = directory / f"{NOTES_NAME}.notes"
+    if path.name not in names_in(files, directory):
+        return ""
+    with storage_errors(path, "reading"):
+        return "; ".join(notes_in(read_file(files, path, max_bytes=1 << 20), incarnation))

@@ -29,7 +29,7 @@ from trio_raft._storage.log_reader import plan_entries, read_entries
 from trio_raft._storage.log_recovery import ScannedSegment, after_last_gap, reconcile_log, scan
 from trio_raft._storage.log_segments import segment_path
 from trio_raft._storage.snapshot_files import newest_first, position_in_name, snapshot_path
-from trio_raft._tools.directories import NO_OWNER, locked_for_reading, names_in, segments_in
+from trio_raft._tools.directories import NO_OWNER, locked_for_reading, names_in, quarantine_of, segments_in
 from trio_raft._tools.snapshots import damaged_among, newest_whole
 from trio_raft.abc import LogPosition, StoredSnapshot, StoreIdentity
 
@@ -115,6 +115,8 @@ class LogReport:
     torn_tail: TornTail | None
     records_checked: int | None
     """Number of records whose own checksums were checked; None if they were not."""
+    quarantined_for: str = ""
+    """Why this server is quarantined; empty if it is not."""
 
 
 class OpenLog:
@@ -234,6 +236,7 @@ class OpenLog:
             ),
             torn_tail=TornTail(file=torn_file, offset=torn.offset, size=torn.size) if torn else None,
             records_checked=records_checked,
+            quarantined_for=quarantine_of(self._files, self.directory, self.identity.new_incarnation),
         )
 
     def _segment(self, segment: ScannedSegment) -> SegmentReport:

@@ -32,7 +32,7 @@ from trio_raft._tools.log import OpenLog
 from trio_raft._tools.making import new_directory, refuse_unless_empty
 from trio_raft._tools.snapshot_copies import rewrite_snapshot
 from trio_raft._tools.snapshots import SnapshotReport, report_of, whole_snapshot
-from trio_raft._tools.survey import OpenSurvivor, Survey, Survivor, opened_all, propose, read_survivor
+from trio_raft._tools.survey import OpenSurvivor, Survey, Survivor, candidates, opened_all, propose, read_survivor
 from trio_raft.abc import (
     Append,
     Configuration,
@@ -221,9 +221,10 @@ def _check_cluster_id(target: Target, known: frozenset[str]) -> None:
 
 
 def _choose(opened: list[OpenSurvivor], survey: Survey, wanted: Path | None) -> OpenSurvivor:
-    best = propose(survey)
     if wanted is None:
+        best = propose(survey)
         return next(each for each in opened if each.survivor is best)
+    candidates(survey)  # Its refusals hold for the operator's own choice, too.
     for each in opened:
         if each.survivor.directory == wanted:
             if each.log is None:

@@ -27,7 +27,7 @@ from trio_raft._errors import (
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft._storage.files import Files, OfflineFiles, ReportProgress, no_progress
 from trio_raft._storage.log_format import NO_VOTE, SegmentHeader
-from trio_raft._tools.directories import locked_for_reading, owner_of, segment_headers, segments_in
+from trio_raft._tools.directories import locked_for_reading, owner_of, quarantine_of, segment_headers, segments_in
 from trio_raft._tools.log import OpenLog, open_beside
 from trio_raft._tools.plain import error_line
 from trio_raft._tools.snapshots import SnapshotReport, newest_whole, report_of
@@ -59,6 +59,10 @@ class Survivor:
     DirectoryMismatch or StorageError.  None if it can be used."""
     never_started: bool = False
     """Is it as ``init`` has left it?  Then its empty log is the whole history of its cluster."""
+    quarantined_for: str = ""
+    """Why this server is quarantined; empty if it is not."""
+    founders: tuple[tuple[ServerId, Incarnation], ...] = ()
+    """The first members of its cluster, which tell two clusters with one id apart.  Empty if they are unknown."""
 
     @property
     def freshness(self) -> tuple[Term, LogIndex, LogIndex]:
@@ -87,32 +91,60 @@ class Survey:
 def propose(survey: Survey) -> Survivor:
     """The best survivor: the most up-to-date one that is undamaged; of equal ones, the first that was named.
 
-    Raises RecoveryRefused if they belong to different clusters, or if all are damaged or empty.  A single directory as
-    ``init`` has left it does not count as empty.
+    A quarantined directory is proposed only if all are quarantined.  Raises RecoveryRefused if they belong to different
+    clusters, even with one id, or if all are damaged or empty.  A single directory as ``init`` has left it does not
+    count as empty.
     """
+    usable = candidates(survey)
+    _check_one_origin(survey)
+    if not all(each.quarantined_for for each in survey.survivors):
+        names = ", ".join(str(each.directory) for each in usable)
+        usable = [each for each in usable if not each.quarantined_for]
+        if not usable:
+            raise RecoveryRefused(f"only quarantined directories are usable: {names}. To use one, name it alone")
+    return max(usable, key=lambda each: each.freshness)
+
+
+def _check_one_origin(survey: Survey) -> None:
+    """Terms and indexes of two clusters say nothing about which has the data (O3)."""
+    clusters: dict[object, list[str]] = {}
+    for each in survey.survivors:
+        if each.founders:
+            name = f"{each.directory} (quarantined)" if each.quarantined_for else str(each.directory)
+            clusters.setdefault(each.founders, []).append(name)
+    if len(clusters) > 1:
+        groups = "; another has ".join(", ".join(names) for names in clusters.values())
+        raise RecoveryRefused(
+            f"these directories belong to different clusters with the same id, for example after a repeated init: "
+            f"one has {groups}. Name only the directories of the cluster whose data you want"
+        )
+
+
+def candidates(survey: Survey) -> list[Survivor]:
+    """The survivors that are neither damaged nor empty.  Raises RecoveryRefused if none is, or cluster ids differ."""
     if len(survey.cluster_ids) > 1:
         raise RecoveryRefused(
             f"these directories belong to different clusters: {', '.join(sorted(survey.cluster_ids))}"
         )
     whole = [each for each in survey.survivors if each.damage is None and each.last != LOG_START]
     if len(survey.survivors) == 1 and survey.survivors[0].never_started:
-        return survey.survivors[0]
+        return [survey.survivors[0]]
     if not whole:
         reasons = (
             f"{each.directory}: {error_line(each.damage) if each.damage else 'it has no entry'}"
             for each in survey.survivors
         )
         raise RecoveryRefused(f"none of these directories can be recovered from. {'. '.join(reasons)}")
-    return max(whole, key=lambda each: each.freshness)
+    return whole
 
 
 def majority_of(opened: "Sequence[OpenSurvivor]", best: Survivor) -> tuple[ServerId, ...]:
     """The undamaged servers, if they are a majority: then they can serve without a recovery.  Otherwise empty.
 
-    The log of the best survivor says who the voters are.
+    The log of the best survivor says who the voters are.  A quarantined server does not vote.
     """
     configuration = next(each.log.configuration for each in opened if each.survivor is best and each.log is not None)
-    servers = [each.survivor for each in opened if each.survivor.damage is None]
+    servers = [each.survivor for each in opened if each.survivor.damage is None and not each.survivor.quarantined_for]
     whole = sorted(each.node_id for each in servers if configuration.names(each.node_id, each.incarnation))
     return tuple(whole) if configuration.is_quorum(whole) else ()
 
@@ -156,8 +188,10 @@ def read_survivor(files: Files, directory: Path, progress: ReportProgress) -> Op
     damaged: tuple[RaftError, ...] = ()
     log: OpenLog | None = None
     damage: RaftError | None = None
+    quarantined_for = ""
     try:
         headers = segment_headers(files, directory, numbers)
+        quarantined_for = quarantine_of(files, directory, owner_of(headers).new_incarnation)
         cluster_id = owner_of(headers).cluster_id or None
         snapshot, damaged = newest_whole(files, directory, cluster_id=cluster_id, progress=progress)
         log = open_beside(files, directory, snapshot, damaged, progress=progress)
@@ -165,6 +199,7 @@ def read_survivor(files: Files, directory: Path, progress: ReportProgress) -> Op
         damage = error
     owner = owner_of(headers)
     vote = log.scanned.state.vote if log else max((each.vote for each in headers), key=_term_of, default=NO_VOTE)
+    bootstrap = log.scanned.state.bootstrap if log else headers[-1].bootstrap if headers else None
     survivor = Survivor(
         directory=directory,
         cluster_id=owner.cluster_id,
@@ -177,6 +212,8 @@ def read_survivor(files: Files, directory: Path, progress: ReportProgress) -> Op
         snapshot=report_of(snapshot) if snapshot else None,
         damaged_snapshots=damaged,
         damage=damage,
+        quarantined_for=quarantined_for,
+        founders=tuple(sorted(bootstrap.incarnations.items())) if bootstrap and bootstrap.done else (),
         never_started=log is not None
         and not (vote.term or log.last.index)
         and log.configuration.voters == (owner.node_id,),

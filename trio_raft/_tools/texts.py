@@ -50,6 +50,8 @@ def log_lines(report: LogReport) -> Iterator[str]:
     """A log, and then its files."""
     owner = f"log of {report.node_id} in cluster {report.cluster_id}" if report.cluster_id else "new log, never used"
     yield f"{owner}: {report.directory}"
+    if report.quarantined_for:
+        yield f"  QUARANTINED: {report.quarantined_for}"
     yield f"  incarnation  {report.incarnation or 'none'}"
     yield f"  term         {report.term}, vote: {report.voted_for or 'none'}"
     yield f"  entries      {_entries_text(report)}"
@@ -156,6 +158,8 @@ def _survivor_lines(survivor: Survivor) -> Iterator[str]:
             f"{survivor.node_id} in cluster {survivor.cluster_id}, incarnation {survivor.incarnation}; "
             f"term {survivor.term}, {vote}"
         )
+    if survivor.quarantined_for:
+        yield f"QUARANTINED: {survivor.quarantined_for}"
     if survivor.damage:
         yield f"DAMAGED: {error_line(survivor.damage)}"
     else:
