@@ -30,8 +30,8 @@ from trio_raft._tools.plain import error_line
 from trio_raft._tools.rebuild import LOSS
 
 EXIT_STATUSES = (
-    "Exit status: 0 success; 1 something is damaged or in use, or the command was refused; 2 wrong arguments, or a "
-    "path that does not exist or is not the data directory of a node; 130 interrupted."
+    "Exit status: 0 success; 1 something is damaged, quarantined or in use, or the command was refused; 2 wrong "
+    "arguments, or a path that does not exist or is not the data directory of a node; 130 interrupted."
 )
 
 DEFAULT_PORT = 7101

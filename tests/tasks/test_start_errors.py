@@ -340,7 +340,7 @@ def address_of_another_machine(node: Situation) -> Case:
 
 def no_host_name(node: Situation) -> Case:
     node.transport = TCPTransport
-    node.change(members={N1: "no..name:7000"})
+    node.change(members={N1: "ü" * 60 + ":7000"})  # Too long only once it is encoded.
     yield ConfigurationError, "is not a host name: "
     node.change(members={N1: "127.0.0.1:7000"}, listen="127.0.0.1:0")
 

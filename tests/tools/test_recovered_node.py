@@ -96,8 +96,9 @@ async def test_position_of_a_lost_entry(tmp_path, monkeypatch, how):
             assert (await anext(node.changes(after=index))).command == b"0"
 
 
-async def test_own_storage_with_lost_entries(tmp_path):
+async def test_own_storage_with_lost_entries(tmp_path, monkeypatch):
     """A machine that has applied more than the survivor had is refused, although the new log is longer (S8)."""
+    monkeypatch.undo()  # All placeholders.
 
     class Ahead(Words):
         def applied_index(self):
