@@ -70,15 +70,15 @@ async def test_full_restart() -> None:
 
 @simulated
 async def test_first_write_of_a_single_node() -> None:
-    """A server that is alone leads at once, at its first start and at every other (E9, X3)."""
+    """A server that is alone leads at once.  Only at its first start it listens for its old cluster (E9, O3, X3)."""
     for seed in range(20):
         async with running_cluster(Counter, ClusterSettings(size=1, seed=seed, heals=False)) as cluster:
-            for _ in range(2):
+            for listening in (0.25, 0):
                 began = cluster.clock.now()
                 node = cluster.nodes["n1"]
                 assert node is not None
                 await node.propose(1)
-                assert cluster.clock.now() - began < 0.05
+                assert 0 <= cluster.clock.now() - began - listening < 0.05
                 await cluster.restart("n1")
 
 

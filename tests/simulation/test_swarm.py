@@ -15,7 +15,7 @@ from trio_raft.testing._swarm.fault_coverage import LEAST_SIZE
 from trio_raft.testing._swarm.plan import NO_SNAPSHOTS, PROFILES, Overrides, Plan, draw_plan
 from trio_raft.testing._swarm.seed_run import FAULT_FUNCTIONS, run_seed
 
-SEEDS = (*range(7), 18)
+SEEDS = (*range(7), 18, 20)
 """Seeds with 20 virtual seconds each, which draw every kind of fault; a nightly run can take many more."""
 
 SECONDS = 3.0
