@@ -8,6 +8,7 @@ from tests.simulation.simulated import simulated
 from tests.simulation.test_snapshots_cluster import SMALL, Remembered, files_of, write
 from trio_raft import LogCorrupt, SnapshotCorrupt
 from trio_raft._messages import Incarnation, ServerId
+from trio_raft._server.notes import Notes
 from trio_raft.abc import StoreIdentity
 from trio_raft.testing import InvariantViolation, NodeFailed, SimDisk, run, running_cluster
 from trio_raft.testing._checks.run_checker import flip_explains
@@ -37,13 +38,17 @@ def start(member: Member[Remembered]) -> None:
     found = member.snapshot_store().open(identity)
     if found.damaged:
         raise found.damaged[0]
-    member.store().open(identity, memory_bytes=1 << 30, snapshot=found.newest.position if found.newest else None)
+    store = member.store()
+    log = store.open(identity, memory_bytes=1 << 30, snapshot=found.newest.position if found.newest else None)
+    for path in member.disk.paths():
+        if path.suffix == ".notes":
+            Notes(store, path.stem, log.incarnation).read()
 
 
 def test_flip_explains_whatever_it_leads_to() -> None:
-    """Wherever a bit flips, it explains the error of the next start, and without the flip nothing does (S3)."""
+    """A flip in a log, a snapshot or notes explains the error of reading them; without it nothing does (S3)."""
     intact = simulated_disk()
-    draws, kinds = random.Random(1), set[type[Exception]]()
+    draws, kinds = random.Random(1), set[tuple[str, type[Exception]]]()
     for _ in range(FLIPS):
         member = Member[Remembered]("n1", SMALL, disk=intact.snapshot())
         found = member.disk.flip_any_bit(draws)
@@ -53,10 +58,10 @@ def test_flip_explains_whatever_it_leads_to() -> None:
         error = caught.value
         assert isinstance(error, LogCorrupt | SnapshotCorrupt)
         assert flip_explains(member, error), (found, error)
-        kinds.add(type(error))
+        kinds.add((found[0].suffix, type(error)))
         blameless = Member[Remembered]("n1", SMALL, disk=intact.snapshot())
         assert not flip_explains(blameless, error)
-    assert kinds == {LogCorrupt, SnapshotCorrupt}
+    assert kinds == {(".segment", LogCorrupt), (".snapshot", SnapshotCorrupt), (".notes", LogCorrupt)}
 
 
 def test_flip_excuses_no_other_file_and_no_other_place() -> None:

@@ -53,7 +53,7 @@ class MachineNotes:
     def load(self, applied_index: LogIndex, next_expiry: float) -> LogIndex:
         """Read the notes, given the machine's answers.  Returns the last entry that has affected its state."""
         history = self._history
-        for kind, key, value in self._notes.read():
+        for kind, key, value in self._notes.read(appended=True):
             if kind == _OUTCOME:
                 self._outcomes[key] = value
             elif kind == _EXPIRY:

@@ -9,20 +9,21 @@ House rule: a note is a fact about committed entries, so it stays true.  But it 
 import struct
 import zlib
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import attrs
 import msgpack
 
-from trio_raft._errors import RaftError, StorageError, error_text
+from trio_raft._errors import LogCorrupt, RaftError, StorageError, error_text
 from trio_raft._messages import Incarnation
 from trio_raft.abc import LogStore
 
 NOTES_VERSION = 1
 
 _HEADER = struct.Struct("<II")
+_SECTOR_BYTES = 512
 
 
 @attrs.frozen
@@ -32,11 +33,17 @@ class Notes:
     _store: LogStore[Any, Any, Any]
     _name: str
     _incarnation: Incarnation
+    _directory: Path | None = None
+    """Named in errors, if it is known."""
 
-    def read(self) -> list[Any]:
-        """The notes up to the first torn one.  Empty if they belong to another log or version."""
+    def read(self, *, appended: bool = False) -> list[Any]:
+        """The notes; none if they belong to another log or version.
+
+        Notes that were ``appended`` end at the first torn one.  Raises LogCorrupt for any other damage (S3).
+        """
+        path = Path(self._directory or "", f"{self._name}.notes")
         with self._errors():
-            return notes_in(self._store.read_notes(self._name), self._incarnation)
+            return notes_in(self._store.read_notes(self._name), self._incarnation, path, appended=appended)
 
     def replace(self, notes: Iterable[object]) -> int:
         """Replace all notes, durably.  Returns the bytes written."""
@@ -64,17 +71,36 @@ class Notes:
             raise StorageError(Path(type(self._store).__name__), "keeping notes", error_text(error)) from error
 
 
-def notes_in(data: bytes, incarnation: Incarnation) -> list[Any]:
-    """What ``Notes.read`` finds in these bytes."""
-    notes = list(_decode(data))
-    return notes[1:] if notes[:1] == [(NOTES_VERSION, incarnation)] else []
+def notes_in(data: bytes, incarnation: Incarnation, path: Path, *, appended: bool = False) -> list[Any]:
+    """What ``Notes.read`` finds in these bytes.  Raises LogCorrupt."""
+    notes = _decode(data, path, appended=appended)
+    return list(notes) if next(notes, None) == (NOTES_VERSION, incarnation) else []
 
 
-def _decode(data: bytes) -> Iterator[Any]:
-    end = 0
-    while (start := end + _HEADER.size) < len(data):
-        size, checksum = _HEADER.unpack_from(data, end)
-        end = start + size
-        if not size or zlib.crc32(data[start:end]) != checksum:
-            return
-        yield msgpack.unpackb(data[start:end], use_list=False)
+def _decode(data: bytes, path: Path, *, appended: bool) -> Iterator[Any]:
+    offset = 0
+    while offset < len(data):
+        start = offset + _HEADER.size
+        size, checksum = _HEADER.unpack(data[offset:start].ljust(_HEADER.size, b"\0"))
+        note = data[start : start + size]
+        if not size or len(note) < size or zlib.crc32(note) != checksum:
+            if appended and offset > 0 and _is_torn(data, offset, size, checksum):
+                return
+            raise LogCorrupt(path, offset=offset, index=0, problem="a note has a wrong size or checksum")
+        yield msgpack.unpackb(note, use_list=False)
+        offset = start + size
+
+
+def _is_torn(data: bytes, offset: int, size: int, checksum: int) -> bool:
+    """Whether a crash explains this bad note: the file ends within it, or one of its sectors was not written."""
+    start = offset + _HEADER.size
+    end = start + size
+    # The checksum does not cover the size.  But msgpack knows where a value ends: if it is whole, the header is bad.
+    with suppress(msgpack.UnpackException, ValueError):
+        unpacker = msgpack.Unpacker(max_buffer_size=len(data))
+        unpacker.feed(data[start:])
+        unpacker.skip()
+        if zlib.crc32(data[start : start + unpacker.tell()]) == checksum:
+            end = start
+    sectors = range(offset - offset % _SECTOR_BYTES, end, _SECTOR_BYTES)
+    return end > len(data) or not all(any(data[max(offset, sector) : sector + _SECTOR_BYTES]) for sector in sectors)

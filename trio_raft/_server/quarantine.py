@@ -6,6 +6,7 @@ state; a note keeps it across restarts.
 """
 
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from trio_raft._environment import Worker
@@ -17,9 +18,9 @@ from trio_raft.abc import LogStore
 NOTES_NAME = "quarantine"
 
 
-async def load_quarantine(server: Server, store: LogStore[Any, Any, Any]) -> None:
-    """Continue a quarantine from before this start.  Raises StorageError."""
-    notes = Notes(store, NOTES_NAME, server.state.incarnation)
+async def load_quarantine(server: Server, store: LogStore[Any, Any, Any], directory: Path | None) -> None:
+    """Continue a quarantine from before this start.  Raises LogCorrupt, StorageError."""
+    notes = Notes(store, NOTES_NAME, server.state.incarnation, directory)
     for problem in await server.environment.run_blocking(Worker.JOURNAL, notes.read):
         server.quarantine(problem)
 

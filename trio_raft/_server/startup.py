@@ -187,10 +187,10 @@ async def _recover_standing(server: Server) -> None:
 async def recover_notes(
     server: Server, stores: Stores, machine: MachineInfo, *, has_expiry: bool
 ) -> tuple[History, MachineNotes | None]:
-    """Read a quarantine, the history, and the notes about a machine with its own storage.  Raises StorageError."""
+    """Read a quarantine, the history, and the notes about a stored machine.  Raises LogCorrupt, StorageError."""
     state, run_blocking = server.state, server.environment.run_blocking
-    await load_quarantine(server, stores.log)
-    history = History(Notes(stores.log, "changes", state.incarnation), has_expiry=has_expiry)
+    await load_quarantine(server, stores.log, stores.directory)
+    history = History(Notes(stores.log, "changes", state.incarnation, stores.directory), has_expiry=has_expiry)
     if server.snapshots.newest is not None:
         await run_blocking(Worker.JOURNAL, history.load)
     if machine.applied_index is None:
@@ -200,7 +200,7 @@ async def recover_notes(
             "%s defines no write_notes: a restart loses the results of command keys, and expire must store its index",
             type(stores.log).__name__,
         )
-    notes = MachineNotes(Notes(stores.log, "machine", state.incarnation), server, history)
+    notes = MachineNotes(Notes(stores.log, "machine", state.incarnation, stores.directory), server, history)
     affected_by = await run_blocking(Worker.JOURNAL, notes.load, machine.applied_index, machine.next_expiry)
     # Only committed entries reach the machine.
     server.start_index = max(server.start_index, min(affected_by, state.log.last_index))

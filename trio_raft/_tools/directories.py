@@ -160,9 +160,9 @@ def owner_of(headers: list[SegmentHeader]) -> StoreIdentity:
 
 
 def quarantine_of(files: Files, directory: Path, incarnation: Incarnation) -> str:
-    """Why the directory's server is quarantined; empty if it is not.  Raises StorageError."""
+    """Why the directory's server is quarantined; empty if it is not.  Raises LogCorrupt, StorageError."""
     path = directory / f"{NOTES_NAME}.notes"
     if path.name not in names_in(files, directory):
         return ""
     with storage_errors(path, "reading"):
-        return "; ".join(notes_in(read_file(files, path, max_bytes=1 << 20), incarnation))
+        return "; ".join(notes_in(read_file(files, path, max_bytes=1 << 20), incarnation, path))

@@ -173,6 +173,8 @@ def flip_explains(member: Member[Any], error: LogCorrupt | SnapshotCorrupt) -> b
     snapshot seem too short, the error's offset is the end of the file, and a flipped bit anywhere in it explains that.
     """
     disk, path, start = member.disk, error.path, error.offset
+    if path.suffix == ".notes":  # A note can have any length.
+        return disk.has_flipped_bit(DIRECTORY / path.name, start=start, end=WHOLE_FILE)
     if isinstance(error, SnapshotCorrupt):
         if disk.exists(path) and start == len(disk.contents(path)):
             return disk.has_flipped_bit(path, start=0, end=WHOLE_FILE)
