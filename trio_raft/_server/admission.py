@@ -87,8 +87,8 @@ def admit(
             changed = _make_way(server, leadership, configuration, peer, address)
             changed = membership.admit(changed, peer, incarnation, address, voter=is_voter)
             changed = membership.set_spare(changed, peer, is_spare=not is_voter)
-        if changed != configuration:
             require_members_follow(server, leadership, changed)
+        if changed != configuration:
             leadership.step_index = server.append_configuration(leadership, changed)
             server.features.note(peer, features)
     except (ConfigurationChangeInProgress, MembershipRefused, StorageFull) as error:
