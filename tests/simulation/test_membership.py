@@ -169,7 +169,6 @@ CAUGHT = {
     "configuration-counts-once-committed": ("add voter",),
     "configuration-survives-truncation": ("abandoned change",),
     "leaving-leader-counts-itself": ("remove member",),
-    "joint-quorum-of-one-set": ("change members", "isolate leader"),
     "joint-left-before-commit": ("change members",),
     "promoted-before-catch-up": ("add voter", "isolate leader"),
     "progress-of-the-old-directory": ("wiped disk", "isolate leader", "replace member"),

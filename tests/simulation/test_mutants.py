@@ -90,7 +90,6 @@ def test_mutant_is_caught(name: str) -> None:
     ("name", "faults"),
     [
         ("paused-for-ever", ("transfer",)),
-        ("truncates-on-overlap", ("reset", "one way")),
         ("recovered-log-is-committed", ("crash", "isolate leader")),
         ("strangers-admitted", ("strangers",)),
         ("any-certificate", ("wrong certificate",)),
@@ -99,12 +98,10 @@ def test_mutant_is_caught(name: str) -> None:
         ("retry-applied-twice", ("isolate leader",)),
         ("log-time-goes-back", ("wrong date", "isolate leader")),
         ("log-time-of-the-leader", ("wrong date",)),
-        ("forwarded-twice", ("reset", "lost connections", "kill")),
-        ("transfers-mixed", ("transfer cut", "left behind", "snapshot crash")),
     ],
 )
 def test_mutant_is_caught_by_its_fault(name: str, faults: tuple[str, ...]) -> None:
-    """Some mistakes show soon only under the faults that concern them (A1, A2, A5, C1, C2, C3, E3, N5, T1)."""
+    """Some mistakes show soon only under the faults that concern them (A1, A2, A5, C1, C2, E3, T1)."""
     overrides = attrs.evolve(OVERRIDES, faults=faults, snapshots=True)
     reports = (run_seed(seed, mutant=name, overrides=overrides) for seed in range(ENOUGH))
     assert any(MUTANTS[name].is_caught_by(report.check) for report in reports)

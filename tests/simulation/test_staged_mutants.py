@@ -1,0 +1,66 @@
+"""Mutants whose situation few random runs reach.  Each situation is staged: the real code passes, the mutant fails."""
+
+from contextlib import contextmanager, suppress
+
+import attrs
+import pytest
+import trio
+
+from tests.rules import test_append_entries
+from tests.rules.building import N1, N2, N3, N4, THREE
+from tests.tasks import test_forwarding, test_snapshot_receiving
+from trio_raft import OutcomeUnknown
+from trio_raft._messages import Purpose
+from trio_raft.testing._mutants import MUTANTS
+
+
+@pytest.fixture(params=["real", "mutant"])
+def catches(request):
+    """Runs a block on the real code, and on a mutant, where it must fail with this message."""
+
+    @contextmanager
+    def block(name, message):
+        if request.param == "real":
+            yield
+        else:
+            with MUTANTS[name].applied(), pytest.raises(AssertionError, match=message):
+                yield
+
+    return block
+
+
+def test_late_request_with_held_entries(catches):
+    """A request that repeats entry 2 leaves entries 3 and 4 in the log (R4)."""
+    held = [1, 1, 3, 5]
+    with catches("truncates-on-overlap", r"\[1, 1\] == \[1, 1, 3, 5\]"):
+        test_append_entries.test_answer_makes_the_log_match(held, (1, 1), [1], after=held, truncated=None, brought=[])
+
+
+def test_majority_of_the_new_voters_alone(catches):
+    """While n4 replaces n3, n1 and n4 can neither elect nor commit (M5)."""
+    with catches("joint-quorum-of-one-set", r"\(True, 9\) =="):
+        joint = attrs.evolve(THREE, voters=frozenset({N1, N2, N4}), old_voters=THREE.voters)
+        assert (joint.is_quorum({N1, N4}), joint.quorum_value({N1: 9, N2: 5, N3: 5, N4: 9})) == (False, 5)
+
+
+async def test_connection_ends_before_the_outcome(catches, autojump_clock, nursery):
+    """A command that the leader may have appended does not come again over the next connection (C3)."""
+    with catches("forwarded-twice", "sent again"), trio.fail_after(10):
+        server, peer = await test_forwarding.make_follower(nursery)
+        ticket = await test_forwarding.submit(server, b"first")
+        channel = await peer.channel(Purpose.FORWARD)
+        await channel.receive()
+        await channel.drop()
+        with trio.move_on_after(0.1), suppress(OutcomeUnknown):
+            await ticket.wait()
+        await test_forwarding.submit(server, b"second")
+        channel = await peer.channel(Purpose.FORWARD)
+        commands = (await channel.receive()).message.commands
+        assert b"first" not in commands, "sent again"
+        assert list(commands) == [b"second"]
+
+
+async def test_other_snapshot_during_a_transfer(catches, autojump_clock, nursery):
+    """After 30 bytes of one snapshot, another one begins at byte 0 (N5)."""
+    with catches("transfers-mixed", r"30, 1\) =="):
+        await test_snapshot_receiving.test_answer_another_snapshot(autojump_clock, nursery)
