@@ -81,7 +81,7 @@ def test_architecture_names_exist() -> None:
     [
         ("See `_server/nowhere.py`.", "_server/nowhere.py does not exist"),
         ("`_node.py`: `Node.propose`, `Server.transition`", "_node.py does not define Server.transition"),
-        ("`Server.nothing` is in `_server/server.py`", "nothing defines Server.nothing"),
+        ("`Server.nothing` is in `_server/core/server.py`", "nothing defines Server.nothing"),
     ],
 )
 def test_architecture_check_complains(page: str, complaint: str) -> None:

@@ -32,18 +32,18 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
             "_messages",
             "_strict",
             "_configuration",
-            "_command_codec",
-            "_outcome_codec",
             *("_lost_indexes", "_settings", "_settings.*"),
-            *("_command_encoder", "_machine_types", "_rejection_codec", "_values", "_values.*"),
+            *("_values", "_values.*"),
         ),
         *("_config", "abc", "_deprecated", "_events", "_event_hub"),
     ),
+    "calls": ("_calls", "_calls.*"),
     "rules": ("_rules", "_rules.*"),
     "storage": ("_storage", "_storage.*"),
     "transport": ("_transport", "_transport.*"),
+    "client": ("_client", "_client.*"),
     "server": ("_server", "_server.*"),
-    "node": ("_node", "_command_key", "_session", "_client", "_sync_client", ""),
+    "node": ("_node", ""),
     "tools": ("_tools", "_tools.*", "recovery", "__main__"),
     "simulated world": ("testing._world", "testing._world.*"),
     "simulation checks": ("testing._checks", "testing._checks.*"),
@@ -96,7 +96,7 @@ SEAM = (
     # Belongs to the TCP transport, which a simulation replaces.
     "_transport.names",
     # For programs without Trio, which no simulation runs.
-    "_sync_client",
+    "_client.sync",
     # Calls a user's machine in a real thread, outside any simulation.
     "testing._checks.machine_restarts",
     *(
@@ -162,7 +162,7 @@ NEVER = (
 
 # These catch every exception, Cancelled too, and raise it later: the node after all its tasks have ended, and a
 # worker thread in its caller's task.
-KEEPS_EXCEPTIONS = ("_node", "_client", "_sync_client", "_server.services", "_threads")
+KEEPS_EXCEPTIONS = ("_node", "_client.client", "_client.sync", "_server.services", "_threads")
 
 BUILTINS = frozenset(dir(builtins))
 
@@ -440,7 +440,7 @@ REFUSED: list[tuple[str, str, str]] = [
     ("layers", "_novelty", "x = 1"),
     ("layers", "_entry", "from trio_raft._rules import log"),
     ("layers", "_entry", "import trio_raft._rules.log as log"),
-    ("layers", "_rules.log", "def late():\n    from trio_raft._server.leadership import lead"),
+    ("layers", "_rules.log", "def late():\n    from trio_raft._server.core.leadership import lead"),
     ("layers", "_rules.log", "from ..abc import LogStore\nfrom .._server import server"),
     ("layers", "_storage.memory", "from trio_raft._transport.codec import encode_message"),
     ("layers", "_transport.channel", "from trio_raft._storage.files import Files"),

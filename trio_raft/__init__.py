@@ -66,8 +66,11 @@ To learn more:
 * README.md and docs/ in the source: guarantees, limits, operations; docs/architecture.md explains the code.
 """
 
-from trio_raft._client import Client, open_client
-from trio_raft._command_key import CommandKey
+from trio_raft._calls.command_key import CommandKey
+from trio_raft._calls.session import Session
+from trio_raft._calls.tickets import Ticket
+from trio_raft._client.client import Client, open_client
+from trio_raft._client.sync import SyncClient
 from trio_raft._config import TLS, Config, Limits, Snapshots, Timeouts
 from trio_raft._deprecated import add_old_names
 from trio_raft._errors import (
@@ -160,17 +163,14 @@ from trio_raft._events import (
 )
 from trio_raft._messages import LogIndex, ServerId, Term
 from trio_raft._node import Node, open_node, serve_node
-from trio_raft._server.changes import Changes
-from trio_raft._server.history import Expired
+from trio_raft._server.core.statistics import PeerStatistics, Statistics
 from trio_raft._server.jobs import LeadershipScope
-from trio_raft._server.membership import Member
-from trio_raft._server.statistics import PeerStatistics, Statistics
-from trio_raft._server.tickets import Ticket
-from trio_raft._session import Session
+from trio_raft._server.machine.changes import Changes
+from trio_raft._server.machine.history import Expired
+from trio_raft._server.membership.reconfiguration import Member
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemoryLogStore, MemorySnapshotStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
-from trio_raft._sync_client import SyncClient
 from trio_raft._transport.identity import certificate_names
 from trio_raft._transport.tcp import TCPTransport
 from trio_raft.abc import (

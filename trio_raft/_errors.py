@@ -18,7 +18,7 @@ Who has to act:
 import functools
 import re
 import types
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -596,3 +596,28 @@ def twin_of(error: ErrorT) -> ErrorT:
     twin = made_from(type(error), error.args, fields_of(error))
     twin.__cause__, twin.__suppress_context__ = error.__cause__, error.__suppress_context__
     return twin
+
+
+_DOCUMENTED_ERRORS = (StorageError, LogCorrupt, SnapshotCorrupt, IncompatibleVersion, StateMachineError, Removed)
+"""Errors with a documented next step.  They are raised as they are; any other becomes a RaftInternalError."""
+
+
+def combined_error(failures: Sequence[BaseException]) -> BaseException:
+    """One exception for all failures of a node, to be raised from ``open_node``.
+
+    The first of these: KeyboardInterrupt or SystemExit as it is; a documented error; RaftInternalError.  The last two
+    are new objects, ``from`` the group of all failures, so that the traceback still shows where each was raised.
+    """
+    group = BaseExceptionGroup("the node failed", list(failures))
+    found = leaves(group)
+    for leaf in found:
+        if isinstance(leaf, KeyboardInterrupt | SystemExit):
+            return leaf
+    for leaf in found:
+        if isinstance(leaf, _DOCUMENTED_ERRORS):
+            fresh = twin_of(leaf)
+            fresh.__cause__ = group
+            return fresh
+    error = RaftInternalError("; ".join(error_text(leaf) for leaf in found))
+    error.__cause__ = group
+    return error

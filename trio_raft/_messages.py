@@ -101,7 +101,8 @@ class Feature(enum.IntFlag):
     """AppendEntries and its success reply with a header of fixed layout (``_transport/codec.py``)."""
 
     EXACT_VALUES = 4
-    """Commands, queries and results in the exact form (``_command_codec.py``), and errors in several CommandsReply."""
+    """Commands, queries and results in the exact form (``_calls/command_codec.py``), and errors in several
+    CommandsReply."""
 
 
 # ---------------------------------------------------------------------------------------------- handshake
@@ -305,7 +306,7 @@ class Heartbeat:
     log_time: float = 0.0
     """Seconds since 1970 (C2); 0 if the sender does not know."""
     upgraded: bool = False
-    """Has the cluster finished its upgrade (``_server/features.py``)?"""
+    """Has the cluster finished its upgrade (``_server/core/features.py``)?"""
 
 
 @attrs.frozen
@@ -488,7 +489,7 @@ class ForwardedCall:
     """A member passes on another call of its program."""
 
     call: bytes
-    """Encoded, as in ``_server/leader_calls.py``.  Empty: the caller has given up the call with this request id."""
+    """Encoded, as in ``_calls/leader_calls.py``.  Empty: the caller has given up the call with this request id."""
 
 
 @attrs.frozen
@@ -532,11 +533,11 @@ class ClientReply:
     """Of the command in the log; 0 if it was not appended, or for another call."""
     term: Term = Term(0)
     failed: bool = False
-    """Is ``data`` an error, as in ``_server/leader_calls.py``?"""
+    """Is ``data`` an error, as in ``_calls/leader_calls.py``?"""
     members: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
     """The addresses of the voters."""
     data: bytes = b""
-    """An outcome as in ``_outcome_codec.py``; empty if there is none.  It is the body of the frame."""
+    """An outcome as in ``_calls/outcome_codec.py``; empty if there is none.  It is the body of the frame."""
 
 
 # -------------------------------------------------------------------------------------- unknown messages

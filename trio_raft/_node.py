@@ -20,26 +20,9 @@ from typing import Any, Generic, Literal, TypeVar, cast, overload
 
 import trio
 
-from trio_raft._command_codec import CommandCodec
-from trio_raft._command_encoder import CommandEncoder
-from trio_raft._config import Config
-from trio_raft._entry import EntryKind, LogIndex, Term
-from trio_raft._environment import Environment, Worker, refuse_simulated_time
-from trio_raft._errors import ConfigurationError, RaftError, SessionExpired, StorageFull, leaves
-from trio_raft._event_hub import EventReceiver
-from trio_raft._events import LogWayChosen, LoopBlocked
-from trio_raft._machine_types import command_type, result_type
-from trio_raft._messages import ServerId
-from trio_raft._outcome_codec import OutcomeCodec
-from trio_raft._server.apply import Applier, defines_snapshots
-from trio_raft._server.changes import Changes, Feed
-from trio_raft._server.client_service import CallCodecs, ClientService
-from trio_raft._server.command_check import CommandCheck
-from trio_raft._server.expiry import defines_expiry
-from trio_raft._server.forwarding import ask_leader, find_read_index, submit, verify_leader, wait_until_current
-from trio_raft._server.history import Expired, History
-from trio_raft._server.jobs import LeadershipScope, hold_leadership, run_while_leading
-from trio_raft._server.leader_calls import (
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.command_encoder import CommandEncoder
+from trio_raft._calls.leader_calls import (
     AddMember,
     ChangeMembers,
     LeaderCall,
@@ -48,35 +31,57 @@ from trio_raft._server.leader_calls import (
     Result,
     TransferLeadership,
 )
-from trio_raft._server.lease import is_current, may_read
+from trio_raft._calls.machine_types import CallCodecs, command_type, result_type
+from trio_raft._calls.outcome_codec import OutcomeCodec
+from trio_raft._calls.session import SESSION_LIFETIME, Session
+from trio_raft._calls.tickets import Ticket
+from trio_raft._config import Config
+from trio_raft._entry import EntryKind, LogIndex, Term
+from trio_raft._environment import Environment, refuse_simulated_time
+from trio_raft._errors import ConfigurationError, RaftError, SessionExpired, StorageFull, leaves
+from trio_raft._event_hub import EventReceiver
+from trio_raft._events import LogWayChosen, LoopBlocked
+from trio_raft._messages import ServerId
+from trio_raft._server.core.command_check import CommandCheck
+from trio_raft._server.core.machine_thread import MachineThread
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.statistics import Statistics, take_statistics
+from trio_raft._server.elections.transfer import step_down
+from trio_raft._server.jobs import LeadershipScope, hold_leadership, run_while_leading
 from trio_raft._server.listening import is_loopback, listen
-from trio_raft._server.machine import (
+from trio_raft._server.machine.apply import Applier, defines_snapshots
+from trio_raft._server.machine.changes import Changes, Feed
+from trio_raft._server.machine.expiry import defines_expiry
+from trio_raft._server.machine.history import Expired, History
+from trio_raft._server.machine.lifetime import (
     ask_machine,
     claim_machine,
     defines_check,
     release_machine,
     tell_closed,
 )
-from trio_raft._server.machine_notes import MachineNotes
-from trio_raft._server.machine_thread import MachineThread
-from trio_raft._server.membership import Member, members_of
-from trio_raft._server.server import Server
+from trio_raft._server.machine.machine_notes import MachineNotes
+from trio_raft._server.membership.reconfiguration import Member, members_of
+from trio_raft._server.reads.lease import is_current, may_read
+from trio_raft._server.requests.client_service import ClientService
+from trio_raft._server.requests.forwarding import (
+    OwnOrigin,
+    ask_leader,
+    find_read_index,
+    submit,
+    verify_leader,
+    wait_until_current,
+)
 from trio_raft._server.services import Services
-from trio_raft._server.snapshot_taking import SnapshotTaker
+from trio_raft._server.snapshots.taking import SnapshotTaker
 from trio_raft._server.startup import Stores, recover, recover_notes
-from trio_raft._server.statistics import Statistics, take_statistics
-from trio_raft._server.tickets import Ticket
-from trio_raft._server.transfer import step_down
-from trio_raft._session import SESSION_LIFETIME, OwnOrigin, Session
 from trio_raft._storage.files import start_errors, storage_errors
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemorySnapshotStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft._storage.uring import Ring
 from trio_raft._threads import WorkerThreads, end_thread_of, real_environment
-from trio_raft._transport.credentials import CurrentCredentials, load_credentials
-from trio_raft._transport.names import host_name
-from trio_raft._transport.tcp import TCPTransport, require_loopback
+from trio_raft._transport.default import own_transport
 from trio_raft._transport.tls import TLSTransport
 from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
 
@@ -791,21 +796,6 @@ def _open_ring(config: Config) -> tuple[Ring | None, str]:
         return Ring(), ""
     except OSError as error:
         return None, f"io_uring cannot be used here ({error.strerror})"
-
-
-async def own_transport(config: Config, environment: Environment) -> Transport:
-    """TCP, with TLS if the settings have certificates.
-
-    Raises ConfigurationError if these cannot be used, or if the settings name an address that needs them (A1).  Host
-    names are looked up later, whenever the transport dials or listens.
-    """
-    if config.tls is not None:
-        loaded = await environment.run_blocking(Worker.CERTIFICATES, load_credentials, config, config.tls)
-        return TLSTransport(CurrentCredentials(config, config.tls, loaded))
-    if not config.insecure:
-        for address in (config.listen_address, config.own_address, *config.members.values(), *config.join):
-            require_loopback(address, host_name(address).found)
-    return TCPTransport(only_loopback=not config.insecure)
 
 
 def _close(*closeable: WorkerThreads | Ring | None) -> None:

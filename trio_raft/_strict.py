@@ -2,8 +2,8 @@
 
 cattrs coerces by default.  It turns an int in a bytes field into that many zero bytes, "false" into True, and "abc" in
 a tuple of server ids into three voters.  Here each value must have exactly the type of its field, and integers and
-floats must be in the converter's range.  Messages (``_transport/codec.py``) and commands (``_command_codec.py``) each
-have a converter of their own, because their ranges differ.
+floats must be in the converter's range.  Messages (``_transport/codec.py``) and commands (``_calls/command_codec.py``)
+each have a converter of their own, because their ranges differ.
 
 House rule: every hook compares ``type(value)``; ``isinstance`` would accept a bool as an int.
 """

@@ -9,7 +9,7 @@ import atheris
 from tests.support.generated_types import draw_record
 
 with atheris.instrument_imports(include=["trio_raft"]):
-    from trio_raft._command_codec import CommandCodec, basic_form
+    from trio_raft._calls.command_codec import CommandCodec, basic_form
 
 TYPES = [draw_record(random.Random(seed), 3) for seed in range(64)]
 CODECS = [CommandCodec(kind) for kind, _ in TYPES]

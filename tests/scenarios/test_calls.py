@@ -11,7 +11,7 @@ import trio.testing
 import trio_raft
 from tests.support.cluster import Cluster, Journal, Member, running_cluster
 from trio_raft import LeadershipLost, MemoryLogStore, NoLeader, NoMajority, NotLeader, Rejected, StateMachineError
-from trio_raft._server.tickets import TOLD_AT_ONCE
+from trio_raft._calls.tickets import TOLD_AT_ONCE
 
 TIMEOUTS = trio_raft.Timeouts()
 

@@ -11,9 +11,9 @@ import trio
 import trio_raft
 from tests.support.cluster import Cluster, Journal, Member, running_cluster
 from trio_raft import NoLeader, OutcomeUnknown, Rejected
+from trio_raft._calls.tickets import ADMITTED_AT_ONCE
 from trio_raft._messages import ForwardedCall, ForwardedCommands, Hello, Message
 from trio_raft._server import peer_service
-from trio_raft._server.tickets import ADMITTED_AT_ONCE
 from trio_raft._transport.channel import Channel
 
 TIMEOUTS = trio_raft.Timeouts()

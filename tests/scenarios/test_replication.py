@@ -14,7 +14,7 @@ from tests.support.cluster import Journal, Member, running_cluster
 from tests.support.stores import copy_of
 from trio_raft import LeadershipLost, NoLeader, NotLeader, PeerLostData, ReplicationRestarted
 from trio_raft._messages import AppendEntries, Feature, Heartbeat, Message, ServerId
-from trio_raft._server import replication
+from trio_raft._server.replication import sending as replication
 from trio_raft._transport import codec
 from trio_raft._transport.channel import Channel
 from trio_raft._transport.codec import EncodedMessage

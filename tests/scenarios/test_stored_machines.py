@@ -11,7 +11,7 @@ import trio
 import trio_raft
 from tests.support.cluster import running_cluster
 from trio_raft import Expired, LogCompacted, NoLeader, Rejected, SessionExpired, Snapshots
-from trio_raft._server import history, machine_notes
+from trio_raft._server.machine import history, machine_notes
 
 EMPTY = {"owners": [], "ends": math.inf, "index": 0}
 

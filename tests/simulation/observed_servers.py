@@ -15,7 +15,7 @@ from trio_raft._entry import Entry, LogIndex, Term
 from trio_raft._events import Event
 from trio_raft._messages import AppendEntries, Incarnation, RequestVote, ServerId
 from trio_raft._rules.state import Role
-from trio_raft._server.server import Server
+from trio_raft._server.core.server import Server
 from trio_raft.abc import Append, Committed, Compact, JournalItem, LogPosition, StateMachine
 from trio_raft.testing._checks.durable_state import DurableItem
 from trio_raft.testing._checks.invariants import Invariants

@@ -35,7 +35,7 @@ from trio_raft._messages import (
 )
 from trio_raft._rules.progress import InFlight
 from trio_raft._rules.state import Role
-from trio_raft._server.server import Server
+from trio_raft._server.core.server import Server
 from trio_raft.abc import Committed, LogPosition, SaveBootstrap, SaveVote, StateMachine
 from trio_raft.testing import InvariantViolation
 from trio_raft.testing._checks.ground_truth import Leadership

@@ -6,7 +6,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from trio_raft._server.server import Server
+from trio_raft._server.core.server import Server
 from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._swarm import plan
 from trio_raft.testing._swarm.plan import Overrides

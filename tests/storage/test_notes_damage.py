@@ -8,7 +8,7 @@ import pytest
 from tests.scenarios.test_stored_machines import IndexedLock, restarted, running
 from tests.simulation.test_snapshots_cluster import SMALL, Remembered, write
 from trio_raft import LogCorrupt
-from trio_raft._server.notes import Notes, notes_in
+from trio_raft._server.core.notes import Notes, notes_in
 from trio_raft._storage.memory import MemoryLogStore
 from trio_raft.testing import run, running_cluster
 from trio_raft.testing._world.member import DIRECTORY

@@ -11,8 +11,8 @@ import pytest
 
 from tests.golden.snapshots import META, META_WITH_SESSIONS, STATE, golden_snapshot
 from tests.storage.snapshot_support import encoded, meta
+from trio_raft._calls.session_table import Sessions, encode_lifetime, encode_sessions, take_sessions
 from trio_raft._entry import CommandId, LogIndex, LogPosition, Term, log_time
-from trio_raft._server.sessions import Sessions, encode_lifetime, encode_sessions, take_sessions
 from trio_raft._storage import snapshot_format
 from trio_raft._storage.snapshot_format import (
     FOOTER,

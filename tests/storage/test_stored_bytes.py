@@ -25,18 +25,18 @@ import trio.testing
 from tests.golden.sample import Access, Grant, Pay, Write
 from tests.storage.support import bootstrap, identity, position
 from trio_raft import Rejected, Timeouts
-from trio_raft._command_codec import CommandCodec
-from trio_raft._command_encoder import CommandEncoder
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.command_encoder import CommandEncoder
+from trio_raft._calls.outcome_codec import OutcomeCodec
+from trio_raft._calls.session_table import Sessions, encode_lifetime, encode_sessions
 from trio_raft._configuration import Configuration, encode_configuration
 from trio_raft._entry import EntryKind, in_session, log_time, make_entry
 from trio_raft._lost_indexes import placeholders
-from trio_raft._outcome_codec import OutcomeCodec
-from trio_raft._server.features import MemberFeatures
-from trio_raft._server.history import History
-from trio_raft._server.machine_notes import MachineNotes
-from trio_raft._server.member_limits import MemberLimits
-from trio_raft._server.notes import Notes
-from trio_raft._server.sessions import Sessions, encode_lifetime, encode_sessions
+from trio_raft._server.core.features import MemberFeatures
+from trio_raft._server.core.member_limits import MemberLimits
+from trio_raft._server.core.notes import Notes
+from trio_raft._server.machine.history import History
+from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._storage.log_format import encode_item, encode_segment_header, first_segment_header
 from trio_raft._storage.memory import MemoryLogStore
 from trio_raft._storage.snapshot_format import SnapshotEncoder

@@ -30,12 +30,13 @@ from trio_raft._messages import (
     Unsupported,
 )
 from trio_raft._rules.state import Role
-from trio_raft._server.election import campaign, follow
-from trio_raft._server.election_timer import ElectionTimer
+from trio_raft._server.core.election_timer import ElectionTimer
+from trio_raft._server.core.server import Server
+from trio_raft._server.elections.election import campaign, follow
+from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.peer_service import PeerService
-from trio_raft._server.server import Server
-from trio_raft._server.snapshot_receiving import SnapshotInstaller
-from trio_raft._server.startup import MachineInfo, Stores, recover
+from trio_raft._server.snapshots.receiving import SnapshotInstaller
+from trio_raft._server.startup import Stores, recover
 from trio_raft._storage.memory import MemoryLogStore, MemoryPlan, MemorySnapshotStore
 from trio_raft._transport.channel import Channel, ChannelBroken, accept, dial
 from trio_raft._transport.codec import Frame

@@ -20,7 +20,7 @@ from tests.tasks.test_open_node import Machine, NodeParts
 from trio_raft import open_node
 from trio_raft._config import Limits
 from trio_raft._entry import LogIndex, Term
-from trio_raft._server.bootstrap import settle_first_configuration
+from trio_raft._server.membership.bootstrap import settle_first_configuration
 
 
 async def warm(cluster: Cluster) -> Member:

@@ -16,11 +16,11 @@ from tests.support.ports import held_ports
 from tests.support.tls import Authority
 from tests.tasks.connecting import ADDRESSES, N1, N2, make_handshake
 from trio_raft import Committed, Config, ConfigurationError, HandshakeRefused, NoLeader, Rejected
-from trio_raft._client import handshake_of, settings_of
+from trio_raft._calls.leader_calls import decode_outcome
+from trio_raft._calls.session_table import encode_lifetime
+from trio_raft._client.client import handshake_of, settings_of
 from trio_raft._entry import OPEN_SESSION, CommandId, in_session
 from trio_raft._messages import CLIENT, ClientAsks, ClientCall, ClientReply, Purpose
-from trio_raft._server.leader_calls import decode_outcome
-from trio_raft._server.sessions import encode_lifetime
 from trio_raft._transport.channel import Channel, ChannelBroken, dial
 from trio_raft._transport.codec import encode_frame
 from trio_raft._transport.handshake import Handshake

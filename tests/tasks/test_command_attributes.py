@@ -15,8 +15,8 @@ from typing import Self
 import pydantic
 import pytest
 
-from trio_raft._command_codec import CommandCodec, basic_form
-from trio_raft._command_encoder import MOST_STEPS
+from trio_raft._calls.command_codec import CommandCodec, basic_form
+from trio_raft._calls.command_encoder import MOST_STEPS
 from trio_raft._values.plain import Budget, Exhausted
 
 

@@ -19,9 +19,9 @@ import trio
 from trio.testing import MockClock
 
 from tests.tasks.parts import N1, lead_term, make_config, make_server
-from trio_raft._command_codec import CommandCodec
+from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import StateMachineError
-from trio_raft._server.apply import Applier
+from trio_raft._server.machine.apply import Applier
 from trio_raft.abc import Committed, StateMachine
 
 Name = NewType("Name", str)

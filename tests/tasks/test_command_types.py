@@ -20,11 +20,11 @@ import trio
 
 from tests.support.generated_types import Colour, Rights, Tree, draw_record
 from trio_raft import Rejected, StateMachine, Timeouts
-from trio_raft._command_codec import EXACT, CommandCodec, basic_form
-from trio_raft._command_encoder import CommandEncoder
-from trio_raft._machine_types import declared_command_type, query_types, result_type
-from trio_raft._outcome_codec import OutcomeCodec
-from trio_raft._server.leader_calls import decode_outcome, encode_error
+from trio_raft._calls.command_codec import EXACT, CommandCodec, basic_form
+from trio_raft._calls.command_encoder import CommandEncoder
+from trio_raft._calls.leader_calls import decode_outcome, encode_error
+from trio_raft._calls.machine_types import declared_command_type, query_types, result_type
+from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft.testing._world.environment import test_environment as make_environment
 
 T = TypeVar("T")

@@ -39,12 +39,12 @@ from trio_raft._messages import (
     TimeoutNowReply,
 )
 from trio_raft._rules.state import Role
-from trio_raft._server.bootstrap import settle_first_configuration
-from trio_raft._server.election import campaign, follow
+from trio_raft._server.core.server import Server
+from trio_raft._server.elections.election import campaign, follow
 from trio_raft._server.leader import lead
+from trio_raft._server.membership.bootstrap import settle_first_configuration
 from trio_raft._server.peer_service import PeerService
-from trio_raft._server.server import Server
-from trio_raft._server.snapshot_receiving import SnapshotInstaller
+from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._transport.channel import Channel, ChannelBroken, accept
 from trio_raft.testing._world.environment import test_environment as make_environment
 from trio_raft.testing._world.network import MemoryNetwork

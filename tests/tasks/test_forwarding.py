@@ -24,7 +24,21 @@ from tests.tasks.parts import (
     until,
 )
 from trio_raft import Limits
-from trio_raft._command_codec import CommandCodec
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.leader_calls import (
+    AddMember,
+    ChangeMembers,
+    Failure,
+    LeaderCall,
+    RemoveMember,
+    ReplaceMember,
+    TransferLeadership,
+    decode_outcome,
+    encode_call,
+    encode_error,
+    encode_result,
+)
+from trio_raft._calls.tickets import EndedCalls, Ticket
 from trio_raft._entry import CommandId, EntryKind, LogIndex, Term, in_session
 from trio_raft._errors import (
     ConfigurationError,
@@ -49,23 +63,9 @@ from trio_raft._messages import (
     Purpose,
     ServerId,
 )
-from trio_raft._server.forwarding import connect_to_leaders, find_read_index, submit, wait_until_current
-from trio_raft._server.leader_calls import (
-    AddMember,
-    ChangeMembers,
-    Failure,
-    LeaderCall,
-    RemoveMember,
-    ReplaceMember,
-    TransferLeadership,
-    decode_outcome,
-    encode_call,
-    encode_error,
-    encode_result,
-)
-from trio_raft._server.leader_link import MOST_UNANSWERED, RESULTS_KEPT, LeaderLink, LeaderLinks
-from trio_raft._server.server import Server
-from trio_raft._server.tickets import EndedCalls, Ticket
+from trio_raft._server.core.leader_link import MOST_UNANSWERED, RESULTS_KEPT, LeaderLink, LeaderLinks
+from trio_raft._server.core.server import Server
+from trio_raft._server.requests.forwarding import connect_to_leaders, find_read_index, submit, wait_until_current
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.codec import encode_frame
 from trio_raft._transport.tcp import TCPTransport

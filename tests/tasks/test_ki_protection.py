@@ -14,27 +14,27 @@ import trio
 from trio.testing import MockClock
 
 from tests.tasks.parts import N2, command, connect, lead_term, listen_for, make_server, settle
-from trio_raft._command_codec import CommandCodec
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.tickets import Ticket
 from trio_raft._entry import LogIndex, Term
 from trio_raft._messages import Heartbeat, Purpose
 from trio_raft._rules.state import Role
-from trio_raft._server.apply import Applier
-from trio_raft._server.server import Server
-from trio_raft._server.tickets import Ticket
+from trio_raft._server.core.server import Server
+from trio_raft._server.machine.apply import Applier
 from trio_raft.abc import Committed, StateMachine
 from trio_raft.testing._world.network import MemoryNetwork
 
 PACKAGE = Path(__file__).parents[2] / "trio_raft" / "_server"
 
 CLASSES = {
-    "server.py": "Server",
-    "leadership.py": "Leadership",
-    "journal.py": "Journal",
-    "apply.py": "Applier",
-    "snapshots.py": "ServerSnapshots",
-    "snapshot_io.py": "SnapshotIO",
-    "snapshot_taking.py": "SnapshotTaker",
-    "snapshot_receiving.py": "SnapshotInstaller",
+    "core/server.py": "Server",
+    "core/leadership.py": "Leadership",
+    "core/journal.py": "Journal",
+    "machine/apply.py": "Applier",
+    "core/snapshot_state.py": "ServerSnapshots",
+    "core/snapshot_io.py": "SnapshotIO",
+    "snapshots/taking.py": "SnapshotTaker",
+    "snapshots/receiving.py": "SnapshotInstaller",
 }
 
 PROTECTION = "trio.lowlevel.enable_ki_protection"
@@ -124,7 +124,7 @@ def test_state_changes_are_protected(file: str, class_name: str) -> None:
 
 def test_first_start_steps_are_protected() -> None:
     """Every synchronous function of the first start is protected, except the last step of two of them (O1)."""
-    tree = ast.parse((PACKAGE / "bootstrap.py").read_text())
+    tree = ast.parse((PACKAGE / "membership/bootstrap.py").read_text())
     functions = {node.name: node for node in tree.body if isinstance(node, ast.FunctionDef)}
     assert {name for name, function in functions.items() if not is_protected(function)} == {"_save"}
 

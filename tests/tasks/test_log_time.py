@@ -8,8 +8,8 @@ from trio_raft._configuration import Configuration
 from trio_raft._entry import NO_TIME, log_time, seconds_of
 from trio_raft._environment import TrioClock
 from trio_raft._messages import Feature, ServerId
-from trio_raft._server.features import MemberFeatures
-from trio_raft._server.log_time import LogClock
+from trio_raft._server.core.features import MemberFeatures
+from trio_raft._server.core.log_time import LogClock
 
 N2, N3 = ServerId("n2"), ServerId("n3")
 THREE = Configuration(voters=(N1, N2, N3))

@@ -19,6 +19,7 @@ import trio_raft
 from tests.tasks.leftovers import nothing_left
 from tests.tasks.parts import CLUSTER, N1, N2, N3, StoreUnderControl, make_config, settle, workers
 from trio_raft import Committed, Node, open_node, serve_node
+from trio_raft._calls.tickets import TOLD_AT_ONCE
 from trio_raft._entry import Entry
 from trio_raft._environment import Environment, Worker
 from trio_raft._errors import (
@@ -33,7 +34,6 @@ from trio_raft._errors import (
 from trio_raft._events import Event, LogWayChosen, MembersDiffer, NodeStopped
 from trio_raft._messages import Incarnation
 from trio_raft._rules.state import Role
-from trio_raft._server.tickets import TOLD_AT_ONCE
 from trio_raft._storage.memory import MemoryLogStore
 from trio_raft.abc import LogPosition, Recovered, SaveBootstrap, StoreIdentity
 from trio_raft.testing._world.environment import test_environment

@@ -9,7 +9,7 @@ from trio_raft._environment import Worker
 from trio_raft._events import DiskStalled, RoleChanged
 from trio_raft._messages import RequestVoteReply
 from trio_raft._rules.state import Role
-from trio_raft._server.election import _Round
+from trio_raft._server.elections.election import _Round
 from trio_raft._server.leader import lead
 
 

@@ -43,10 +43,10 @@ from trio_raft._messages import (
     RequestVoteReply,
     ServerId,
 )
+from trio_raft._server.core.peers import Strangers
+from trio_raft._server.core.reply_queue import ReplyQueue
+from trio_raft._server.core.server import Server
 from trio_raft._server.peer_service import QUEUED_REPLIES
-from trio_raft._server.peers import Strangers
-from trio_raft._server.reply_queue import ReplyQueue
-from trio_raft._server.server import Server
 from trio_raft._transport.channel import Arriving, Channel, ChannelBroken
 from trio_raft._transport.codec import Frame, encode_frame
 from trio_raft.testing._world.network import MemoryNetwork

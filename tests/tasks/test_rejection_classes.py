@@ -6,8 +6,8 @@ from dataclasses import FrozenInstanceError, dataclass
 import pytest
 
 from trio_raft import Rejected
+from trio_raft._calls.rejection_codec import decode_rejection, encode_rejection
 from trio_raft._errors import twin_of
-from trio_raft._rejection_codec import decode_rejection, encode_rejection
 
 
 @contextmanager

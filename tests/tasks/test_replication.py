@@ -38,8 +38,8 @@ from trio_raft._messages import (
 from trio_raft._rules import append_entries
 from trio_raft._rules.progress import Mode, Progress
 from trio_raft._rules.state import Role
-from trio_raft._server.replication import replicate_to
-from trio_raft._server.server import Server
+from trio_raft._server.core.server import Server
+from trio_raft._server.replication.sending import replicate_to
 from trio_raft._transport.channel import Channel
 from trio_raft.testing._world.network import MemoryNetwork
 

@@ -26,6 +26,7 @@ from tests.tasks.parts import (
     store_of,
     workers,
 )
+from trio_raft._calls.tickets import ADMITTED_AT_ONCE
 from trio_raft._config import Limits, Timeouts
 from trio_raft._configuration import Configuration
 from trio_raft._entry import Entry, EntryKind, LogIndex, Term, log_time, make_entry
@@ -50,11 +51,10 @@ from trio_raft._messages import (
     ServerId,
 )
 from trio_raft._rules.state import IllegalTransition, Role
-from trio_raft._server.bootstrap import learn
-from trio_raft._server.server import Server
+from trio_raft._server.core.server import Server
+from trio_raft._server.membership.bootstrap import learn
 from trio_raft._server.services import Services
 from trio_raft._server.startup import Stores
-from trio_raft._server.tickets import ADMITTED_AT_ONCE
 from trio_raft._storage.memory import MemorySnapshotStore
 from trio_raft.abc import Append, SaveBootstrap, SaveVote
 from trio_raft.testing._world.environment import EPOCH

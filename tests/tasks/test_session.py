@@ -9,12 +9,12 @@ import trio
 from trio.testing import MockClock
 
 from trio_raft import LeadershipLost, NoLeader, ProposalDropped, RaftError, Rejected, SessionExpired
-from trio_raft import _session as module
+from trio_raft._calls import session as module
+from trio_raft._calls.session import Session
+from trio_raft._calls.session_table import Sessions
+from trio_raft._calls.tickets import ADMITTED_AT_ONCE, Ticket
 from trio_raft._entry import EntryKind, LogIndex, LogPosition, Term, log_time, split_session_command
 from trio_raft._environment import TrioClock
-from trio_raft._server.sessions import Sessions
-from trio_raft._server.tickets import ADMITTED_AT_ONCE, Ticket
-from trio_raft._session import Session
 
 
 class UnreliableCluster:

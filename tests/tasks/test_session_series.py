@@ -9,12 +9,12 @@ from trio.testing import MockClock
 
 from tests.tasks.parts import N1, lead_term, make_config, make_server
 from trio_raft import Committed, Rejected, StateMachine
-from trio_raft._command_codec import CommandCodec
+from trio_raft._calls import session_table as module
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.session_table import encode_lifetime, encode_sessions
+from trio_raft._calls.tickets import Ticket
 from trio_raft._entry import EntryKind, LogIndex, Term, in_session, log_time, make_entry
-from trio_raft._server import sessions as module
-from trio_raft._server.apply import TURN_SECONDS, Applier
-from trio_raft._server.sessions import encode_lifetime, encode_sessions
-from trio_raft._server.tickets import Ticket
+from trio_raft._server.machine.apply import TURN_SECONDS, Applier
 
 
 class Varied(StateMachine[bytes, list[int] | None]):

@@ -25,7 +25,7 @@ from tests.tasks.parts import (
     workers,
 )
 from tests.tasks.saving import Made, Saving, SnapshotsUnderControl, make_snapshot, opened_store
-from trio_raft._command_codec import CommandCodec
+from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._config import Snapshots
 from trio_raft._entry import Entry, LogIndex, LogPosition, Term
 from trio_raft._environment import Worker
@@ -34,11 +34,11 @@ from trio_raft._events import SnapshotFailed, SnapshotInstalled, SnapshotReceivi
 from trio_raft._messages import InstallSnapshot, InstallSnapshotReply, Purpose, SnapshotStatus
 from trio_raft._rules.append_entries import BadRequest
 from trio_raft._rules.state import Role
-from trio_raft._server.apply import Applier
-from trio_raft._server.peers import CONNECTIONS_PER_PURPOSE
-from trio_raft._server.server import Server
-from trio_raft._server.snapshot_receiving import CHUNKS_READ_AHEAD, SnapshotInstaller
-from trio_raft._server.startup import MachineInfo
+from trio_raft._server.core.peers import CONNECTIONS_PER_PURPOSE
+from trio_raft._server.core.server import Server
+from trio_raft._server.machine.apply import Applier
+from trio_raft._server.machine.lifetime import MachineInfo
+from trio_raft._server.snapshots.receiving import CHUNKS_READ_AHEAD, SnapshotInstaller
 from trio_raft._transport.codec import Frame, FrameDecoder, UnknownFrame
 from trio_raft.abc import Append, SaveSnapshot
 from trio_raft.testing._world.network import MemoryNetwork

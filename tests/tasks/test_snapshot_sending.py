@@ -39,12 +39,12 @@ from trio_raft._messages import (
 from trio_raft._rules.progress import Mode
 from trio_raft._rules.state import Role
 from trio_raft._rules.window import FIRST_BYTES
-from trio_raft._server import peers
-from trio_raft._server.follower import LONGEST_OFFER_DELAY, Follower, Offer
-from trio_raft._server.peers import dial_peer
-from trio_raft._server.replication import replicate_to
-from trio_raft._server.server import Server
-from trio_raft._server.snapshot_sending import release_snapshot
+from trio_raft._server.core import peers
+from trio_raft._server.core.follower_progress import LONGEST_OFFER_DELAY, Follower, Offer
+from trio_raft._server.core.peers import dial_peer
+from trio_raft._server.core.server import Server
+from trio_raft._server.replication.sending import replicate_to
+from trio_raft._server.snapshots.sending import release_snapshot
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.codec import Frame
 from trio_raft.abc import LogPosition, StoredSnapshot

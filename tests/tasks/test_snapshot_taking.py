@@ -11,17 +11,17 @@ from trio.testing import MockClock
 from tests.tasks.cancelling import every_cut
 from tests.tasks.parts import N1, Recorder, lead_term, make_config, make_server, record, settle, until, workers
 from tests.tasks.saving import Saving, SnapshotsUnderControl, make_snapshot
-from trio_raft._command_codec import CommandCodec
+from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._config import Snapshots
 from trio_raft._entry import LogIndex
 from trio_raft._environment import Worker
 from trio_raft._errors import RaftInternalError, SnapshotUnavailable, StorageError, StorageFull
 from trio_raft._events import LogShortened, LoopBlocked, SnapshotFailed, SnapshotTaken
 from trio_raft._rules.state import Role
-from trio_raft._server.apply import Applier
-from trio_raft._server.server import Server
-from trio_raft._server.snapshot_taking import STEP_BYTES, SnapshotTaker
-from trio_raft._server.startup import MachineInfo
+from trio_raft._server.core.server import Server
+from trio_raft._server.machine.apply import Applier
+from trio_raft._server.machine.lifetime import MachineInfo
+from trio_raft._server.snapshots.taking import STEP_BYTES, SnapshotTaker
 from trio_raft.abc import StoredSnapshot
 
 NEVER = Snapshots(threshold_entries=0, threshold_bytes=0, trailing_entries=0)
@@ -453,7 +453,7 @@ async def test_run_compacts_in_steps(
     autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A large compaction is done in many bounded steps, and is queued for the disk once at the end (K1)."""
-    monkeypatch.setattr("trio_raft._server.snapshots.FREED_AT_ONCE", 7)
+    monkeypatch.setattr("trio_raft._server.core.snapshot_state.FREED_AT_ONCE", 7)
     setup = await set_up(nursery)
     await setup.write(*[b"x"] * 99)
     bases: list[int] = []

@@ -7,8 +7,8 @@ from tests.tasks.saving import SnapshotsUnderControl, opened_store, save
 from trio_raft._config import Snapshots
 from trio_raft._entry import LogIndex, Term
 from trio_raft._events import LogShortened, SnapshotInstalled
-from trio_raft._server.server import Server
-from trio_raft._server.snapshots import SnapshotTransfer
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.snapshot_state import SnapshotTransfer
 from trio_raft.abc import Compact, SaveSnapshot
 
 SETTINGS = Snapshots(trailing_entries=3, pinned_entries=20)

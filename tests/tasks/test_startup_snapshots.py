@@ -12,8 +12,9 @@ from trio_raft import MemoryLogStore, Snapshots, open_node
 from trio_raft._entry import EntryKind, LogIndex, Term, log_time, make_entry
 from trio_raft._errors import ConfigurationError, LogCorrupt, SnapshotCorrupt
 from trio_raft._events import SnapshotIgnored
-from trio_raft._server.server import Server
-from trio_raft._server.startup import TAIL_MEMORY_BYTES, MachineInfo, Stores, recover
+from trio_raft._server.core.server import Server
+from trio_raft._server.machine.lifetime import MachineInfo
+from trio_raft._server.startup import TAIL_MEMORY_BYTES, Stores, recover
 from trio_raft.abc import (
     Append,
     Compact,

@@ -15,7 +15,7 @@ import trio
 
 import trio_raft
 from trio_raft import SyncClient
-from trio_raft import _sync_client as module
+from trio_raft._client import sync as module
 
 PATIENCE = 20
 """Seconds after which a call is taken for hung."""

@@ -7,9 +7,9 @@ import trio
 from trio.testing import MockClock
 
 from tests.tasks.parts import settle
+from trio_raft._calls.tickets import Ticket
 from trio_raft._entry import LogIndex, Term
 from trio_raft._errors import LeadershipLost, Rejected
-from trio_raft._server.tickets import Ticket
 
 
 def make_ticket() -> Ticket[int]:

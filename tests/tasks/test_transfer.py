@@ -23,8 +23,13 @@ from trio_raft._entry import LogIndex, Term
 from trio_raft._errors import TransferFailed
 from trio_raft._messages import Heartbeat, Purpose, RequestVote, ServerId, TimeoutNow, TimeoutNowReply
 from trio_raft._rules.state import Role
-from trio_raft._server.server import Server
-from trio_raft._server.transfer import _try_successors, answer_timeout_now, choose_successor, transfer_leadership
+from trio_raft._server.core.server import Server
+from trio_raft._server.elections.transfer import (
+    _try_successors,
+    answer_timeout_now,
+    choose_successor,
+    transfer_leadership,
+)
 from trio_raft.testing._world.network import MemoryNetwork
 
 ORDER = TimeoutNow(Term(3), N2)

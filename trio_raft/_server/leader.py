@@ -1,8 +1,8 @@
 """The leader's tasks: one nursery holds them all, and ending the leadership cancels it.
 
-``lead`` starts the replication to each follower (``replication.py``), the task that follows changes of the members
-(``membership.py``), the one that lets another server lead (``transfer.py``), and the one that waits for the end of jobs
-from earlier leaderships (``jobs.py``).
+``lead`` starts the replication to each follower (``replication/sending.py``), the task that follows changes of the
+members (``membership/reconfiguration.py``), the one that lets another server lead (``transfer.py``), and the one that
+waits for the end of jobs from earlier leaderships (``jobs.py``).
 
 Two more tasks make a leader step down when it can no longer serve.  ``_watch_contact`` does when no majority answers
 its heartbeats (dissertation 6.2).  ``_watch_log`` does when no majority acknowledges entries although heartbeats are
@@ -16,12 +16,13 @@ import trio
 
 from trio_raft._events import ClockSkew, ReplicationResumed, ReplicationStalled
 from trio_raft._messages import ServerId
-from trio_raft._server.follower import Follower
+from trio_raft._server.core.follower_progress import Follower
+from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.server import Server
+from trio_raft._server.elections.transfer import run_transfers
 from trio_raft._server.jobs import watch_earlier_jobs
-from trio_raft._server.leadership import Leadership
-from trio_raft._server.membership import manage_members, start_followers
-from trio_raft._server.server import Server
-from trio_raft._server.transfer import run_transfers
+from trio_raft._server.membership.reconfiguration import manage_members
+from trio_raft._server.replication.sending import start_followers
 
 REPORTED_SKEW = 5.0
 """Seconds between log time and the date from which the leader warns, and again whenever they have doubled."""

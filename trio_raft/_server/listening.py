@@ -24,7 +24,7 @@ import trio
 from trio_raft._config import split_address
 from trio_raft._errors import ConfigurationError
 from trio_raft._events import AddressesMissing, OnlyLoopback, OwnNameUnknown
-from trio_raft._server.server import Server
+from trio_raft._server.core.server import Server
 from trio_raft._settings.names import canonical_host
 from trio_raft._transport.names import host_name
 

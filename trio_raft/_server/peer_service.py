@@ -6,7 +6,7 @@ Each connection has one purpose, and ``PeerService`` looks up the service for it
   waits for the disk and sends the replies, in order.  So the next requests are read, and join the next write, while the
   entries of earlier ones are synced.  A serial loop would need one sync for each request, however many are in flight.
 * *control*: a heartbeat is answered immediately and may overtake a vote that waits for the disk.
-* *snapshot*: see ``snapshot_receiving.py``.
+* *snapshot*: see ``snapshots/receiving.py``.
 * *join*: see ``admission.py``.
 * *forward*: see ``leader_service.py``.
 * *client*: see ``client_service.py``.  Clients are no members, and have a limit of their own.
@@ -39,16 +39,16 @@ from trio_raft._messages import (
     TimeoutNow,
 )
 from trio_raft._rules import append_entries
-from trio_raft._server.admission import serve_join
-from trio_raft._server.bootstrap import answer_statement
-from trio_raft._server.failure_detector import FailureDetector
-from trio_raft._server.leader_service import serve_calls
-from trio_raft._server.peers import Connections, Strangers, check_sender, note_tls
-from trio_raft._server.reply_queue import ReplyQueue
-from trio_raft._server.rivals import disowns, note_hello
-from trio_raft._server.server import Server
-from trio_raft._server.snapshot_receiving import SnapshotInstaller
-from trio_raft._server.transfer import answer_timeout_now
+from trio_raft._server.core.peers import Connections, Strangers, check_sender, note_tls
+from trio_raft._server.core.reply_queue import ReplyQueue
+from trio_raft._server.core.rivals import disowns, note_hello
+from trio_raft._server.core.server import Server
+from trio_raft._server.elections.failure_detector import FailureDetector
+from trio_raft._server.elections.transfer import answer_timeout_now
+from trio_raft._server.membership.admission import serve_join
+from trio_raft._server.membership.bootstrap import answer_statement
+from trio_raft._server.requests.leader_service import serve_calls
+from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._transport.channel import Arriving, Channel, ChannelBroken, accept, name_of
 from trio_raft._transport.codec import Frame
 

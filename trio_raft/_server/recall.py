@@ -13,9 +13,9 @@ import trio
 
 from trio_raft._errors import ConfigurationError, ProtocolError
 from trio_raft._messages import Hello, Purpose
+from trio_raft._server.core.peers import Strangers
+from trio_raft._server.core.server import Server
 from trio_raft._server.listening import listen
-from trio_raft._server.peers import Strangers
-from trio_raft._server.server import Server
 from trio_raft._transport.channel import ChannelBroken, accept, name_of
 
 LISTENING_BACKOFFS = 1.5

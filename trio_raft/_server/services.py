@@ -21,40 +21,28 @@ import trio
 
 from trio_raft._environment import Environment, Worker
 from trio_raft._errors import (
-    IncompatibleVersion,
-    LogCorrupt,
     RaftError,
-    RaftInternalError,
-    Removed,
-    SnapshotCorrupt,
-    StateMachineError,
-    StorageError,
-    error_text,
-    leaves,
-    twin_of,
+    combined_error,
 )
 from trio_raft._event_hub import EventHub
 from trio_raft._events import NodeStopped
 from trio_raft._rules.state import Role
-from trio_raft._server.bootstrap import settle_first_configuration
-from trio_raft._server.election import campaign, follow
-from trio_raft._server.forwarding import connect_to_leaders, finish_before_closing
-from trio_raft._server.joining import keep_membership
+from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.quarantine import save_quarantine
+from trio_raft._server.core.rivals import watch_for_rival
+from trio_raft._server.core.server import Server
+from trio_raft._server.elections.election import campaign, follow
+from trio_raft._server.elections.transfer import hand_over_before_closing
 from trio_raft._server.leader import lead
 from trio_raft._server.listening import watch_names
-from trio_raft._server.membership import end_if_removed
-from trio_raft._server.notes import Notes
+from trio_raft._server.membership.bootstrap import settle_first_configuration
+from trio_raft._server.membership.joining import keep_membership
+from trio_raft._server.membership.reconfiguration import end_if_removed
 from trio_raft._server.peer_service import PeerService
-from trio_raft._server.quarantine import save_quarantine
-from trio_raft._server.rivals import watch_for_rival
-from trio_raft._server.server import Server
-from trio_raft._server.snapshot_receiving import SnapshotInstaller
+from trio_raft._server.requests.forwarding import connect_to_leaders, finish_before_closing
+from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._server.startup import Stores
-from trio_raft._server.transfer import hand_over_before_closing
 from trio_raft._transport.channel import Channel
-
-_DOCUMENTED_ERRORS = (StorageError, LogCorrupt, SnapshotCorrupt, IncompatibleVersion, StateMachineError, Removed)
-"""Errors with a documented next step.  They are raised as they are; any other becomes a RaftInternalError."""
 
 CLEAN_UP_TIMEOUT = 0.5
 """Seconds to remove unfinished snapshot files after a forced end.  Normally this takes a small part of it."""
@@ -246,24 +234,3 @@ class Services:
 
 def _nothing() -> None:
     """Called in a worker: it returns when all earlier work of this worker is done."""
-
-
-def combined_error(failures: Sequence[BaseException]) -> BaseException:
-    """One exception for all failures of a node, to be raised from ``open_node``.
-
-    The first of these: KeyboardInterrupt or SystemExit as it is; a documented error; RaftInternalError.  The last two
-    are new objects, ``from`` the group of all failures, so that the traceback still shows where each was raised.
-    """
-    group = BaseExceptionGroup("the node failed", list(failures))
-    found = leaves(group)
-    for leaf in found:
-        if isinstance(leaf, KeyboardInterrupt | SystemExit):
-            return leaf
-    for leaf in found:
-        if isinstance(leaf, _DOCUMENTED_ERRORS):
-            fresh = twin_of(leaf)
-            fresh.__cause__ = group
-            return fresh
-    error = RaftInternalError("; ".join(error_text(leaf) for leaf in found))
-    error.__cause__ = group
-    return error

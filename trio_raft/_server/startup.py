@@ -8,7 +8,6 @@ unfinished files, and publishes an event about each.
 """
 
 import logging
-import math
 import shlex
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -30,15 +29,16 @@ from trio_raft._messages import Incarnation, ServerId
 from trio_raft._rules.bootstrap import Bootstrap, incarnation_in
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import State
-from trio_raft._server.history import History
-from trio_raft._server.journal import Journal
-from trio_raft._server.machine_notes import MachineNotes
-from trio_raft._server.notes import Notes
-from trio_raft._server.quarantine import load_quarantine
+from trio_raft._server.core.journal import Journal
+from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.quarantine import load_quarantine
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.snapshot_io import SnapshotIO
+from trio_raft._server.core.snapshot_state import ServerSnapshots
+from trio_raft._server.machine.history import History
+from trio_raft._server.machine.lifetime import MachineInfo
+from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.recall import is_recalled
-from trio_raft._server.server import Server
-from trio_raft._server.snapshot_io import SnapshotIO
-from trio_raft._server.snapshots import ServerSnapshots
 from trio_raft._transport.handshake import Handshake
 from trio_raft.abc import (
     JournalItem,
@@ -71,18 +71,6 @@ class Stores:
             self.snapshots.close()
         finally:
             self.log.close()
-
-
-@attrs.frozen
-class MachineInfo:
-    """What recovery needs to know about the state machine."""
-
-    snapshots: bool
-    """Does it define ``snapshot`` and ``restore``?"""
-    applied_index: LogIndex | None
-    """``StateMachine.applied_index``: the last entry in the state that the machine itself keeps on disk, or None."""
-    next_expiry: float = math.inf
-    """``StateMachine.next_expiry`` of that state."""
 
 
 async def recover(

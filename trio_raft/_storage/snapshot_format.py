@@ -9,7 +9,7 @@ Little-endian throughout::
 * The map has the cluster id, index, term, configuration (with its own index and the members' incarnations), the state
   version of the state machine, the log time, and whether there are client sessions.
 * Pieces of kind *state* have up to 1 MiB each.  Joined in order they are the state; their borders have no meaning.  If
-  there are sessions, the state begins with their table (``_server/sessions.py``).
+  there are sessions, the state begins with their table (``_calls/session_table.py``).
 * The last piece, of kind *end*, has the totals: bytes of state u64 · pieces of state u64 · SHA-256 of everything before
   this piece 32s.
 

@@ -16,6 +16,8 @@ from typing import Any, Generic, TypeVar, cast
 import attrs
 import trio
 
+from trio_raft._calls.session import Session
+from trio_raft._calls.tickets import Ticket
 from trio_raft._entry import EntryKind
 from trio_raft._environment import Clock
 from trio_raft._errors import (
@@ -30,9 +32,7 @@ from trio_raft._errors import (
     error_text,
 )
 from trio_raft._node import Node
-from trio_raft._server.forwarding import submit as submit_when_possible
-from trio_raft._server.tickets import Ticket
-from trio_raft._session import Session
+from trio_raft._server.requests.forwarding import submit as submit_when_possible
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.history import Call, History
 from trio_raft.testing._world.determinism import divide

@@ -18,14 +18,14 @@ from typing import Any, Generic, Literal, TypeVar, cast
 
 import trio
 
-from trio_raft._command_codec import CommandCodec
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.machine_types import command_type
 from trio_raft._config import Config
 from trio_raft._configuration import Configuration
 from trio_raft._environment import Clock
-from trio_raft._machine_types import command_type
 from trio_raft._messages import ServerId
 from trio_raft._node import Node
-from trio_raft._server.server import Server
+from trio_raft._server.core.server import Server
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.history import History
 from trio_raft.testing._checks.invariants import Invariants

@@ -21,11 +21,11 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
+from trio_raft._calls.machine_types import result_type
+from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import Rejected, error_text
-from trio_raft._machine_types import result_type
-from trio_raft._outcome_codec import OutcomeCodec
-from trio_raft._server.apply import defines_snapshots
-from trio_raft._server.hooks import hooks_of
+from trio_raft._server.machine.apply import defines_snapshots
+from trio_raft._server.machine.hooks import hooks_of
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.history import shortened
 from trio_raft.testing._checks.machine_replica import SHOWN, Outcome, Replica, Replicas

@@ -10,14 +10,14 @@ from typing import Any
 
 import attrs
 
-from trio_raft._command_codec import CommandCodec
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.machine_types import command_type
 from trio_raft._entry import LogIndex, Term
 from trio_raft._errors import Rejected, error_text
-from trio_raft._machine_types import command_type
-from trio_raft._server.apply import defines_snapshots
-from trio_raft._server.expiry import expire_of
-from trio_raft._server.hooks import hooks_of
-from trio_raft._server.machine import next_expiry_of
+from trio_raft._server.machine.apply import defines_snapshots
+from trio_raft._server.machine.expiry import expire_of
+from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.lifetime import next_expiry_of
 from trio_raft.abc import Committed
 from trio_raft.testing._checks.machine_files import Directory, Image, connections_of
 from trio_raft.testing._checks.state_comparison import (

@@ -12,8 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 from operator import methodcaller
 
 from trio_raft._errors import Rejected, error_text
-from trio_raft._server.apply import defines_snapshots
-from trio_raft._server.machine import next_expiry_of, problem_of
+from trio_raft._server.machine.apply import defines_snapshots
+from trio_raft._server.machine.lifetime import next_expiry_of, problem_of
 from trio_raft.testing._checks.machine_files import Image
 from trio_raft.testing._checks.machine_replica import (
     FIRST_TIME,

@@ -40,7 +40,7 @@ from trio_raft._messages import (
     TimeoutNow,
     TimeoutNowReply,
 )
-from trio_raft._server import lease
+from trio_raft._server.reads import lease
 from trio_raft.testing._checks.observed_server import ObservedLife, ObservedServer
 from trio_raft.testing._world.trace import describe
 

@@ -3,9 +3,9 @@
 from contextlib import suppress
 from typing import Any
 
-from trio_raft._command_codec import CommandCodec
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import Rejected, error_text, fields_of
-from trio_raft._outcome_codec import OutcomeCodec
 from trio_raft.testing._checks.machine_replica import SHOWN
 from trio_raft.testing._checks.value_comparison import compare, parts
 

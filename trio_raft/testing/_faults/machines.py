@@ -8,7 +8,7 @@ import trio
 
 from trio_raft._errors import IncarnationRefused, SnapshotUnavailable
 from trio_raft._node import Node
-from trio_raft._server.machine import next_expiry_of
+from trio_raft._server.machine.lifetime import next_expiry_of
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis, on_member
 from trio_raft.testing._world.determinism import Latency
 

@@ -12,7 +12,7 @@ from trio_raft._environment import random_id
 from trio_raft._errors import ProtocolError
 from trio_raft._messages import Message, Purpose, RequestVote, RequestVoteReply, ServerId
 from trio_raft._rules.state import Role
-from trio_raft._server.server import Server
+from trio_raft._server.core.server import Server
 from trio_raft._transport.channel import Channel, ChannelBroken, dial
 from trio_raft._transport.handshake import Handshake
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis, on_member

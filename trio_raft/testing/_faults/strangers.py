@@ -28,7 +28,7 @@ from trio_raft._messages import (
     RequestVoteReply,
     ServerId,
 )
-from trio_raft._server.server import Server
+from trio_raft._server.core.server import Server
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._transport.codec import Frame, FrameDecoder, encode_frame
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis

@@ -12,13 +12,14 @@ from trio_raft._messages import Heartbeat, HeartbeatReply, RequestVote, ServerId
 from trio_raft._rules import request_vote
 from trio_raft._rules.request_vote import Tally
 from trio_raft._rules.state import Role, State
-from trio_raft._server import election, leader, services
-from trio_raft._server.election import _Round, campaign  # pyright: ignore[reportPrivateUsage]
-from trio_raft._server.election_timer import ElectionTimer
-from trio_raft._server.failure_detector import FailureDetector
-from trio_raft._server.heartbeat import HeartbeatTask
-from trio_raft._server.leadership import Leadership
-from trio_raft._server.server import Server
+from trio_raft._server import leader, services
+from trio_raft._server.core.election_timer import ElectionTimer
+from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.server import Server
+from trio_raft._server.elections import election
+from trio_raft._server.elections.election import _Round, campaign  # pyright: ignore[reportPrivateUsage]
+from trio_raft._server.elections.failure_detector import FailureDetector
+from trio_raft._server.replication.heartbeat import HeartbeatTask
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft.testing._mutants.mutant import Mutant, mutant, replace_with

@@ -2,9 +2,9 @@
 
 from trio_raft._entry import LogIndex, Term
 from trio_raft._server import jobs
+from trio_raft._server.core.leadership import Jobs, Leadership
+from trio_raft._server.core.server import Server
 from trio_raft._server.jobs import LeadershipScope
-from trio_raft._server.leadership import Jobs, Leadership
-from trio_raft._server.server import Server
 from trio_raft.testing._mutants.mutant import mutant, replace_with, returning
 
 

@@ -11,12 +11,12 @@ from trio_raft._entry import LogIndex
 from trio_raft._messages import Incarnation, RequestVote, ServerId
 from trio_raft._rules import append_entries, membership, request_vote
 from trio_raft._rules.state import State
-from trio_raft._server import admission, change_guard
-from trio_raft._server import membership as membership_tasks
-from trio_raft._server.follower import Follower
-from trio_raft._server.leadership import Leadership
-from trio_raft._server.server import Server
-from trio_raft._server.snapshot_taking import SnapshotTaker
+from trio_raft._server.core.follower_progress import Follower
+from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.server import Server
+from trio_raft._server.membership import admission, change_guard
+from trio_raft._server.membership import reconfiguration as membership_tasks
+from trio_raft._server.snapshots.taking import SnapshotTaker
 from trio_raft._transport.handshake import Handshake
 from trio_raft.abc import SnapshotMeta
 from trio_raft.testing._mutants.mutant import Mutant, mutant, patched, replace_with

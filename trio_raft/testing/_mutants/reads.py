@@ -9,9 +9,10 @@ from trio_raft._entry import LogIndex, Term
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.reads import ReadRounds
-from trio_raft._server import forwarding, linearizable_reads
-from trio_raft._server.leadership import Leadership
-from trio_raft._server.server import Server
+from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.server import Server
+from trio_raft._server.reads import read_index as linearizable_reads
+from trio_raft._server.requests import forwarding
 from trio_raft._transport.handshake import Handshake
 from trio_raft.testing._mutants.mutant import Mutant, mutant, patched, replace_with
 

@@ -7,6 +7,7 @@ from weakref import WeakKeyDictionary
 
 import attrs
 
+from trio_raft._calls.tickets import EndedCalls
 from trio_raft._entry import EntryKind, LogIndex, Term, make_entry
 from trio_raft._messages import AppendEntries, AppendEntriesReply, ServerId
 from trio_raft._rules import append_entries
@@ -15,9 +16,8 @@ from trio_raft._rules.log import Log
 from trio_raft._rules.progress import Progress
 from trio_raft._rules.state import State
 from trio_raft._server import startup
-from trio_raft._server.leadership import Leadership
-from trio_raft._server.server import Server
-from trio_raft._server.tickets import EndedCalls
+from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.server import Server
 from trio_raft.abc import Recovered
 from trio_raft.testing._mutants.mutant import Mutant, mutant, node_fails_with, patched, replace_with
 

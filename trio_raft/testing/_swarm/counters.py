@@ -35,7 +35,7 @@ from trio_raft._events import (
     TornTailCut,
 )
 from trio_raft._messages import Hello, InstallSnapshot, Message
-from trio_raft._server.server import Server
+from trio_raft._server.core.server import Server
 from trio_raft._storage.log_segments import Removal
 from trio_raft.testing._cluster import Cluster
 from trio_raft.testing._world.member import Life

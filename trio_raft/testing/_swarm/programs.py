@@ -14,7 +14,8 @@ from typing import Any
 import attrs
 import trio
 
-from trio_raft._command_key import CommandKey
+from trio_raft._calls.command_key import CommandKey
+from trio_raft._calls.tickets import Ticket
 from trio_raft._errors import (
     LogCompacted,
     LogCorrupt,
@@ -25,7 +26,6 @@ from trio_raft._errors import (
     StorageError,
 )
 from trio_raft._node import Node
-from trio_raft._server.tickets import Ticket
 from trio_raft.testing._checks.history import UNKNOWN, History
 from trio_raft.testing._checks.models import Model
 from trio_raft.testing._client import NOT_TAKEN

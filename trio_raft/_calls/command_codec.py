@@ -1,0 +1,212 @@
+"""Commands as bytes, by their declared type.
+
+Commands of type ``bytes`` are not changed.  All others become msgpack (``_values/``): a class becomes a map of its
+fields by name.  The command itself, and each value whose type is a union, also carries the name of its class:
+``["Add", {"amount": 1}]``.  So a program that had one class of commands can add more and still read its old log.
+
+There are two forms:
+
+* The *basic form* is decoded by calling constructors.  Versions without ``Feature.EXACT_VALUES`` know no other, and
+  their entries keep the meaning that they had.
+* The *exact form* begins with one of ``PREFIXES``.  It also has the attributes that constructors do not take, and is
+  decoded without any code of the program, except to make an attribute that cannot be encoded.
+
+If constructors only store their arguments, both mean the same, and ``encode`` writes the basic form.  But a class may
+change while the log holds it, so ``CommandEncoder`` puts ``PLAIN`` before such a command.
+
+House rule: encoding checks each field without coercion.  A value of a wrong type raises at the caller of ``propose``,
+and does not stop every server when the entry is applied.
+"""
+
+import re
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, Generic, TypeVar, cast
+
+import cattrs
+import msgpack
+
+from trio_raft._errors import leaves
+from trio_raft._strict import Structure, require
+from trio_raft._values.classes import are_alike
+from trio_raft._values.hints import name_of
+from trio_raft._values.plain import OTHER_PROGRAM, Budget, OtherCode
+from trio_raft._values.records import OTHER_ATTRIBUTES, Misfit
+from trio_raft._values.shapes import Shapes
+
+T = TypeVar("T")
+
+EXACT = b"\xc1ex1"
+"""No msgpack begins with this byte."""
+
+PLAIN = b"\xc1ex0"
+"""In place of ``EXACT``, if the rest is also the basic form of the same value."""
+
+PREFIXES = (PLAIN, EXACT)
+
+_OTHER_ATTRIBUTES = re.compile(rb"\xc0[\x80-\x8f\xde\xdf]")
+"""The key ``OTHER_ATTRIBUTES`` and the start of a map, in msgpack."""
+
+DEPTH = 150
+"""Lists and maps inside each other, at most, for a type that contains itself.  Every server has the stack for that."""
+
+_TOO_DEEP = f"the value contains itself, or has more than {DEPTH} levels"
+
+
+class CommandCodec(Generic[T]):
+    """Encodes and decodes the commands of one state machine.  Raises TypeError for a type that it does not know."""
+
+    def __init__(self, kind: Any) -> None:
+        shapes = Shapes(kind, exact=False)
+        self.is_identity = kind is bytes
+        """True if commands are bytes, which encoding and decoding do not change."""
+        self.is_extended = shapes.is_extended
+        """True if versions without ``Feature.EXACT_VALUES`` refuse the type."""
+        self._kind, self._is_recursive = kind, shapes.is_recursive
+        self._encode, self._structure = shapes.root.encode, shapes.root.structure
+        self._packers: list[Callable[[Any], bytes]] = []
+        """Those that no thread is using.  Making one takes longer than packing a command."""
+        self.has_classes = shapes.has_classes
+        self.may_be_exact = shapes.has_classes or shapes.has_flags
+        """False if no command has the exact form."""
+        self.note_exact_entry: Callable[[], object] = bool
+        """Called when ``decode_entry`` is given the exact form."""
+        # Commands of type bytes have a short path, because this runs for each command.
+        self.encode: Callable[[T], bytes] = cast("Any", _as_bytes) if kind is bytes else self.encode_within
+        """Return the bytes of a command.
+
+        Raises TypeError or ValueError with the name of the field if a value has another type than declared, if an
+        integer is not from -2^63 to 2^64 - 1, or if a text has a lone surrogate.
+        """
+        self.decode: Callable[[bytes], T] = cast("Any", _as_bytes) if kind is bytes else self._decode
+        """Return the command of these bytes.
+
+        Raises ValueError if they are not a command of the declared type.  This happens if other code wrote them, with
+        an unknown field or class, or without a field that has no default.
+        """
+
+    def encode_within(self, value: T, budget: Budget | None = None) -> bytes:
+        """``encode``, unless ``is_identity``.  Raises Exhausted as soon as the budget is used up."""
+        budget = budget or Budget()
+        try:
+            plain = self._encode(value, budget)
+            if self._is_recursive:
+                _check_depth(plain)
+            try:
+                pack = self._packers.pop()
+            except IndexError:
+                pack = msgpack.Packer().pack
+            data = pack(plain)
+        except Misfit as misfit:
+            raise misfit.error(str(misfit)) from None
+        except OverflowError:
+            raise ValueError("expected integers from -2^63 to 2^64 - 1") from None
+        except RecursionError:
+            raise ValueError(_TOO_DEEP) from None
+        if len(data) < 1 << 16:  # A packer keeps its largest buffer.
+            self._packers.append(pack)
+        if not budget.is_exact:
+            return data
+        if not budget.needs_constructor:
+            return EXACT + data
+        with suppress(ValueError, RecursionError):
+            if are_alike(value, self._decode(EXACT + data)):
+                return EXACT + data
+        raise TypeError(f"{budget.needs_constructor}, and the constructor does not make the same value again")
+
+    def downgrade(self, data: bytes) -> bytes | None:
+        """Bytes that mean the same to versions without ``Feature.EXACT_VALUES``; None if there are none."""
+        if self.is_identity or not data.startswith(PREFIXES):
+            return data
+        if data.startswith(PLAIN):
+            return data[4:]
+        value, budget = self._decode(data), Budget()
+        self.encode_within(value, budget)
+        return self._faithful_basic_form(data, value, budget)
+
+    def fit(self, data: bytes, limit: int) -> bytes:
+        """The command, downgraded if only its prefix exceeds the limit.  A frame may have no room for more."""
+        return (self.downgrade(data) or data) if limit < len(data) <= limit + len(EXACT) else data
+
+    def _faithful_basic_form(self, data: bytes, value: T, budget: Budget) -> bytes | None:
+        basic = basic_form(data)
+        with suppress(ValueError, RecursionError):
+            if not budget.has_new_flag and are_alike(value, self._decode(basic)):
+                return basic
+        return None
+
+    @cached_property
+    def _structure_exact(self) -> Structure:
+        return Shapes(self._kind, exact=True).root.structure
+
+    def _decode(self, data: bytes) -> T:
+        return self.decode_entry(data, is_logged=False)
+
+    def decode_entry(self, data: bytes, *, is_logged: bool = True) -> T:
+        """``decode`` for a committed command, unless ``is_identity``."""
+        structure = self._structure
+        if data[:4] in PREFIXES:
+            structure, data = self._structure_exact, data[4:]
+            if is_logged:
+                self.note_exact_entry()
+        try:
+            plain = msgpack.unpackb(data, strict_map_key=False)
+            if self._is_recursive:
+                _check_depth(plain)
+            value: T = structure(plain, None)
+        except Exception as error:
+            for leaf in leaves(error):
+                if isinstance(leaf, OtherCode):
+                    raise ValueError(str(leaf)) from error
+            name = name_of(self._kind)
+            problems = "; ".join(cattrs.transform_error(error, name, lambda problem, _: str(problem) or repr(problem)))
+            raise ValueError(
+                f"these bytes are not a command of type {name}: {problems}. If the type of a field was changed, "
+                f"change it back. {OTHER_PROGRAM}"
+            ) from error
+        return value
+
+
+def basic_form(data: bytes) -> bytes:
+    """The bytes that earlier versions write for this value.  They identify it, but may decode to another one."""
+    if (prefix := data[:4]) in PREFIXES:
+        if prefix == PLAIN or not _OTHER_ATTRIBUTES.search(data):
+            return data[4:]
+        # A command of type bytes may begin with anything.
+        with suppress(ValueError, TypeError):
+            return msgpack.packb(msgpack.unpackb(data[4:], strict_map_key=False, object_hook=_only_fields))
+    return data
+
+
+def _only_fields(plain: dict[Any, Any]) -> dict[Any, Any]:
+    plain.pop(OTHER_ATTRIBUTES, None)
+    return plain
+
+
+def _check_depth(plain: Any) -> None:
+    level: list[Any] = [[plain]]
+    nested: set[Any] = {list, tuple, dict}
+    for _ in range(DEPTH + 1):
+        groups: Any = (each.values() if each.__class__ is dict else each for each in level)
+        level = [item for group in groups for item in group if item.__class__ in nested]
+        if not level:
+            return
+    raise ValueError(_TOO_DEEP)
+
+
+def _as_bytes(value: Any) -> bytes:
+    if type(value) is not bytes:
+        require(value, bytes)
+    return value  # type: ignore[no-any-return]  # checked above
+
+
+def downgraded(codec: CommandCodec[Any], data: bytes, readers: Iterable[str]) -> bytes:
+    """A command or query for members without ``Feature.EXACT_VALUES``.  Raises ValueError."""
+    basic = codec.downgrade(data)
+    if basic is None:
+        raise ValueError(
+            f"an earlier version of trio_raft would read this value differently, because it combines flags or its "
+            f"constructor changes it. First start {', '.join(sorted(readers))} with this version"
+        )
+    return basic

@@ -1,0 +1,117 @@
+"""Encoding the commands of callers, without blocking the event loop for long (K1).
+
+Bytes say little about CPU time: 4 MiB may be one string, or a million objects.  So a command has a second bound, in
+steps (``Budget``).  Commands of many steps take turns, with pauses in which heartbeats are sent and answered.
+"""
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import trio
+
+from trio_raft._calls.command_codec import PLAIN, CommandCodec
+from trio_raft._config import Timeouts
+from trio_raft._environment import Clock, sleep_until_due
+from trio_raft._values.plain import Budget, Exhausted
+
+T = TypeVar("T")
+
+MOST_STEPS = 1 << 19
+"""Steps of one command, for each second of a ``heartbeat_timeout`` of one second or more."""
+
+QUICK_STEPS = 10_000
+"""A command of more steps waits for its turn."""
+
+QUICK_BYTES = 32 << 10
+"""A larger command may take long to decode."""
+
+NoteBlocked = Callable[[str, float], object]
+"""``Server.note_blocked``."""
+
+
+class Turns:
+    """Runs slow calls on the event loop, one at a time, with a pause before and after each."""
+
+    def __init__(self, clock: Clock, timeouts: Timeouts, note_blocked: NoteBlocked | None) -> None:
+        self._clock = clock
+        self._timeouts = timeouts
+        self._note_blocked = note_blocked
+        self._pause = 0.0
+        self._lock = trio.StrictFIFOLock()
+
+    async def run(self, function: Callable[[Any], T], argument: object) -> T:
+        """Return ``function(argument)``."""
+        async with self._lock:
+            # The last caller has just submitted its command, and ``check`` has decoded it.
+            await self._rest()
+            began = self._clock.stopwatch()
+            try:
+                result = function(argument)
+            finally:
+                seconds = self._clock.stopwatch() - began
+                self._pause = min(seconds / 2, self._timeouts.heartbeat_interval)
+                if self._note_blocked is not None and seconds > self._timeouts.loop_blocked_threshold:
+                    self._note_blocked("conversion of a large command", seconds)
+            await self._rest()
+            return result
+
+    async def _rest(self) -> None:
+        if self._pause > 0.001:  # No sleep is shorter.
+            # If another slow call takes up the pause, this sleeps once more.
+            ends = self._clock.now() + self._pause
+            await sleep_until_due(self._clock, lambda: ends, interval=self._timeouts.heartbeat_interval)
+
+
+class CommandEncoder:
+    """Encodes commands within their bounds.  All methods raise TypeError and ValueError."""
+
+    def __init__(
+        self,
+        codec: CommandCodec[Any],
+        clock: Clock,
+        timeouts: Timeouts,
+        *,
+        most_bytes: int,
+        note_blocked: NoteBlocked | None = None,
+    ) -> None:
+        self._codec = codec
+        self._most_bytes = most_bytes
+        self._most_steps = int(MOST_STEPS * max(timeouts.heartbeat_timeout, 1))
+        self._turns = Turns(clock, timeouts, note_blocked)
+
+    def if_quick(self, command: object, steps: int = QUICK_STEPS) -> bytes | None:
+        """The bytes of the command; None if it has more steps."""
+        codec, limit = self._codec, self._most_bytes
+        if codec.is_identity:
+            data = codec.encode(command)
+        else:
+            budget = Budget(limit, steps)
+            try:
+                data = codec.encode_within(command, budget)
+            except Exhausted:
+                if budget.size >= 0:
+                    return None
+                raise self._too_large(f"at least {limit - budget.size}") from None
+            if codec.has_classes and not budget.is_exact:
+                data = PLAIN + data
+        if len(data) > limit and len(data := codec.fit(data, limit)) > limit:
+            raise self._too_large(len(data))
+        return data
+
+    def at_once(self, command: object) -> bytes:
+        """The bytes of the command, for a caller that cannot wait."""
+        data = self.if_quick(command, self._most_steps)
+        if data is None:
+            raise ValueError(
+                "the command has too many values: whether or not it fits limits.max_command_bytes, decoding it would "
+                "delay heartbeats. Split it, send the data as bytes, or raise timeouts.heartbeat_timeout"
+            )
+        return data
+
+    async def in_turn(self, command: object) -> bytes:
+        """The bytes of a command that is not quick."""
+        return await self._turns.run(self.at_once, command)
+
+    def _too_large(self, size: object) -> ValueError:
+        limit = self._most_bytes
+        return ValueError(f"the command encodes to {size} bytes, more than limits.max_command_bytes, {limit}")

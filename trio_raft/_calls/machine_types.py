@@ -1,0 +1,120 @@
+"""The types of commands and results that a state machine declares."""
+
+import inspect
+from typing import Any, ForwardRef, TypeVar, cast, get_type_hints
+
+import attrs
+
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.outcome_codec import OutcomeCodec
+from trio_raft._errors import ConfigurationError
+from trio_raft._values.hints import Hint
+from trio_raft.abc import StateMachine
+
+Machine = StateMachine[Any, Any] | type[StateMachine[Any, Any]]
+"""A state machine or its class."""
+
+
+def result_type(machine: Machine) -> Any:
+    """The declared type of a machine's results; ``Any`` if there is none."""
+    declared = _declared_types(machine)
+    return machine.result_type or (declared[1] if declared else Any)
+
+
+def command_type(machine: StateMachine[Any, Any]) -> Any:
+    """The type of a machine's commands: its ``command_type``, or the one in its class statement.
+
+    Raises ConfigurationError if there is neither, if ``apply`` is async, and for anything but a StateMachine.
+    """
+    if isinstance(machine, type):
+        raise ConfigurationError("", f"pass an instance of the state machine, {machine.__name__}(), not the class")
+    if not isinstance(cast("object", machine), StateMachine):
+        raise ConfigurationError(
+            "",
+            f"the state machine must be an instance of a class that is derived from trio_raft.StateMachine, not of "
+            f"{type(machine).__name__}",
+        )
+    if inspect.iscoroutinefunction(machine.apply):
+        raise ConfigurationError(
+            "",
+            f"{type(machine).__name__}.apply must be a plain function, not async: its result may depend only on the "
+            f"state and the command",
+        )
+    return declared_command_type(machine)
+
+
+def declared_command_type(machine: Machine) -> Any:
+    """``command_type`` without its other checks."""
+    if machine.command_type is not None:
+        return machine.command_type
+    if declared := _declared_types(machine):
+        return declared[0]
+    name = (machine if isinstance(machine, type) else type(machine)).__name__
+    raise ConfigurationError(
+        "",
+        f"the class {name} does not say the type of its commands: derive it from "
+        f"trio_raft.StateMachine[Command, Result], or set its command_type",
+    )
+
+
+def _declared_types(machine: Machine) -> tuple[Any, ...]:
+    """The types of commands and results in the machine's class statement; empty if it does not say them."""
+    for base in _class_of(machine).bases():
+        if base.origin is StateMachine and base.arguments:
+            commands = base.arguments[0]
+            if not isinstance(commands.kind, TypeVar):
+                return tuple(map(_placed, base.arguments))
+            if commands.kind in dict(commands.variables):
+                # Earlier versions do not see these types, and take the results for JSON.
+                return _placed(commands.bound()), base.arguments[1]
+    return ()
+
+
+def query_types(machine: Machine) -> tuple[Any, Any]:
+    """The types of the question and the answer of a machine's ``query``."""
+    if not callable(cast("object", machine.query)):
+        return Any, Any  # The machine uses this name for something else.
+    owner = next(cls for cls in _class_of(machine).origin.__mro__ if "query" in vars(cls))
+    base = next(base for base in _class_of(machine).bases() if base.origin is owner)
+    try:
+        hints = get_type_hints(machine.query)
+    except NameError:
+        hints = dict(machine.query.__annotations__)  # They may name classes that are defined in a function.
+    answer = hints.pop("return", Any)
+    return _placed(base.inside(next(iter(hints.values()), Any))), _placed(base.inside(answer))
+
+
+def _class_of(machine: Machine) -> Hint:
+    is_instance = isinstance(machine, StateMachine)
+    return Hint(getattr(machine, "__orig_class__", type(machine)) if is_instance else machine)
+
+
+def _placed(hint: Hint) -> Any:
+    """The annotation, with its place if it has quotes or type variables."""
+    needs_place = isinstance(hint.kind, str | ForwardRef | TypeVar)
+    return hint if needs_place or any(isinstance(_placed(each), Hint) for each in hint.arguments) else hint.kind
+
+
+MOST_CLIENT_CALLS = 1024
+"""Calls that one client may have under way.  Together they may have as many bytes as one frame."""
+
+
+@attrs.frozen(eq=False)
+class CallCodecs:
+    """How a client and a member write what belongs to the state machine.  Both have its class."""
+
+    commands: CommandCodec[Any]
+    results: OutcomeCodec[Any]
+    questions: CommandCodec[Any]
+    answers: OutcomeCodec[Any]
+
+    @classmethod
+    def of(cls, machine: Machine) -> "CallCodecs":
+        """Raises ConfigurationError if the machine does not declare its commands, and TypeError for unknown types."""
+        question, answer = query_types(machine)
+        return cls(
+            CommandCodec(declared_command_type(machine)),
+            OutcomeCodec(result_type(machine)),
+            CommandCodec(question),
+            OutcomeCodec(answer, subject="the answer"),
+        )

@@ -1,0 +1,148 @@
+"""The outcome of a command as bytes: what ``apply`` returned, or the ``Rejected`` that it raised.
+
+Sessions keep outcomes, so that a retry gets the first one.  Results are converted like commands, by the type that the
+class statement of the state machine declares.  If commands could not have this type, results must be plain JSON values.
+
+Earlier versions know fewer types, and take the results of all others for JSON.  So for those types, a result that is
+plain JSON is still written as that, and any other in the exact form, which they cannot mistake for it.
+
+House rule: encoding never raises, because the command is applied already.  A result that cannot be encoded or decoded
+becomes a TypeError that says so: a caller who took it for a refused command would propose the command again.
+"""
+
+import logging
+import math
+import types
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Generic, TypeVar, cast
+
+import msgpack
+
+from trio_raft._calls.command_codec import EXACT, CommandCodec, basic_form
+from trio_raft._calls.rejection_codec import decode_rejection, encode_rejection
+from trio_raft._errors import Rejected
+from trio_raft._values.classes import is_typed_dict
+from trio_raft._values.hints import Hint, Resolver, name_of
+from trio_raft._values.plain import Budget
+
+ResultT = TypeVar("ResultT")
+
+_RESULT, _REJECTED, _NOT_ENCODED = b"\0", b"\1", b"\2"
+"""The first byte of an outcome."""
+
+_JSON = CommandCodec[Any](Any)
+
+
+class OutcomeCodec(Generic[ResultT]):
+    """Encodes and decodes the outcomes of one state machine."""
+
+    def __init__(
+        self,
+        kind: Any,
+        *,
+        subject: str = "the command was applied, but its result",
+        has_old_readers: Callable[[], object] = bool,
+    ) -> None:
+        """``kind``: the declared type of results.  ``subject``: how errors call a result."""
+        self.subject = subject
+        self.problem = ""
+        """Why results of this type cannot travel; empty if some can."""
+        self._warning = ""
+        self._has_old_readers = has_old_readers
+        try:
+            self._codec = CommandCodec[ResultT](kind)
+        except TypeError as error:
+            self._codec = _JSON
+            if _may_be_json(Hint(kind)):
+                self._warning = (
+                    f"sessions and clients get a result of type {name_of(kind)} only if it is None or plain JSON. "
+                    f"With any other, the command is applied and then raises TypeError. Change the type: {error}"
+                )
+            else:
+                self.problem = f"the command was not proposed, because its result could not be stored or sent: {error}"
+        self._usual = types.NoneType if kind is None else kind if kind in (int, types.NoneType) else None
+        # Making a packer for each result would take most of the time.
+        self._pack = msgpack.Packer().pack
+        none = self.encode(cast("ResultT", None))
+        self.of_none = none if is_result(none) else None
+        """The outcome of the result None, if the declared type permits this result."""
+
+    def check_type(self) -> None:
+        """Call before a command is sent.  Raises TypeError if no result can travel; warns once if only some can."""
+        if self.problem:
+            raise TypeError(self.problem)
+        if self._warning:
+            logging.getLogger("trio_raft").warning("%s", self._warning)
+            self._warning = ""
+
+    def encode(self, result: ResultT) -> bytes:
+        """The outcome of a command that was applied with this result."""
+        if type(result) is self._usual:
+            # A short path for results of type int or None, because this runs for each command.
+            try:
+                return _RESULT + self._pack(result)
+            except OverflowError:
+                pass
+        try:
+            if self._codec.is_extended:
+                return _RESULT + self._encode_extended(result)
+            data = self._codec.encode(result)
+            if data[:4] == EXACT and self._has_old_readers():
+                data = self._codec.downgrade(data) or data
+            return _RESULT + data
+        except Exception as error:
+            # Usually a TypeError or ValueError, but a result may have any code of the program in it.
+            problem = f"{self.subject} does not have the declared type: {error}"
+            return _NOT_ENCODED + problem.encode(errors="replace")
+
+    def _encode_extended(self, result: ResultT) -> bytes:
+        with suppress(TypeError, ValueError):
+            return _JSON.encode(result)
+        data = self._codec.encode_within(result, budget := Budget())
+        return data if budget.is_exact else EXACT + data
+
+    def for_old_client(self, outcome: bytes) -> bytes:
+        """The outcome as a version without ``Feature.EXACT_VALUES`` sends it, if that can."""
+        is_known = outcome[:1] == _RESULT and not self._codec.is_extended and not self._codec.is_identity
+        return _RESULT + basic_form(outcome[1:]) if is_known else outcome
+
+    def encode_rejection(self, error: Rejected, *, longest: float = math.inf) -> bytes:
+        """The outcome of a command that the state machine refused, in about ``longest`` bytes at most."""
+        return _REJECTED + encode_rejection(error, longest)
+
+    def decode(self, outcome: bytes) -> ResultT:
+        """Return the result, or raise the Rejected.  Raises TypeError if the result has not the declared type."""
+        kind, data = outcome[:1], outcome[1:]
+        if kind == _RESULT:
+            try:
+                return self._codec.decode(data)
+            except ValueError as error:
+                if self._codec.is_extended and not data.startswith(EXACT):
+                    with suppress(ValueError):
+                        return cast("ResultT", _JSON.decode(data))
+                raise TypeError(f"{self.subject} cannot be read here: {error}") from error
+        if kind == _REJECTED:
+            raise decode_rejection(data)
+        raise TypeError(data.decode())
+
+
+def is_result(outcome: bytes) -> bool:
+    """Does this outcome return a result, not raise an error?"""
+    return outcome[0] == 0
+
+
+def _may_be_json(hint: Hint) -> bool:
+    """May a value of this type be plain JSON, other than an empty collection?  True if in doubt."""
+    json_types: tuple[type, ...] = (str, bool, float, types.NoneType, list, dict)
+    try:
+        for member in Resolver().members(hint):
+            kind, parts = member.origin, member.arguments
+            if is_typed_dict(kind):
+                parts = [member.field(key, kind.__annotations__[key]) for key in kind.__required_keys__]
+                kind = dict
+            if kind is Any or (any(issubclass(each, kind) for each in json_types) and all(map(_may_be_json, parts))):
+                return True
+    except (TypeError, RecursionError):
+        return True
+    return False

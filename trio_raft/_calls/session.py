@@ -1,0 +1,315 @@
+"""A client session: commands that are applied exactly once, however often they are sent (dissertation 6.3).
+
+``Session`` numbers its commands and repeats them.  The cluster recognises the copies by their numbers
+(``_calls/session_table.py``).
+
+House rule: after an error that says that a command was not appended, it may be sent under another number or in another
+session.  After any other, it is only repeated under its own.  So is a command with a key (``_calls/command_key.py``).
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, Protocol, TypeVar, cast
+
+import trio
+
+from trio_raft._calls.command_key import ORIGIN_DIGITS, CommandKey
+from trio_raft._calls.session_table import MOST_IN_FLIGHT, encode_lifetime
+from trio_raft._calls.tickets import ADMITTED_AT_ONCE, Ticket
+from trio_raft._entry import OPEN_SESSION, CommandId, EntryKind, encode_command_id, in_session
+from trio_raft._environment import Clock
+from trio_raft._errors import (
+    NoLeader,
+    OutcomeUnknown,
+    ProposalDropped,
+    RaftError,
+    SessionExpired,
+    StorageFull,
+    twin_of,
+)
+
+CommandT = TypeVar("CommandT")
+ResultT = TypeVar("ResultT")
+
+SubmitNow = Callable[[bytes, EntryKind], Ticket[Any] | None]
+"""``Server.submit_if_possible``."""
+
+Submit = Callable[[bytes, EntryKind], Awaitable[Ticket[Any]]]
+"""Appends a command to the log of the leader, as soon as possible.  Raises the errors of ``Node.submit``."""
+
+SESSION_LIFETIME = 3600
+"""Seconds."""
+
+ACKNOWLEDGED_AT_ONCE = 64
+"""Commands after which the client looks again which outcomes it no longer needs."""
+
+_KIND = EntryKind.SESSION_COMMAND
+
+
+class Origin(Protocol):
+    """Which of the clusters with one id gets the commands.  The ids of sessions repeat in each of them."""
+
+    def origin_for_keys(self) -> str:
+        """The origin of the cluster that has just answered.  Empty while an earlier release may have to parse keys."""
+        ...
+
+    async def has_origin(self, prefix: str) -> bool:
+        """Do all later commands go to the cluster whose origin begins so?  Raises the errors of ``Submit``."""
+        ...
+
+
+class Session(Generic[CommandT, ResultT]):
+    """Commands that are applied exactly once.  Created by ``Node.session``.  Many tasks may use one session."""
+
+    def __init__(
+        self,
+        submit_now: SubmitNow,
+        submit: Submit,
+        encode: Callable[[CommandT], bytes | None],
+        clock: Clock,
+        *,
+        lifetime: int,
+        pause: float,
+        cluster_id: str,
+        origin: Origin | None = None,
+        encode_in_turn: Callable[[CommandT], Awaitable[bytes]] | None = None,
+        check_result_type: Callable[[], object] = bool,
+    ) -> None:
+        """``encode`` may leave a command to ``encode_in_turn``.  ``check_result_type`` may refuse it."""
+        _check_lifetime(lifetime)
+        self._cluster_id = cluster_id
+        self._origin = origin
+        self._submit_now = submit_now
+        self._submit = submit
+        self._encode = encode
+        self._encode_in_turn = cast("Callable[[CommandT], Awaitable[bytes]]", encode_in_turn)
+        self._check_result_type = check_result_type
+        self._clock = clock
+        self._lifetime = lifetime
+        self._pause = pause
+        """Seconds between two attempts."""
+        self._id: tuple[int, int] = (0, 0)
+        """Index and term of the entry that opened it."""
+        self._opening_lot: trio.lowlevel.ParkingLot | None = None
+        """While a task opens it: where the others wait."""
+        self._openings = 0
+        """How often a task has begun to open it."""
+        self._not_opened: RaftError | None = None
+        """The error of the last opening that failed."""
+        self._failed_opening = 0
+        """The number of that opening."""
+        self._last_number = 0
+        self._in_flight: set[int] = set()
+        """The numbers of the commands whose callers wait."""
+        self._acknowledged_through = 0
+        """The outcomes of all commands up to this number are no longer needed."""
+        self._is_full = False
+        """Do commands wait because too many are in flight?"""
+        self._room_lot = trio.lowlevel.ParkingLot()
+        """Where they wait."""
+
+    # Protected: see ``Ticket.begin_wait``.
+    @trio.lowlevel.enable_ki_protection
+    async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT:
+        """Replicate a command, and return the state machine's result for it, as ``Node.propose`` does.
+
+        The first command opens the session.
+
+        If the leadership ends first, the command is sent again.  It is applied once, and every copy gets the result of
+        the first, also if that is ``Rejected``.
+
+        With a ``key``, this also holds for other calls with the same key, in any process: see ``CommandKey``.  An error
+        that says that the command is not in the log is then only about this call.  Repeat it with the same key.  A
+        refusal by ``StateMachine.check`` is also only about this call; only a refusal by ``apply`` is final.
+
+        Raises the errors of ``Node.propose``.  In addition:
+
+        * OutcomeUnknown: only if no copy of the command had an outcome for the lifetime of the session, if the node
+          is closed, or if a repeated copy was refused before it was in the log, for example by ``StateMachine.check``.
+        * SessionExpired: the cluster no longer knows the session, and an earlier copy of this command may have been
+          applied.  Or a member runs an earlier version of this package, which knows no sessions.  Or the key has
+          expired, was released, was used for another command, or a later key was used.
+        * ValueError: the key belongs to another cluster.
+        * TypeError: the declared type of results cannot be encoded, so nothing was proposed.  Or, if the text says so,
+          the command was applied, but its result does not have the declared type.
+
+        Cancelled: if the command is not in the log yet, it never will be.  Otherwise it may still be applied, once.
+        """
+        self._check_result_type()
+        if (data := self._encode(command)) is None:
+            data = await self._encode_in_turn(command)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if key is not None:
+            return await self._repeat(await self._session_of(key), key.number, data, None, has_key=True)
+        if not self._id[0]:
+            await self.open()
+        while self._last_number - self._acknowledged_through >= MOST_IN_FLIGHT and not self._acknowledge():
+            self._is_full = True
+            await self._room_lot.park()
+        self._last_number = number = self._last_number + 1
+        self._in_flight.add(number)
+        session = self._id
+        try:
+            copy = encode_command_id(session[0], session[1], number, self._acknowledged_through) + data
+            ticket: Ticket[ResultT] | None = self._submit_now(copy, _KIND)
+            if ticket is not None:
+                # As in ``Node.propose``: without another coroutine for each of many callers.
+                ticket.begin_wait()
+                await trio.lowlevel.wait_task_rescheduled(ticket.abandon)
+                try:
+                    return ticket.outcome()
+                except Exception:
+                    pass  # ``_repeat`` gets the same error from the ticket.
+            return await self._repeat(session, number, data, ticket)
+        finally:
+            self._in_flight.remove(number)
+            if self._is_full or not number % ACKNOWLEDGED_AT_ONCE:
+                self._acknowledge()
+
+    async def new_key(self, *, lifetime: int = SESSION_LIFETIME) -> CommandKey:
+        """Return a key for a command that must be applied once even if this program restarts: see ``CommandKey``.
+
+        This writes one entry to the log.  The key stays valid after the end of this session.
+
+        ``lifetime``: the key and its successors expire when none of them is used for so many seconds of log time.
+        Choose more than the longest time for which your program may be idle or down.
+
+        Raises the errors of ``propose``, and ValueError for a wrong lifetime.  You may repeat the call after any error.
+        Cancelled: the cluster may keep an unused key until it expires.
+        """
+        _check_lifetime(lifetime)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        session = await self._open(lifetime)
+        origin = self._origin.origin_for_keys() if self._origin else ""
+        return CommandKey(self._cluster_id, session, 1, origin[:ORIGIN_DIGITS])
+
+    async def release_key(self, key: CommandKey) -> None:
+        """Let the cluster forget this key, and all others from the same ``new_key``.  It refuses them from then on.
+
+        First store that the last command is done.  Releasing a key twice, or after its expiry, does no harm.
+
+        Raises the errors of ``propose``.  Cancelled: the key may be released; otherwise it expires.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        await self._repeat(await self._session_of(key), 0, b"", None, has_key=True)
+
+    async def _session_of(self, key: CommandKey) -> tuple[int, int]:
+        if not isinstance(cast("object", key), CommandKey):
+            raise TypeError(f"the key must be a CommandKey, from new_key or CommandKey.parse, not {key!r}")
+        if key.cluster_id != self._cluster_id:
+            raise ValueError(f"the key belongs to the cluster {key.cluster_id!r}, not to {self._cluster_id!r}")
+        if key.number < 1:
+            raise ValueError(f"the number of a key must be at least 1, not {key.number}")
+        if key.origin and self._origin and not await self._origin.has_origin(key.origin):
+            raise ValueError(
+                f"the key belongs to another cluster with the same id, {key.cluster_id!r}: the cluster was created "
+                f"again. Read the state, then get a new key"
+            )
+        return key.session
+
+    def _acknowledge(self) -> int:
+        """Find the outcomes that are no longer needed, and wake as many commands as there is room for.
+
+        Returns how many were found.
+        """
+        before, end = self._acknowledged_through, self._last_number + 1
+        oldest_in_flight = next(filter(self._in_flight.__contains__, range(before + 1, end)), end)
+        self._acknowledged_through = through = oldest_in_flight - 1
+        self._room_lot.unpark(count=max(MOST_IN_FLIGHT - (self._last_number - through), 0))
+        self._is_full = bool(self._room_lot)
+        return through - before
+
+    async def _repeat(
+        self,
+        session: tuple[int, int],
+        number: int,
+        data: bytes,
+        ticket: Ticket[ResultT] | None,
+        *,
+        has_key: bool = False,
+    ) -> ResultT:
+        """Send a command until its outcome is known.  ``ticket``: that of the first copy, if it was sent."""
+        gives_up = self._clock.now() + self._lifetime
+        lost: OutcomeUnknown | None = None
+        while True:
+            try:
+                if ticket is None:
+                    acknowledged = max(number - 1, 0) if has_key else self._acknowledged_through
+                    copy = in_session(CommandId(session[0], session[1], number, acknowledged), data)
+                    ticket = await self._submit(copy, _KIND)
+                return await ticket.wait_alone()
+            except OutcomeUnknown as error:
+                if self._clock.now() >= gives_up:
+                    raise
+                lost = error
+            except SessionExpired:
+                if lost is not None or has_key:
+                    raise
+                # No copy of this command was applied, so another session may have it.
+                await self.open(instead_of=session)
+                session = self._id
+            except ProposalDropped:
+                await self._clock.sleep(self._pause)
+            except Exception as error:
+                if lost is None or (ticket is not None and ticket.index):
+                    raise
+                # This copy is not in the log, perhaps because ``check`` refused it.  The earlier one may still arrive.
+                if self._clock.now() >= gives_up or not isinstance(error, NoLeader | StorageFull):
+                    raise lost from error
+                await self._clock.sleep(self._pause)
+            ticket = None
+
+    @property
+    def is_open(self) -> bool:
+        """Has a command opened the session?"""
+        return self._id != (0, 0)
+
+    @trio.lowlevel.enable_ki_protection
+    async def open(self, *, instead_of: tuple[int, int] = (0, 0)) -> None:
+        """Open the session, or a new one if it has expired.  Raises the errors of ``Node.propose``."""
+        begun_before = self._openings
+        await trio.lowlevel.checkpoint()  # Tasks that begin in the same turn share one attempt.
+        while self._id == instead_of:
+            if self._not_opened is not None and self._failed_opening > begun_before:
+                # Another task has tried for as long as this one would.  So the tasks do not wait one after the other.
+                raise twin_of(self._not_opened)
+            lot = self._opening_lot
+            if lot is None:
+                await self._open_for_all()
+                return
+            await lot.park()
+            lot.unpark()  # So each group of tasks wakes the next group (X5).
+
+    async def _open_for_all(self) -> None:
+        # No lock: it would let one task pass in each turn of the loop, and their commands would share no writes.
+        lot = self._opening_lot = trio.lowlevel.ParkingLot()
+        self._openings += 1
+        try:
+            self._id = await self._open(self._lifetime)
+        except RaftError as error:
+            self._not_opened, self._failed_opening = error, self._openings
+            raise
+        finally:
+            self._opening_lot = None
+            lot.unpark(count=ADMITTED_AT_ONCE)
+
+    async def _open(self, lifetime: int) -> tuple[int, int]:
+        gives_up = self._clock.now() + self._lifetime
+        while True:
+            try:
+                ticket = await self._submit(in_session(OPEN_SESSION, encode_lifetime(lifetime)), _KIND)
+                await ticket.wait_alone()
+            except (OutcomeUnknown, ProposalDropped):
+                # If it was opened after all, nobody uses it, and it expires.
+                if self._clock.now() >= gives_up:
+                    raise
+                continue
+            return ticket.index, ticket.term
+
+    def closing_command(self) -> bytes:
+        """The data of the command that closes the session.  Without it, the session expires."""
+        return in_session(CommandId(self._id[0], self._id[1], 0), b"")
+
+
+def _check_lifetime(lifetime: int) -> None:
+    if not isinstance(cast("object", lifetime), int) or not 0 < lifetime < 1 << 32:
+        raise ValueError(f"lifetime must be a whole number of seconds from 1 to {(1 << 32) - 1}, not {lifetime}")

@@ -1,0 +1,417 @@
+"""Client sessions: each command is applied once, however often it was sent (dissertation 6.3).
+
+A client opens a session and numbers its commands.  If it does not learn the outcome of a command, because the leader
+failed, it sends the command again under the same number.  The second copy is not applied: it gets the outcome of the
+first.
+
+The table of sessions is replicated state, like that of the state machine: every server has the same one after the same
+entry.  So it depends on the log alone (C2), and a snapshot contains it (N6).  Its size is bounded:
+
+* The outcome of a command is kept until the client says that it has it.
+* A session that is not used for its lifetime, in log time, expires.
+* If there are too many sessions, those that were unused for longest are dropped.  If there are too many outcomes, the
+  session with most of them is dropped.
+* If the outcomes take too much memory, those of the sessions that were unused for longest are emptied.
+
+Whether a command is applied must not depend on the bytes of outcomes: they may differ between two versions of the
+program.  So an empty outcome still says that the command was applied.
+
+A batch of entries is often a *series*: new commands of one session, with consecutive numbers.  The table checks and
+keeps a series in one step.  Servers cut their batches differently, so this step must have the same effect as one
+command after the other.
+
+House rule: an unknown session is never treated as a new one.  The command may have been applied before the session was
+dropped.
+"""
+
+import zlib
+from collections.abc import Iterator, Sequence
+from itertools import chain, repeat
+from operator import lt
+from typing import cast
+
+import attrs
+import msgpack
+
+from trio_raft._calls.command_codec import basic_form
+from trio_raft._entry import (
+    NO_TIME,
+    CommandId,
+    LogPosition,
+    LogTime,
+    index_and_term,
+    is_in_session,
+    log_time,
+    numbers_in_one_session,
+    session_command_in,
+    session_commands_in,
+    time_in,
+)
+from trio_raft._errors import RESULT_LOST, SessionExpired
+
+MOST_SESSIONS = 10_000
+"""Part of the replicated rules, like the next two: all servers must have the same numbers."""
+
+MOST_OUTCOMES = 300_000
+"""Outcomes of all sessions together."""
+
+MOST_IN_FLIGHT = 10_000
+"""Commands of one session whose outcomes are kept."""
+
+MOST_OUTCOME_BYTES = 64 << 20
+"""Bytes of all outcomes together."""
+
+SHORT_COMMAND = 128
+"""Bytes.  A command up to this size is kept with its outcome, to recognise another one under its number.  Of a longer
+one, only the checksum is kept."""
+
+SHORTEST_SERIES = 12
+"""With fewer commands, one step for all of them is not faster."""
+
+NO_RESULT = b""
+"""The outcome of a command that was certainly applied, but whose result is not known any more."""
+
+NEVER = LogTime(1 << 64)
+"""Later than every log time."""
+
+
+_Kept = tuple[bytes | int, bytes]
+"""The command or its checksum, and its outcome."""
+
+
+@attrs.define(eq=False)
+class _Session:
+    term: int
+    lifetime: LogTime
+    used: LogTime
+    """When its last command was applied."""
+    acknowledged_through: int = 0
+    _outcomes: dict[int, _Kept] = attrs.field(factory=dict[int, _Kept])
+    # Nearly all outcomes are acknowledged before anybody looks at them.  So those of the newest series wait in two
+    # lists, which are cheap to extend and to cut.
+    _recent_commands: list[bytes | int] = attrs.field(factory=list[bytes | int])
+    _recent_outcomes: list[bytes] = attrs.field(factory=list[bytes])
+    _recent_end: int = 0
+    """The number after that of the last command in these lists."""
+
+    @property
+    def outcomes(self) -> dict[int, _Kept]:
+        """By sequence number.  The caller may change them."""
+        if self._recent_outcomes:
+            self._move_recent()
+        return self._outcomes
+
+    def _move_recent(self) -> None:
+        recent = zip(self._recent_commands, self._recent_outcomes, strict=True)
+        self._outcomes.update(enumerate(recent, start=self._recent_end - len(self._recent_outcomes)))
+        self._recent_commands, self._recent_outcomes = [], []
+
+    def has_none_of(self, sequences: Sequence[int]) -> bool:
+        """Is there no outcome under any of these ascending numbers?"""
+        outcomes = self._outcomes if sequences[0] >= self._recent_end else self.outcomes
+        return not outcomes or outcomes.keys().isdisjoint(sequences)
+
+    def extend(self, first: int, commands: Sequence[bytes | int], outcomes: Sequence[bytes]) -> None:
+        """Keep the outcomes of commands with consecutive numbers, from ``first`` on."""
+        if first != self._recent_end:
+            self._move_recent()
+        self._recent_commands += commands
+        self._recent_outcomes += outcomes
+        self._recent_end = first + len(outcomes)
+
+    def acknowledge(self, through: int) -> list[bytes]:
+        """Forget the outcomes up to this number, and return them."""
+        outcomes, first = self._outcomes, self.acknowledged_through + 1
+        self.acknowledged_through = through
+        # A client may acknowledge any number.
+        gone = range(first, through + 1) if through - first < len(outcomes) else [n for n in outcomes if n <= through]
+        forgotten = [found[1] for found in map(outcomes.pop, gone, repeat(None)) if found is not None]
+        recent = through + 1 - (self._recent_end - len(self._recent_outcomes))
+        if recent > 0:
+            forgotten += self._recent_outcomes[:recent]
+            del self._recent_commands[:recent], self._recent_outcomes[:recent]
+        return forgotten
+
+
+@attrs.define(eq=False)
+class Series:
+    """New commands of one session.  Each sequence has one item for each command, in the order of the log."""
+
+    session: _Session
+    time_before: LogTime
+    """The log time of the entry before the series."""
+    records: Sequence[bytes]
+    sequences: Sequence[int]
+    acknowledged_through: Sequence[int]
+    commands: Sequence[bytes]
+    outcomes: list[bytes] = attrs.field(factory=list[bytes])
+    """Of the commands that are applied so far."""
+
+
+def encode_lifetime(seconds: int) -> bytes:
+    """The data of the command that opens a session."""
+    return seconds.to_bytes(4, "little")
+
+
+class Sessions:
+    """The sessions after the last applied entry."""
+
+    def __init__(self) -> None:
+        self.time = NO_TIME
+        """The log time of the last applied entry."""
+        self.next_expiry = NEVER
+        """No session expires before this log time."""
+        self._sessions: dict[int, _Session] = {}
+        """By the index of the entry that opened it."""
+        self._outcomes = 0
+        """Number of all outcomes."""
+        self._outcome_bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._sessions)
+
+    # ------------------------------------------------------------------------------------------ commands
+
+    def open_or_close(self, position: LogPosition, command_id: tuple[int, int, int, int], data: bytes) -> None:
+        """The entry at this position has the sequence number 0."""
+        if command_id[0]:
+            self.close(command_id)
+        else:
+            self.open(position, data)
+
+    def open(self, position: LogPosition, lifetime: bytes) -> None:
+        """The entry at this position opens a session with a lifetime from ``encode_lifetime``."""
+        self._drop(position.index)  # From before the cluster was recovered, if there is one.
+        duration = log_time(int.from_bytes(lifetime[:4], "little"))
+        self._sessions[position.index] = session = _Session(position.term, duration, self.time)
+        self.next_expiry = min(self.next_expiry, _expiry(session))
+        if len(self._sessions) > MOST_SESSIONS:
+            self._drop_unused()
+
+    def close(self, command_id: tuple[int, int, int, int]) -> None:
+        """The client needs this session no more."""
+        index, term, _, _ = command_id
+        session = self._sessions.get(index)
+        if session is not None and session.term == term:
+            self._drop(index)
+
+    def outcome(self, command_id: tuple[int, int, int, int], command: bytes) -> bytes | None:
+        """The outcome of this command, if it was applied before; None if it is new, and is to be applied now.
+
+        Raises SessionExpired if the command must not be applied.
+        """
+        index, term, sequence, acknowledged_through = command_id
+        session = self._sessions.get(index)
+        if session is None or session.term != term:
+            raise SessionExpired("the cluster does not know the session: it was closed, or not used for its lifetime")
+        session.used = self.time
+        if acknowledged_through > session.acknowledged_through:
+            self._acknowledge(session, acknowledged_through)
+        if sequence <= session.acknowledged_through:
+            raise SessionExpired(f"command {sequence} was sent again after its outcome was acknowledged")
+        if sequence > session.acknowledged_through + MOST_IN_FLIGHT:
+            raise SessionExpired(f"more than {MOST_IN_FLIGHT} commands were in flight")
+        found = session.outcomes.get(sequence)
+        if found is None:
+            return None
+        first, outcome = found
+        if first not in (basic := basic_form(command), zlib.crc32(basic)):
+            raise SessionExpired(f"number {sequence} was used for two different commands")
+        if outcome == NO_RESULT:
+            raise SessionExpired(RESULT_LOST)
+        return outcome
+
+    def is_new(self, command_id: CommandId) -> bool:
+        """Is the session known, and is the outcome of this command not?"""
+        session, sequence = self._sessions.get(command_id.session_index), command_id.sequence
+        return (
+            session is not None
+            and session.term == command_id.session_term
+            and sequence > session.acknowledged_through
+            and sequence not in session.outcomes
+        )
+
+    def replay(self, record: bytes) -> bool:
+        """Take in the next entry without a state machine.  False if it has a command that is not applied."""
+        self.expire(max(self.time, time_in(record)))
+        if not is_in_session(record):
+            return True
+        command_id, data = session_command_in(record)
+        if not command_id[2]:
+            self.open_or_close(LogPosition(*index_and_term(record)), command_id, data)
+            return True
+        try:
+            # Raises for a copy, too, because no result is kept.
+            self.outcome(command_id, data)
+        except SessionExpired:
+            return False
+        self.keep(command_id, data, NO_RESULT)
+        return True
+
+    def keep(self, command_id: tuple[int, int, int, int], command: bytes, outcome: bytes) -> None:
+        """The command was applied with this outcome."""
+        index, _, sequence, _ = command_id
+        command = basic_form(command)  # A copy from before an upgrade has this form.
+        # Computing a checksum takes as long as all the rest here.
+        first = command if len(command) <= SHORT_COMMAND else zlib.crc32(command)
+        self._sessions[index].outcomes[sequence] = first, outcome
+        self._outcomes += 1
+        self._outcome_bytes += len(outcome)
+        if self._outcomes > MOST_OUTCOMES:
+            self._drop(max(self._sessions, key=lambda index: (len(self._sessions[index].outcomes), index)))
+        if self._outcome_bytes > MOST_OUTCOME_BYTES:
+            self._empty_outcomes()
+
+    def _acknowledge(self, session: _Session, through: int) -> None:
+        forgotten = session.acknowledge(through)
+        self._outcomes -= len(forgotten)
+        self._outcome_bytes -= sum(map(len, forgotten))
+
+    # ------------------------------------------------------------------------------------------ series
+
+    def series_in(self, records: Sequence[bytes]) -> Series | None:
+        """These records as a series, if ``outcome`` would certainly find each of them new.  Changes nothing."""
+        is_likely = len(records) >= SHORTEST_SERIES and is_in_session(records[0])
+        numbers = numbers_in_one_session(records) if is_likely else None
+        if numbers is None:
+            return None
+        if time_in(records[-1]) >= self.next_expiry or self._outcomes + len(records) > MOST_OUTCOMES:
+            return None  # A session may end between two of the commands.
+        (index, term, first, _), _ = session_command_in(records[0])
+        session = self._sessions.get(index)
+        if session is None or session.term != term:
+            return None
+        sequences, acknowledged = numbers
+        are_new = (
+            sequences == list(range(first, first + len(records)))
+            and first > session.acknowledged_through
+            and sequences[-1] <= session.acknowledged_through + MOST_IN_FLIGHT
+            and all(map(lt, acknowledged, sequences))
+            and session.has_none_of(sequences)
+        )
+        if not are_new:
+            return None
+        return Series(session, self.time, records, sequences, acknowledged, session_commands_in(records))
+
+    def keep_series(self, series: Series) -> None:
+        """The first commands of the series were applied: at least one, and as many as it has outcomes."""
+        session, outcomes = series.session, series.outcomes
+        size = sum(map(len, outcomes))
+        if self._outcome_bytes + size > MOST_OUTCOME_BYTES:
+            self._keep_one_by_one(series)
+            return
+        commands = map(basic_form, series.commands[: len(outcomes)])
+        firsts = [each if len(each) <= SHORT_COMMAND else zlib.crc32(each) for each in commands]
+        session.used = self.time
+        session.extend(series.sequences[0], firsts, outcomes)
+        self._outcomes += len(outcomes)
+        self._outcome_bytes += size
+        through = max(series.acknowledged_through[: len(outcomes)])
+        if through > session.acknowledged_through:
+            self._acknowledge(session, through)
+
+    def _keep_one_by_one(self, series: Series) -> None:
+        """Which outcomes are emptied depends on the command that exceeds the bound, and on its time."""
+        session, time = series.session, series.time_before
+        for record, through, outcome in zip(series.records, series.acknowledged_through, series.outcomes, strict=False):
+            session.used = time = max(time, time_in(record))
+            if through > session.acknowledged_through:
+                self._acknowledge(session, through)
+            self.keep(*session_command_in(record), outcome)
+
+    # ------------------------------------------------------------------------------------------ bounds
+
+    def expire(self, time: LogTime) -> None:
+        """The next entry has this log time: drop the sessions that have expired by then."""
+        self.time = time
+        if time >= self.next_expiry:
+            for index in [index for index, session in self._sessions.items() if _expiry(session) <= time]:
+                self._drop(index)
+            self.next_expiry = min(map(_expiry, self._sessions.values()), default=NEVER)
+
+    def _drop_unused(self) -> None:
+        """Drop the sessions that were unused for longest: a tenth at once, because finding them takes time."""
+        for index in sorted(self._sessions, key=lambda index: (self._sessions[index].used, index))[
+            : MOST_SESSIONS // 10
+        ]:
+            self._drop(index)
+
+    def _empty_outcomes(self) -> None:
+        """Make a quarter of the memory free at once, because finding the sessions takes time."""
+        for session in sorted(self._sessions.values(), key=lambda session: session.used):
+            for sequence, (first, outcome) in session.outcomes.items():
+                session.outcomes[sequence] = first, NO_RESULT
+                self._outcome_bytes -= len(outcome)
+            if self._outcome_bytes <= MOST_OUTCOME_BYTES * 3 // 4:
+                return
+
+    def _drop(self, index: int) -> None:
+        session = self._sessions.pop(index, None)
+        if session is not None:
+            self._outcomes -= len(session.outcomes)
+            self._outcome_bytes -= _bytes_in(session)
+
+    # ------------------------------------------------------------------------------------------ snapshots
+
+    def capture(self) -> "list[CapturedSession]":
+        """The table as it is now, for a snapshot.  ``encode_sessions`` turns it into bytes, which takes longer."""
+        return [
+            (index, each.term, each.lifetime, each.used, each.acknowledged_through, each.outcomes.copy())
+            for index, each in self._sessions.items()
+        ]
+
+    def add_captured(self, captured: "CapturedSession") -> None:
+        """Add a session from a snapshot."""
+        index, term, lifetime, used, acknowledged_through, outcomes = captured
+        self._sessions[index] = session = _Session(term, lifetime, used, acknowledged_through, outcomes)
+        self._outcomes += len(outcomes)
+        self._outcome_bytes += _bytes_in(session)
+        self.next_expiry = min(self.next_expiry, _expiry(session))
+
+
+CapturedSession = tuple[int, int, LogTime, LogTime, int, dict[int, _Kept]]
+"""Index, term, lifetime, last use, acknowledged_through, outcomes."""
+
+
+def encode_sessions(captured: list[CapturedSession]) -> Iterator[bytes]:
+    """The bytes of a captured table, in pieces.  Equal tables have equal bytes.
+
+    Each session is a piece, because msgpack lets no other thread run meanwhile (K1).
+    """
+    packer = msgpack.Packer()
+    yield packer.pack_array_header(len(captured))
+    yield from map(packer.pack, captured)
+
+
+def take_sessions(pieces: Iterator[bytes]) -> tuple[Sessions, Iterator[bytes]]:
+    """The table that ``encode_sessions`` encoded, from the first pieces of a state, and the rest of the state.
+
+    Raises ValueError.
+    """
+    sessions, unpacker = Sessions(), msgpack.Unpacker(use_list=False, strict_map_key=False, max_buffer_size=0)
+    left: int | None = None
+    size = 0
+    for piece in pieces:
+        unpacker.feed(piece)
+        size += len(piece)
+        try:
+            left = unpacker.read_array_header() if left is None else left
+            while left:
+                sessions.add_captured(cast("CapturedSession", unpacker.unpack()))
+                left -= 1
+        except msgpack.OutOfData:
+            continue
+        except Exception as error:
+            # msgpack raises many different exceptions for wrong bytes.
+            raise ValueError(f"the table of sessions cannot be read: {type(error).__name__}: {error}") from error
+        rest = piece[len(piece) + unpacker.tell() - size :]
+        return sessions, chain((rest,) if rest else (), pieces)
+    raise ValueError("the snapshot ends in the table of sessions")
+
+
+def _expiry(session: _Session) -> LogTime:
+    return LogTime(session.used + session.lifetime)
+
+
+def _bytes_in(session: _Session) -> int:
+    return sum([len(outcome) for _, outcome in session.outcomes.values()])

@@ -1,0 +1,4 @@
+"""Programs outside the cluster.  Nothing here imports the server.
+
+Reading order: ``client``, ``sync``.
+"""

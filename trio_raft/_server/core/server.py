@@ -1,0 +1,1042 @@
+"""One Raft server: its state, its journal, and the answer to each request of a peer.
+
+Everything here is synchronous.  Between two awaits a Trio program is atomic, so there is no lock.  A rule decides,
+``Server`` changes memory and queues on the journal what must survive a crash, and the tasks in the other modules wait,
+send and receive.
+
+House rules:
+
+* **Every change of term or role goes through** ``transition``.  In one step it changes the state, drops the
+  leadership with its waiting proposals, cancels the role's task, and wakes every task that waits for a change.  If the
+  proposals failed any later, a client could get another client's result: the next leader may already have put another
+  command at the same index.
+* An answer that promises something durable comes with a journal position.  The caller sends it once the journal has
+  reached that position.
+* Every method that changes state carries ``enable_ki_protection``.  Ctrl-C may arrive between any two bytecodes and
+  would leave a rule half done.
+
+Reading order: ``Server`` and ``transition``; the leader's side (``submit_nowait``, ``advance_commit``); the follower's
+side (``answer_…``); what both share.
+"""
+
+import math
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+import attrs
+import trio
+
+from trio_raft._calls.command_encoder import QUICK_BYTES
+from trio_raft._calls.session_table import Sessions
+from trio_raft._calls.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommand
+from trio_raft._config import Config
+from trio_raft._configuration import Configuration, encode_configuration
+from trio_raft._entry import Entry, EntryKind, LogIndex, LogPosition, Term, make_entry, seconds_of
+from trio_raft._environment import Environment
+from trio_raft._errors import (
+    ConfigurationChangeInProgress,
+    IncarnationRefused,
+    LeadershipLost,
+    NotLeader,
+    SessionExpired,
+    StorageFull,
+    error_text,
+)
+from trio_raft._event_hub import EventHub
+from trio_raft._events import (
+    BootstrapDone,
+    CannotReturn,
+    ConfigurationChanged,
+    DataLost,
+    DataRegained,
+    LeaderChanged,
+    LeaderGone,
+    LoopBlocked,
+    NoMajority,
+    OnlyLoopback,
+    Quarantined,
+    RoleChanged,
+)
+from trio_raft._messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    Heartbeat,
+    HeartbeatReply,
+    Incarnation,
+    LossNotice,
+    LossNoticeReply,
+    Rejection,
+    RequestVote,
+    RequestVoteReply,
+    ServerId,
+)
+from trio_raft._rules import append_entries, divergence, membership, request_vote
+from trio_raft._rules.bootstrap import Bootstrap
+from trio_raft._rules.progress import NEVER
+from trio_raft._rules.state import Role, State
+from trio_raft._server.core.addresses import AddressBook
+from trio_raft._server.core.change_lot import ChangeLot
+from trio_raft._server.core.command_check import CommandCheck
+from trio_raft._server.core.election_timer import LATE_HEARTBEATS, ElectionTimer
+from trio_raft._server.core.features import MemberFeatures
+from trio_raft._server.core.follower_progress import LONGEST_STALL, Follower, new_follower
+from trio_raft._server.core.journal import Journal
+from trio_raft._server.core.leader_link import LeaderLinks
+from trio_raft._server.core.leadership import Job, Jobs, Leadership, Transfer
+from trio_raft._server.core.log_time import RESOLUTION, LogClock
+from trio_raft._server.core.machine_thread import MachineThread
+from trio_raft._server.core.member_limits import MemberLimits
+from trio_raft._server.core.reply_queue import ReplyQueue
+from trio_raft._server.core.snapshot_state import ServerSnapshots
+from trio_raft._transport.handshake import Handshake
+from trio_raft.abc import SaveVote, StoredSnapshot, Transport
+
+_COMMAND = EntryKind.COMMAND  # Used once per command, and looking up a member of an enum is slow.
+
+LONGEST_EXCUSE = 3
+"""Heartbeat timeouts for which slow calls may explain that another server is silent.  In this time leader and followers
+can be blocked one after the other, each for one heartbeat timeout."""
+
+NO_PROCESS = (ServerId(""), "")
+"""No server, and the boot id of no process."""
+
+
+class Server:
+    """State, journal and wake-ups of one server."""
+
+    command_check: CommandCheck | None = None
+    """Present if the state machine defines ``check``."""
+    machine_thread: MachineThread | None = None
+    """Present if the state machine is too slow for the event loop."""
+
+    _rests_until = -math.inf
+    """A heartbeat interval after the last slow call."""
+    _check_was_slow = False
+    """Did the last command take long to decode for ``check``?  Then the next one may, too."""
+    only_loopback: OnlyLoopback | None = None
+    """Set if members on other machines cannot connect to this server."""
+
+    campaign_report = ""
+    """How the last campaign went, in words."""
+
+    closed = False
+    crash: BaseException | None = None
+    quarantined_for = ""
+    """Why this server serves nothing (``quarantine.py``); empty if it serves."""
+
+    clients = 0
+    """Programs outside the cluster that are connected to this server."""
+
+    def __init__(
+        self,
+        config: Config,
+        state: State,
+        bootstrap: Bootstrap,
+        *,
+        environment: Environment,
+        journal: Journal,
+        transport: Transport,
+        handshake: Handshake,
+        events: EventHub,
+        snapshots: ServerSnapshots,
+        directory: str = "the data directory",
+    ) -> None:
+        self.config = config
+        self.node_id: ServerId = config.node_id
+        self.state = state
+        self.environment = environment
+        self.journal = journal
+        self.transport = transport
+        self.handshake = self._completed(handshake)
+        self.events = events
+        self.snapshots = snapshots
+        self.directory = directory
+        """The data directory, for error messages."""
+        snapshots.log_readers = self._followers_read_after
+
+        self.bootstrap = bootstrap
+        """The members of the first configuration, and how far all of them agree on it."""
+        self.bootstrap_position = 0
+        """Journal position of the newest change of ``bootstrap``."""
+        self.bootstrap_lot = trio.lowlevel.ParkingLot()
+        """Where tasks wait for a change of ``bootstrap``."""
+        self.ready = bootstrap.done
+        """Is the first configuration settled and durable?  If not, this server may not vote or acknowledge (O1)."""
+        self.addresses = AddressBook({self.node_id: config.own_address}, config.members, state.configuration.addresses)
+        self.membership_lot = trio.lowlevel.ParkingLot()
+        """Where tasks wait until a configuration is appended or committed."""
+        self.committed_configuration = state.configuration_at(state.commit_index)
+        """The newest configuration that is known to be committed."""
+
+        journal.commit_index = self.start_index = state.commit_index
+        """The last entry that was known to be committed at the start.  No read shows an earlier state."""
+        self.vote_position = 0
+        """Journal position of the current (term, vote)."""
+        self.vote_process = ""
+        """Boot id of the process that got the current vote; empty if that is not known."""
+        self.heartbeats_from = NO_PROCESS
+        """The leader that sent the last heartbeat, and the boot id of its process, while its connection is open."""
+        self.acknowledged: dict[Incarnation, LogIndex] = {}
+        """For data directories of members, a committed entry that each had acknowledged to an earlier leader.  A voter
+        tells the candidate, so that the next leader notices, too, if a member has lost data since (R6)."""
+        self.logs_agree: dict[ServerId, bool] = {}
+        """For each follower that this leadership has reached: does its committed log agree with this one (O4)?"""
+        self.candidacy_term: Term | None = None
+        """The term for which a pre-vote found a majority.  Only then does ``campaign`` ask for votes in it."""
+        self.ordered_term: Term | None = None
+        """The term for which a leader ordered this server to campaign, without a pre-vote (``transfer.py``)."""
+        self.no_majority: NoMajority | None = None
+        """The last ``NoMajority`` event since this server became a candidate."""
+        self.election_timer = ElectionTimer(environment, config.timeouts, restarted=bootstrap.done)
+        self._patient_until = -math.inf
+        """Until then the silence of another server may come from a slow call (``excused_until``)."""
+        self.role_scope: trio.CancelScope | None = None
+        """Scope of the task of the current role."""
+        self.leadership: Leadership | None = None
+        """Present exactly while this server leads."""
+        self.jobs, self.ended_calls = Jobs(), EndedCalls()
+        self.links = LeaderLinks(self.ended_calls)
+        self.sessions, self.features = Sessions(), MemberFeatures(config.node_id)
+        self.member_limits = MemberLimits()
+        trusted_for = config.timeouts.heartbeat_timeout
+        self.log_clock = LogClock(config.node_id, environment.clock, self.features, trusted_for=trusted_for)
+        self._date = environment.clock.wall_time
+
+        self.apply_lot = trio.lowlevel.ParkingLot()
+        """Where the apply task waits while there is nothing to apply."""
+        self.apply_now: Callable[[], object] = self.apply_lot.unpark_all
+        """Apply what is committed.  Called at the end of a step that raised the commit index or the durable index."""
+        self.change_lot = ChangeLot()
+        """Where callers wait for a change that is visible from outside."""
+        self.reply_queues: list[ReplyQueue] = []
+        """One for each open replication connection of a leader to this server."""
+
+    def _completed(self, handshake: Handshake) -> Handshake:
+        return attrs.evolve(
+            handshake,
+            named_at=lambda: max(handshake.named_at(), self.bootstrap.recalled_at),
+            founders=lambda: self.bootstrap.members,
+            quarantined_for=lambda: self.quarantined_for,
+            with_committed=partial(divergence.with_committed, self.state),
+        )
+
+    # ------------------------------------------------------------------------------------ term and role
+
+    @trio.lowlevel.enable_ki_protection
+    def transition(self, term: Term, role: Role, reason: str) -> None:
+        """Enter ``term`` as ``role``.  Nothing else ever changes either."""
+        state = self.state
+        term_before, vote_before = state.current_term, state.voted_for
+        role_before, leader_before = state.role, state.leader
+        state.enter(term, role)
+        if (state.current_term, state.voted_for) != (term_before, vote_before):
+            self.vote_position = self.journal.save_vote(state.current_term, state.voted_for)
+        ended, self.leadership = self.leadership, None
+        if ended is not None:
+            self.learn_acknowledged(ended.acknowledged(committed=state.commit_index))
+            lost = LeadershipLost(ended.term, reason)
+            lost.__cause__ = self.crash
+            self.ended_calls.add(ended.tickets.values(), lost, ended.waiting)
+            self.jobs.end_all(reason)
+        self.links.retire(is_silent=self.election_timer.leader_is_silent())
+        # Pre-votes count for the candidacy that they began, not for a later one in the same term.
+        self.candidacy_term = None
+        if role is Role.LEADER:
+            self._begin_leadership(term)
+        elif role_before is not Role.FOLLOWER:
+            # The old deadline is from before it led; with it, this server would campaign at once.
+            self.election_timer.restart() if term == term_before else self.election_timer.newer_term_seen()
+        if self.role_scope is not None:
+            self.role_scope.cancel()
+        self.events.publish(RoleChanged(role.value, term, reason))
+        if state.leader != leader_before:
+            self.events.publish(LeaderChanged(state.leader, term))
+        if ended is not None:
+            ended.read_lot.unpark_all()
+        self.change_lot.unpark_all()
+        self.jobs.lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def job_ended(self, job: Job) -> None:
+        """All tasks of a job have ended."""
+        self.jobs.running.pop(job, None)
+        self.jobs.lot.unpark_all()
+        # A transfer waits for it, too.
+        self.change_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def learn_acknowledged(self, acknowledged: Mapping[Incarnation, LogIndex]) -> None:
+        """Members had acknowledged these committed entries to an earlier leader.  Forgets servers that have left."""
+        known, none = self.acknowledged, LogIndex(0)
+        self.acknowledged = {
+            incarnation: max(acknowledged.get(incarnation, none), known.get(incarnation, none))
+            for configuration in (self.committed_configuration, self.state.configuration)
+            for incarnation in configuration.incarnations.values()
+            if incarnation in acknowledged or incarnation in known
+        }
+
+    def step_down(self, reason: str) -> None:
+        """Stop leading or campaigning, within the same term.  A follower stays as it is."""
+        if self.state.role is not Role.FOLLOWER:
+            transfer = self.leadership.transfer if self.leadership is not None else None
+            self.transition(self.state.current_term, Role.FOLLOWER, reason)
+            if transfer is not None and transfer.leaving:
+                self.election_timer.let_others_go_first()
+
+    def _begin_leadership(self, term: Term) -> None:
+        self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes)
+        self.logs_agree = {}
+        self.knows_log_time(leadership)
+        if term not in (1, self.ordered_term) and not self.is_alone:
+            self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
+        self._follow_configuration(leadership)
+        self.election_timer.elected()
+        # In the same step, so that the no-op comes before every command and every read (paper section 8).
+        leadership.no_op_index = self.append_no_op(leadership)
+
+    @trio.lowlevel.enable_ki_protection
+    def knows_log_time(self, leadership: Leadership) -> bool:
+        """Bring ``leadership.time`` up to date.  False if that needs new dates of the voters, as after a pause (C2)."""
+        date = self._date()  # For each command: the cheapest clock that also notices a suspend.
+        if 0 <= date - leadership.time_read_at < RESOLUTION:
+            return True
+        time = self.log_clock.read(self.state.configuration)
+        if time is None:
+            return False
+        leadership.time, leadership.time_read_at = time, date
+        return True
+
+    @trio.lowlevel.enable_ki_protection
+    def advance_log_time(self, leadership: Leadership) -> None:
+        """If a session or a lease has expired, and no other entry tells the servers so, append one that does (C2).
+
+        The leader calls this once per heartbeat interval.
+        """
+        self.knows_log_time(leadership)
+        busy = self.state.last_applied < self.state.log.last_index or leadership.transfer is not None
+        if busy or self.journal.full is not None:
+            return
+        if seconds_of(self.sessions.time) < self.log_clock.next_expiry() <= seconds_of(leadership.time):
+            self.append_no_op(leadership)
+
+    def _follow_configuration(self, leadership: Leadership) -> None:
+        """The followers are the other members of the configuration in force."""
+        configuration, followers = self.state.configuration, leadership.followers
+        for member in [*followers, *configuration.members]:
+            follower, incarnation = followers.get(member), configuration.incarnations.get(member, Incarnation(""))
+            if follower is not None and (member not in configuration.members or follower.incarnation != incarnation):
+                self._stop_following(leadership, followers.pop(member))
+            if member in configuration.members and member not in followers and member != self.node_id:
+                followers[member] = self.begin_following(member, incarnation)
+        # A majority of other servers may decide now, and those have promised nothing (M2).
+        leadership.lease_until = math.inf if self.is_alone else NEVER
+
+    def begin_following(self, member: ServerId, incarnation: Incarnation) -> Follower:
+        """What a leader knows of another server when it begins to send to it.  It does not count it yet."""
+        return new_follower(
+            member,
+            incarnation,
+            self.config,
+            next_index=LogIndex(self.state.log.last_index + 1),
+            acknowledged=self.acknowledged.get(incarnation, LogIndex(0)),
+            now=self.environment.clock.now(),
+        )
+
+    def _stop_following(self, leadership: Leadership, follower: Follower) -> None:
+        follower.is_member = False
+        follower.scope.cancel()
+        leadership.reads.forget(follower.id)
+        self.snapshots.unpin(follower.id)
+
+    def _followers_read_after(self) -> list[LogIndex]:
+        """For each live follower, the last index that it needs no more: it reads the log after it (N7).
+
+        A follower lives if it was heard within two heartbeat timeouts.  So a short pause does not cost it a snapshot.
+        """
+        if self.leadership is None:
+            return []
+        now, timeouts, base_index = self.environment.clock.now(), self.config.timeouts, self.state.log.base_index
+        heard_since = now - 2 * timeouts.heartbeat_timeout
+        advanced_since = now - LONGEST_STALL * timeouts.replication_stall_timeout
+        found = [
+            follower.reads_log_after(base_index, heard_since=heard_since, advanced_since=advanced_since)
+            for follower in self.leadership.followers.values()
+        ]
+        return [index for index in found if index is not None]
+
+    def has_leader(self) -> bool:
+        """Does this server lead, or have a connection to the leader?"""
+        return self.leadership is not None or self.links.current is not None
+
+    def require_leadership(self) -> Leadership:
+        """The current leadership.  Raises NotLeader if this server does not lead."""
+        if self.leadership is None:
+            raise self.not_leader()
+        return self.leadership
+
+    # ------------------------------------------------------------------------------------ the leader's side
+
+    @trio.lowlevel.enable_ki_protection
+    def submit_nowait(self, data: bytes, is_current: Callable[["Server"], bool] | None = None) -> Ticket[Any]:
+        """Append an encoded command, or pass it on to the leader, and return its ticket.
+
+        Raises ``trio.WouldBlock`` at the byte bound (``limits.pending_bytes``), and while there is no connection to a
+        leader; NotLeader if this server does not forward; StorageFull, and the errors of ``check_open``.
+
+        A refusal by ``check`` cannot wait for heartbeats here.  It is raised if ``is_current`` vouches for the state;
+        otherwise the ticket gets it.
+        """
+        ticket = self.submit_if_possible(data)
+        if ticket is not None:
+            return ticket
+        if self.leadership is None:
+            self.check_open()
+            if not self.config.forwarding:
+                raise self.not_leader()
+            self.links.seek()
+        elif not self.links.are_returning and self.leadership.has_room_in_queue:
+            if self.command_check is not None and is_current is not None and is_current(self):
+                self.command_check.run(data, _COMMAND, self.state, self.sessions)
+            return self.leadership.queue_with_ticket(data)
+        raise trio.WouldBlock
+
+    @trio.lowlevel.enable_ki_protection
+    def submit_if_possible(self, data: bytes, kind: EntryKind = _COMMAND, in_turn: bool = False) -> Ticket[Any] | None:
+        """``submit_nowait``, but returns None if there is no leader, or if the command must wait.
+
+        For a command in a session, ``kind`` is SESSION_COMMAND, and the data comes from ``in_session``.
+        ``in_turn``: the command need not wait for those of this server that return from the last leader (T3).
+
+        Raises only StorageFull, SessionExpired if not all members know sessions, and whatever the machine's ``check``
+        raises.
+        """
+        leadership, link = self.leadership, self.links.current
+        if self.links.are_returning and not in_turn:
+            return None
+        if leadership is not None:
+            if self._has_no_room(leadership) or leadership.waiting:
+                return None
+        elif link is None:
+            return None
+        if self.journal.full is not None:
+            # A follower could not apply the command either.
+            raise StorageFull(self.journal.full.path, self.journal.full.needed)
+        if leadership is not None:
+            return self._submit(leadership, data, kind)
+        return link.submit_if_possible(data, kind) if link is not None else None
+
+    def _has_no_room(self, leadership: Leadership) -> bool:
+        """Must new commands wait?  If they are checked, also until everything is applied that was inherited."""
+        return (
+            leadership.pending_bytes >= leadership.most_pending_bytes
+            or (self.command_check is not None and self._checks_wait(leadership))
+            or not self.knows_log_time(leadership)
+        )
+
+    def _checks_wait(self, leadership: Leadership) -> bool:
+        if self.state.last_applied < leadership.no_op_index:
+            return True
+        if not self._check_was_slow or self.is_alone:
+            return False
+        # Slow calls must not add up (K1).  The reply to a later heartbeat admits the commands.
+        return self.state.last_applied < self.state.log.last_index or self.environment.clock.now() < self._rests_until
+
+    def _check(self, check: CommandCheck, data: bytes, kind: EntryKind) -> None:
+        stopwatch = self.environment.clock.stopwatch
+        began = stopwatch()
+        try:
+            check.run(data, kind, self.state, self.sessions)
+        finally:
+            seconds = stopwatch() - began
+            self._check_was_slow = len(data) > QUICK_BYTES and seconds > self.config.timeouts.loop_blocked_threshold
+            if self._check_was_slow:
+                self.note_blocked("check of a large command", seconds)
+
+    def _submit(
+        self, leadership: Leadership, data: bytes, kind: EntryKind, waited: WaitingCommand | None = None
+    ) -> Ticket[Any] | None:
+        """Check and append a command.  None if ``check`` refuses it in a state that may be stale."""
+        if kind is not _COMMAND and not leadership.time:
+            raise SessionExpired("a member knows no sessions, because its version of trio_raft is too old")
+        if len(data) > self.member_limits.safe_bytes:
+            self.member_limits.check(leadership.followers, data)
+        if self.command_check is not None:
+            try:
+                self._check(self.command_check, data, kind)
+            except Exception:
+                if self._may_refuse(leadership, waited):
+                    raise
+                if waited is not None:
+                    waited.was_refused = True
+                leadership.begin_round()
+                return None
+        if not self.features.codec.is_identity:
+            data = self.features.readable(leadership.followers, data, kind)
+        entry = self._append(leadership, kind, data)
+        leadership.pending_bytes += len(entry.record)
+        ticket: Ticket[Any] = Ticket(entry.index, entry.term)
+        leadership.tickets[entry.index] = ticket
+        return ticket
+
+    def _may_refuse(self, leadership: Leadership, waited: WaitingCommand | None) -> bool:
+        """Does the state include every write that completed before this command arrived (C4, dissertation 6.4)?"""
+        state = self.state
+        if state.last_applied < state.commit_index:
+            return False
+        return self.is_alone or (
+            waited is not None and leadership.reads.confirmed(state.configuration, self.node_id) >= waited.read_round
+        )
+
+    @trio.lowlevel.enable_ki_protection
+    def admit_waiting(self, leadership: Leadership) -> None:
+        """Append commands that wait for room, as many as there is room for, up to ``ADMITTED_AT_ONCE``.
+
+        Others follow when these are applied.  On a full disk they go on waiting: this server steps down.
+        """
+        for _ in range(min(len(leadership.waiting), ADMITTED_AT_ONCE)):
+            if self._has_no_room(leadership) or self.journal.full is not None:
+                return
+            command, ticket, refusal = next(iter(leadership.waiting)), None, None
+            if command.was_refused and not self._may_refuse(leadership, command):
+                return
+            try:
+                ticket = self._submit(leadership, command.data, command.kind, command)
+                if ticket is None:
+                    return
+            except Exception as error:
+                # Its caller has to know, and not the task that happens to make room.
+                refusal = error
+            del leadership.waiting[command]
+            command.admit(ticket, refusal)
+        if leadership.waiting and self.state.last_applied == self.state.log.last_index:
+            # All of them were refused, so no command will be applied.  The others follow when this entry is.
+            self.append_no_op(leadership)
+
+    @trio.lowlevel.enable_ki_protection
+    def begin_transfer(self, to: ServerId | None, *, within: float) -> Transfer:
+        """This leader lets another server lead, and accepts no commands meanwhile (``transfer.py``)."""
+        leadership, now = self.require_leadership(), self.environment.clock.now()
+        leadership.transfer = transfer = Transfer(to, ends=now + within, settled_by=now + within / 2)
+        leadership.most_pending_bytes = 0
+        leadership.transfer_lot.unpark_all()
+        return transfer
+
+    @trio.lowlevel.enable_ki_protection
+    def end_transfer(self, leadership: Leadership) -> None:
+        """No other server has taken over: accept commands again."""
+        leadership.transfer, leadership.most_pending_bytes = None, self.config.limits.pending_bytes
+        self.admit_waiting(leadership)
+        self.change_lot.unpark_all()
+        self.jobs.lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def hand_over(self, reason: str, *, within: float | None = None, urgent: bool = False) -> None:
+        """Give up the leadership: let the best voter take over, or step down if none has done so in time.
+
+        Returns at once.  ``within``: seconds; default ``election_timeout``.  ``urgent``: do not wait for the results of
+        the commands in the log, because this server cannot give them.
+        """
+        if self.leadership is None or self.is_alone:
+            self.step_down(reason)
+            return
+        within = self.config.timeouts.election_timeout if within is None else within
+        transfer = self.leadership.transfer or self.begin_transfer(None, within=within)
+        transfer.leaving = transfer.leaving or reason
+        if urgent:
+            transfer.settled_by = self.environment.clock.now()
+            self.change_lot.unpark_all()
+
+    def _append(self, leadership: Leadership, kind: EntryKind, data: bytes) -> Entry:
+        log = self.state.log
+        index = LogIndex(log.last_index + 1)
+        entry = make_entry(index=index, term=leadership.term, kind=kind, data=data, time=leadership.time)
+        log.append(entry)
+        self.journal.append(entry)
+        if leadership.idle_senders and self.journal.is_writing:
+            # Otherwise the journal is about to write, and sends them then.
+            leadership.wake_senders()
+        return entry
+
+    @trio.lowlevel.enable_ki_protection
+    def append_configuration(self, leadership: Leadership, configuration: Configuration) -> LogIndex:
+        """Append the cluster's next configuration, which is in force from now on (M2).  Returns its index.
+
+        Raises ConfigurationChangeInProgress (M1) and StorageFull, and changes nothing then.
+        """
+        state = self.state
+        membership.check_may_change(state, no_op_index=leadership.no_op_index)
+        if leadership.transfer is not None:
+            raise ConfigurationChangeInProgress("another server is taking over the leadership")
+        if self.journal.full is not None:
+            raise StorageFull(self.journal.full.path, self.journal.full.needed)
+        configuration = attrs.evolve(configuration, index=LogIndex(state.log.last_index + 1))
+        self._append(leadership, EntryKind.CONFIGURATION, encode_configuration(configuration))
+        state.append_configuration(configuration)
+        self._follow_configuration(leadership)
+        self._note_configuration()
+        # With fewer voters, earlier entries may have a majority now.
+        self.advance_commit()
+        return configuration.index
+
+    @trio.lowlevel.enable_ki_protection
+    def append_no_op(self, leadership: Leadership) -> LogIndex:
+        """Append an entry that changes nothing.  When it is committed, a majority still followed this leader."""
+        return self._append(leadership, EntryKind.NO_OP, b"").index
+
+    @trio.lowlevel.enable_ki_protection
+    def advance_commit(self) -> None:
+        """Compute the commit index again, after a match index or the durable index has risen (paper 5.3, 5.4.2)."""
+        state, leadership = self.state, self.leadership
+        if leadership is None:
+            return
+        matches = leadership.match_indexes()
+        matches[self.node_id] = self.journal.durable_index
+        index = append_entries.new_commit_index(state, matches)
+        if index > state.commit_index:
+            is_awaited = leadership.awaited_index > state.commit_index
+            state.raise_commit(index)
+            self._commit_or_disk_moved()
+            if is_awaited:
+                leadership.send_now()
+        if leadership.transfer is not None:
+            # It waits for a match index.
+            self.change_lot.unpark_all()
+
+    # ------------------------------------------------------------------------------------ the follower's side
+
+    @trio.lowlevel.enable_ki_protection
+    def answer_append(self, request: AppendEntries) -> tuple[AppendEntriesReply, int]:
+        """The reply to an AppendEntries, and the journal position that it must wait for."""
+        state = self.state
+        if not self.ready:
+            return AppendEntriesReply(
+                term=state.current_term, success=False, rejection=Rejection.NOT_READY
+            ), self.vote_position
+        if request.term < state.current_term:
+            return append_entries.reject_stale_term(state), self.vote_position
+        self.accept_leader(request.term, request.leader)
+        commit_before, configuration = state.commit_index, state.configuration
+        answer = append_entries.answer(state, request)
+        if answer.new_entries:
+            self.journal.supersede(answer.new_entries)
+            self.log_clock.note_entry(answer.new_entries[-1].time)
+        if state.configuration is not configuration:
+            self._note_configuration()
+        if state.commit_index != commit_before:
+            self._commit_or_disk_moved()
+        reply = answer.reply
+        if self.bootstrap.lost_until is not None and reply.success:
+            reply = self._readmit(reply)
+        # The reply promises that every entry up to match_index is durable, also those of earlier requests (S1).
+        if reply.match_index > self.journal.durable_index:
+            return reply, self.journal.position
+        return reply, self.vote_position
+
+    @trio.lowlevel.enable_ki_protection
+    def answer_loss_notice(self, notice: LossNotice) -> tuple[LossNoticeReply, int]:
+        """This server lost entries that it had acknowledged (``data_loss.py``).  Returns also the journal position."""
+        noted = self.ready and notice.term >= self.state.current_term
+        if noted:
+            self.accept_leader(notice.term, notice.leader)
+            if not self.lost_data:
+                self.events.publish(DataLost(notice.leader, self.directory))
+            self.bootstrap.lost_until = LogPosition(notice.until, notice.term)
+            self.save_bootstrap()
+        return LossNoticeReply(self.state.current_term, noted), max(self.vote_position, self.bootstrap_position)
+
+    def _readmit(self, reply: AppendEntriesReply) -> AppendEntriesReply:
+        """The reply of a server that lost data: an acknowledgement only if it has everything again (R6)."""
+        state, until = self.state, self.bootstrap.lost_until
+        if until is not None and (
+            # Only the leader that chose the entry can say that it, and not another one at its index, is committed.
+            state.current_term != until.term or min(state.commit_index, self.journal.durable_index) < until.index
+        ):
+            return attrs.evolve(reply, success=False, rejection=Rejection.NOT_READY)
+        self.bootstrap.lost_until = None
+        self.save_bootstrap()
+        # Votes and acknowledgements wait until this is durable.
+        self.vote_position = self.bootstrap_position
+        self.events.publish(DataRegained(state.commit_index))
+        return reply
+
+    @trio.lowlevel.enable_ki_protection
+    def install_snapshot(self, snapshot: StoredSnapshot) -> None:
+        """A snapshot from the leader is durable: replace the log that it covers (N8)."""
+        if self.snapshots.install(snapshot):
+            self.log_clock.note_entry(snapshot.meta.time)
+            self._note_configuration()
+            self._commit_or_disk_moved()
+            self.apply_lot.unpark_all()
+            self.change_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def note_restored(self, index: LogIndex) -> None:
+        """The state machine now holds the snapshot whose last entry is ``index``."""
+        self.state.restored(index)
+        for link in self.links.open:
+            link.note_restored(index)
+        self.note_applied(index)
+
+    @trio.lowlevel.enable_ki_protection
+    def answer_heartbeat(self, request: Heartbeat, process: str = "") -> HeartbeatReply:
+        """The reply to a heartbeat.  It never waits: it promises nothing that must survive a crash.
+
+        ``process`` is the boot id of the leader's process.
+        """
+        promise = 0.0
+        if self.ready and request.term >= self.state.current_term:
+            self.accept_leader(request.term, request.leader)
+            self.heartbeats_from = request.leader, process
+            self.log_clock.follow_leader(request.log_time)
+            self.features.follow_leader(request.leader, upgraded=request.upgraded)
+            self.save_commit_index()
+            promise = self.election_timer.promise(request.term, wanted=request.needs_lease)
+            if self.vote_position > self.journal.durable_position:
+                # After a restart in an earlier term, a late message of that term could end the promise (Q2).
+                promise = 0.0
+        ready = self.ready and not self.lost_data
+        clock = self.environment.clock.wall_time()
+        return HeartbeatReply(self.state.current_term, request.round, ready, promise, clock)
+
+    @trio.lowlevel.enable_ki_protection
+    def answer_vote(self, request: RequestVote, process: str = "") -> tuple[RequestVoteReply, int]:
+        """The reply to a RequestVote, and the journal position that it must wait for; 0 for a pre-vote.
+
+        ``process`` is the boot id of the candidate's process.
+        """
+        state = self.state
+        decision = request_vote.decide(
+            state, request, sticky=self.is_sticky(), ready=self.ready, lost_data=self.lost_data
+        )
+        if decision.adopt_term is not None:
+            state.check_later_term(decision.adopt_term, request.candidate)
+            doing = "takes over, as the leader asked" if request.transfer else "campaigns in a later term"
+            self.transition(decision.adopt_term, Role.FOLLOWER, f"{request.candidate} {doing}")
+            if request.transfer:
+                self.election_timer.leader_resigned()
+        if decision.granted and not request.pre_vote:
+            if state.voted_for is not None and self.vote_process not in ("", process):
+                # Two processes with one identity must not both win this term (S12).
+                reason = f"it voted for another process of {request.candidate} in term {state.current_term}"
+                decision = request_vote.VoteDecision(False, None, reason)
+            else:
+                self._record_vote(request.candidate, process)
+        log_time, age = self.log_clock.last_known()
+        reply = attrs.evolve(
+            request_vote.reply(state, request, decision),
+            acknowledged=dict(self.acknowledged),
+            clock=self.environment.clock.wall_time(),
+            log_time=log_time,
+            log_time_age=age,
+        )
+        return reply, 0 if request.pre_vote else self.vote_position
+
+    def _record_vote(self, candidate: ServerId, process: str) -> None:
+        self.vote_process = process
+        if self.state.voted_for is None:
+            self.state.record_vote(candidate)
+            self.vote_position = self.journal.save_vote(self.state.current_term, candidate)
+        # Give the candidate time to win (paper 5.2).
+        self.election_timer.vote_granted()
+
+    @trio.lowlevel.enable_ki_protection
+    def accept_leader(self, term: Term, leader: ServerId) -> None:
+        """The sender leads ``term``, and that is the current term or a later one.
+
+        Raises Contradiction, and changes nothing, if another server leads it, or if no election can have led to it.
+        """
+        state = self.state
+        if term > state.current_term:
+            state.check_later_term(term, leader)
+            self.transition(term, Role.FOLLOWER, f"{leader} leads")
+        elif state.leader != leader:
+            state.check_leader(leader)
+            if state.role is Role.CANDIDATE:
+                self.transition(term, Role.FOLLOWER, f"{leader} leads")
+        self.election_timer.leader_heard()
+        if state.leader != leader:
+            state.follow(leader)
+            self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
+            self.events.publish(LeaderChanged(leader, term))
+            self.change_lot.unpark_all()
+
+    def follows(self, leader: ServerId, term: Term) -> bool:
+        """Does this server follow that leader in that term?"""
+        state = self.state
+        return (state.role, state.leader, state.current_term) == (Role.FOLLOWER, leader, term)
+
+    @trio.lowlevel.enable_ki_protection
+    def note_leader_gone(self, leader: ServerId, reason: str, *, took: float) -> None:
+        """The failure detector proved, in ``took`` seconds, that the leader of this server no longer leads."""
+        self.election_timer.leader_lost(f"{leader} is gone: {reason}", took=took)
+        self.events.publish(LeaderGone(leader, self.state.current_term, reason))
+        if self.role_scope is not None:
+            # ``follow`` sleeps until the old deadline.  The role loop starts it again.
+            self.role_scope.cancel()
+
+    def is_sticky(self) -> bool:
+        """Leader stickiness: a server that leads, or has just heard a leader, votes for no other (E9)."""
+        return self.leadership is not None or self.election_timer.leader_is_fresh()
+
+    def runs_elsewhere(self, peer: ServerId, process: str) -> bool:
+        """Does this server exchange heartbeats with another process of this peer than this one (S12)?"""
+        if self.leadership is not None:
+            follower = self.leadership.followers.get(peer)
+            if follower is None or follower.progress.last_contact <= follower.failed_at:
+                # The process that answered the last heartbeat may have ended since.
+                return False
+            return follower.process not in ("", process)
+        leader, other = self.heartbeats_from
+        return peer == leader == self.state.leader and self.is_sticky() and other not in ("", process)
+
+    @trio.lowlevel.enable_ki_protection
+    def note_heartbeats_ended(self, leader: ServerId, process: str) -> None:
+        """The connection for heartbeats from this process has ended, so another process may take its place."""
+        if self.heartbeats_from == (leader, process):
+            self.heartbeats_from = NO_PROCESS
+
+    # ------------------------------------------------------------------------------------ what both share
+
+    @property
+    def lost_data(self) -> bool:
+        """Did this server lose entries that it had acknowledged?  Then it neither votes nor acknowledges (R6)."""
+        return self.bootstrap.lost_until is not None
+
+    @trio.lowlevel.enable_ki_protection
+    def save_bootstrap(self) -> None:
+        """Queue a change of ``bootstrap`` for the disk."""
+        bootstrap = self.bootstrap
+        self.bootstrap_position = self.journal.save_bootstrap(
+            bootstrap.incarnations, done=bootstrap.done, lost_until=bootstrap.lost_until, removed=bootstrap.removed
+        )
+
+    @trio.lowlevel.enable_ki_protection
+    def become_ready(self) -> None:
+        """The first configuration is settled and durable: from now on this server votes and acknowledges."""
+        self.ready = not self.quarantined_for
+        if not self.state.configuration.index:
+            self.state.configuration = self.committed_configuration = self.bootstrap.configuration
+        self.events.publish(BootstrapDone(tuple(sorted(self.bootstrap.members))))
+        self.change_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def adopt_term(self, term: Term, source: ServerId) -> None:
+        """A reply carried a later term: enter that term as a follower (paper 5.1).
+
+        Raises Contradiction, and changes nothing, if no election can have led to it.
+        """
+        if term > self.state.current_term:
+            self.state.check_later_term(term, source)
+            self.transition(term, Role.FOLLOWER, f"{source} is in a later term")
+
+    def may_campaign(self) -> bool:
+        """Is this server a voter of its own configuration, and does its disk accept writes (E7, E10)?"""
+        return (
+            self.ready
+            and not self.lost_data
+            and not self.closed
+            and self.state.may_campaign
+            and self.journal.full is None
+            and not self.journal.overdue(self.environment.clock.now())
+        )
+
+    @property
+    def is_alone(self) -> bool:
+        """Is this server a majority by itself?  Then it need not wait for any other."""
+        return self.state.configuration.is_quorum([self.node_id])
+
+    @property
+    def is_behind(self) -> bool:
+        """Must the state machine still be restored, or apply entries that are known to be committed (E13)?"""
+        return self.snapshots.restore_due or self.state.last_applied < self.applicable_index
+
+    @trio.lowlevel.enable_ki_protection
+    def note_blocked(self, call: str, seconds: float) -> None:
+        """This call of the state machine has just blocked the event loop for so many seconds.
+
+        The other servers make the same call next.  It may take them twice as long, and meanwhile they answer nothing.
+        """
+        timeouts = self.config.timeouts
+        lasts = 2 * min(seconds, timeouts.heartbeat_timeout) + LATE_HEARTBEATS * timeouts.heartbeat_interval
+        self._patient_until = max(self._patient_until, self.environment.clock.now() + lasts)
+        self._rests_until = self.environment.clock.now() + timeouts.heartbeat_interval
+        self.events.publish(LoopBlocked(call, seconds))
+
+    def excused_until(self, silent_since: float) -> float:
+        """Until then slow calls may explain why another server has been silent since that moment (K1).
+
+        Bounded: if one slow call follows the other, a server that is gone must be noticed, too.
+        """
+        return min(self._patient_until, silent_since + LONGEST_EXCUSE * self.config.timeouts.heartbeat_timeout)
+
+    @property
+    def applicable_index(self) -> LogIndex:
+        """The last entry that the state machine may apply: committed, and durable on this server (S11)."""
+        committed, durable = self.state.commit_index, self.journal.durable_index
+        return committed if committed < durable else durable  # A dozen times for each write, and ``min`` is slow.
+
+    @trio.lowlevel.enable_ki_protection
+    def save_commit_index(self, *, at_once: bool = False) -> None:
+        """If the commit index has grown, queue it for the disk: a restart without a majority can then show it.
+
+        Called with each heartbeat and at the end.  It joins the next entries.  If none have come by the next heartbeat,
+        it is written by itself.  Raft does not need it, so it may be lost.
+        """
+        state, journal, index = self.state, self.journal, self.applicable_index
+        if journal.full is not None:
+            return
+        write_now = at_once or journal.vote_to_repeat is not None
+        if index > journal.commit_index:
+            journal.commit_index = index
+            journal.vote_to_repeat = SaveVote(state.current_term, state.voted_for, index)
+        if write_now and journal.vote_to_repeat is not None:
+            journal.save_vote(state.current_term, state.voted_for)
+
+    def note_durable(self) -> None:
+        """The journal finished a write."""
+        if self.leadership is not None:
+            self.advance_commit()
+        # Memory need not keep durable entries, applied or not.  They are read back where they are needed.
+        self.state.log.release(self.journal.durable_index)
+        self._commit_or_disk_moved()
+
+    @trio.lowlevel.enable_ki_protection
+    def write_starts(self) -> None:
+        """The journal starts a write: send the same entries to the followers meanwhile (dissertation 10.2.1)."""
+        if self.leadership is not None:
+            self.leadership.send_now()
+
+    @trio.lowlevel.enable_ki_protection
+    def write_ended(self) -> None:
+        """The journal's step ends: do at once what waited for this write."""
+        for queue in self.reply_queues:
+            queue.send_ready()
+        self.apply_now()
+
+    def _note_configuration(self) -> None:
+        """The configuration in force has changed."""
+        self.addresses.learn_all(self.state.configuration.addresses)
+        self.membership_lot.unpark_all()
+
+    def _note_committed_configuration(self, after: Configuration) -> None:
+        before, self.committed_configuration = self.committed_configuration, after
+        self.events.publish(ConfigurationChanged(after.index, after.voters, after.learners, after.old_voters))
+        if not self._outgrown_by(before):
+            self.warn_if_outgrown(self.events.publish)
+        is_news = after.index > self.bootstrap.recalled_at
+        if is_news and before.names(self.node_id, self.state.incarnation) and not self.state.is_member:
+            self.note_removed()
+        self.membership_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def warn_if_outgrown(self, publish: Callable[[CannotReturn], None]) -> None:
+        """Warn if the servers in the settings could begin a second cluster while this one goes on (O3)."""
+        if others := self._outgrown_by(self.committed_configuration):
+            publish(CannotReturn(others))
+
+    def _outgrown_by(self, configuration: Configuration) -> tuple[ServerId, ...]:
+        named = {self.node_id, *self.config.members}
+        others = tuple(member for member in configuration.members if member not in named)
+        can_ask = any(address != self.config.own_address for address in self.config.join)
+        return others if not can_ask and (len(named) == 1 or configuration.is_quorum(others)) else ()
+
+    @trio.lowlevel.enable_ki_protection
+    def quarantine(self, problem: str) -> None:
+        """This server's data contradicts the cluster's: serve nothing from now on (``quarantine.py``)."""
+        if self.quarantined_for:
+            return
+        self.quarantined_for, self.ready = problem, False
+        self.events.publish_finding(Quarantined(self.node_id, problem))
+        self.transition(self.state.current_term, Role.FOLLOWER, "it is quarantined")
+        if self.state.leader is not None:
+            self.state.leader = None
+            self.events.publish(LeaderChanged(None, self.state.current_term))
+        self.change_lot.wake_all()
+        self.membership_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def note_removed(self) -> None:
+        """The cluster has removed this server."""
+        if not self.bootstrap.removed:
+            self.bootstrap.removed = True
+            self.save_bootstrap()
+            self.membership_lot.unpark_all()
+
+    @property
+    def was_member(self) -> bool:
+        """Has the cluster certainly had this server as a member?
+
+        The last configuration in the log proves nothing: it may be the only one that is not committed (M1).
+        """
+        committed = [self.committed_configuration, *self.state.earlier_configurations]
+        is_named = any(each.names(self.node_id, self.state.incarnation) for each in committed)
+        return self.ready and (is_named or self.bootstrap.recalled_at > 0)
+
+    @property
+    def configuration_with_addresses(self) -> Configuration:
+        """The configuration in force, with an address for each member for which this server knows one."""
+        configuration = self.state.configuration
+        known = {member: self.addresses.of(member) for member in configuration.members}
+        addresses = {member: address for member, address in known.items() if address}
+        return attrs.evolve(configuration, addresses={**addresses, **configuration.addresses})
+
+    def _commit_or_disk_moved(self) -> None:
+        """The commit index or the durable index has risen."""
+        state = self.state
+        if state.configuration is not self.committed_configuration:
+            committed = state.configuration_at(state.commit_index)
+            if committed is not self.committed_configuration:
+                self._note_committed_configuration(committed)
+        self.change_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def note_applied(self, index: LogIndex) -> None:
+        """The state machine has applied every entry up to ``index``."""
+        self.state.last_applied = index
+        leadership = self.leadership
+        if leadership is not None:
+            if leadership.read_lot:
+                leadership.read_lot.unpark_all()
+            if leadership.waiting:
+                self.admit_waiting(leadership)
+        elif (link := self.links.current) is not None and link.waiting:
+            link.admit_waiting()
+        self.change_lot.unpark_all()
+
+    def not_leader(self) -> NotLeader:
+        """The error for a call that only the leader can serve.  It names the leader, if one is known."""
+        leader = self.state.leader
+        address = self.addresses.of(leader) if leader else None
+        returned = f"{self.node_id} began anew, because {self.directory} was empty"
+        return NotLeader(self.node_id, leader, address, returned if self.bootstrap.has_returned else "")
+
+    def check_open(self) -> None:
+        """Raise if this node can serve no call any more.
+
+        Raises ``trio.ClosedResourceError`` once the node is closed, from the crash if there was one, and
+        IncarnationRefused if the cluster knows this id by another data directory, or if this server is quarantined.
+        """
+        if self.closed:
+            raise trio.ClosedResourceError(f"{self.node_id} is closed") from self.crash
+        if self.quarantined_for:
+            own, problem = self.state.incarnation, str(Quarantined(self.node_id, self.quarantined_for))
+            raise IncarnationRefused(self.node_id, known=own, found=own, directory=self.directory, problem=problem)
+        known = self.bootstrap.replaced_for
+        if known is not None and self.bootstrap.is_refused:
+            found, problem = self.bootstrap.own_incarnation, self.bootstrap.admission_problem
+            raise IncarnationRefused(self.node_id, known=known, found=found, directory=self.directory, problem=problem)
+
+    @trio.lowlevel.enable_ki_protection
+    def close(self, crash: BaseException | None) -> None:
+        """Refuse every call from now on, and end every wait."""
+        if self.closed:
+            return
+        self.closed = True
+        self.crash = crash
+        self.step_down("the node is closing" if crash is None else f"the node failed: {error_text(crash)}")
+        self.links.close(self.node_id, crash)
+        self.change_lot.wake_all()
+        if self.machine_thread is not None:
+            self.machine_thread.close()
+        self.jobs.lot.unpark_all()

@@ -1,0 +1,259 @@
+"""The snapshots of one server, and log compaction (paper section 7).
+
+``ServerSnapshots`` knows the newest snapshot, the transfers in progress, and how far the log may be compacted.
+
+The log is compacted only after the snapshot is complete and durable (S7): first in memory, then on disk, through the
+journal.  So no entry is lost that only an unfinished snapshot holds.
+
+Three things keep entries that the newest snapshot covers:
+
+* ``trailing_entries``: a server that was away for a short time still gets the log, not a snapshot.
+* *Pins* (N7): while a snapshot is being sent to a follower, the entries after that snapshot stay.  Otherwise the log
+  could be compacted again before the transfer ends, and the follower would need another snapshot, for ever.
+* *Readers* (N7): a live follower still reads the entries after its match index.  Without them, a pause of a second
+  could cost it a whole snapshot.
+
+``pinned_entries`` bounds what pins and readers keep.
+
+House rules:
+
+* Every change is synchronous.  ``newest`` and ``restore_index`` never go back.
+* Entries that the state machine must still apply are never removed, even if the newest snapshot covers them.
+* Many entries are removed in steps, one per turn of the event loop (K1).  The task that takes snapshots does that.
+"""
+
+from collections.abc import Callable, Iterable
+
+import attrs
+import trio
+
+from trio_raft._config import Snapshots
+from trio_raft._entry import LogIndex
+from trio_raft._environment import Worker
+from trio_raft._errors import RaftError, RaftInternalError
+from trio_raft._event_hub import EventHub
+from trio_raft._events import LogShortened, SnapshotFailed, SnapshotInstalled, SnapshotTaken
+from trio_raft._messages import ServerId
+from trio_raft._rules import install_snapshot
+from trio_raft._rules.state import State
+from trio_raft._rules.tail import FREED_AT_ONCE
+from trio_raft._server.core.journal import Journal
+from trio_raft._server.core.snapshot_io import SnapshotIO, failure_reason
+from trio_raft.abc import StoredSnapshot
+
+PROGRESS_INTERVAL = 1.0
+"""Seconds between two progress events about one transfer."""
+
+
+@attrs.define(eq=False)
+class SnapshotTransfer:
+    """Progress of a snapshot that is being sent or received, for statistics and events."""
+
+    index: LogIndex
+    total: int
+    """Bytes."""
+    done: int
+    """Bytes that the receiver has."""
+    began: float
+    """Seconds on this server's clock."""
+    _done_at_begin: int = attrs.field(init=False)
+    _reported: float = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._done_at_begin = self.done
+        self._reported = self.began
+
+    def bytes_per_second(self, now: float) -> float:
+        """Average since the transfer began."""
+        return (self.done - self._done_at_begin) / (now - self.began) if now > self.began else 0.0
+
+    def seconds_left(self, now: float) -> float | None:
+        """An estimate.  None before any data has arrived."""
+        rate = self.bytes_per_second(now)
+        return (self.total - self.done) / rate if rate else None
+
+    def report_due(self, now: float) -> bool:
+        """Is it time for a progress event?  If so, the next one is due after ``PROGRESS_INTERVAL``."""
+        due = now >= self._reported + PROGRESS_INTERVAL
+        if due:
+            self._reported = now
+        return due
+
+
+class ServerSnapshots:
+    """The snapshots of one server."""
+
+    def __init__(
+        self,
+        io: SnapshotIO,
+        settings: Snapshots,
+        state: State,
+        *,
+        newest: StoredSnapshot | None,
+        restore_index: LogIndex,
+        supported: bool,
+        journal: Journal,
+        events: EventHub,
+    ) -> None:
+        self.io = io
+        self.settings = settings
+        self.supported = supported
+        """Does the state machine define ``snapshot`` and ``restore``?"""
+        self.newest = newest
+        """The newest durable snapshot that is recorded here."""
+        self.restore_index = restore_index
+        """While the state machine has applied less than this, it must be restored from ``newest`` first."""
+        self.is_installing = False
+        """Is a received snapshot being installed?  The store may hold it already, but ``newest`` is still older."""
+        self.marker_position = journal.position
+        """Journal position of the marker that the last install queued, or the start after a crash during an install."""
+        self.taken = 0
+        """Snapshots taken since the start."""
+        self.installed = 0
+        """Snapshots from a leader that were installed since the start."""
+        self.pins: dict[ServerId, LogIndex] = {}
+        """For each follower that is being sent a snapshot, its index.  The entries after it are kept."""
+        self.log_readers: Callable[[], Iterable[LogIndex]] = tuple
+        """Returns, for each live follower, the last index that it needs no more.  The server sets this."""
+        self.sending: dict[ServerId, SnapshotTransfer] = {}
+        """By follower."""
+        self.receiving: SnapshotTransfer | None = None
+        self.entries_since_newest = 0
+        """Entries applied since the newest snapshot was taken or installed."""
+        self.bytes_since_newest = 0
+        """Bytes of these entries."""
+        self._wanted = LogIndex(0)
+        """A follower needs a snapshot that covers this entry."""
+        self.compaction_pending = False
+        """Must ``compact`` be called again, to remove more entries?"""
+        self.snapshot_lot = trio.lowlevel.ParkingLot()
+        """Where the task that takes snapshots waits while there is nothing to do."""
+        self._state = state
+        self._journal = journal
+        self._events = events
+
+    @property
+    def restore_due(self) -> bool:
+        """Must the state machine be restored from a snapshot before it can apply entries?"""
+        return self._state.last_applied < self.restore_index
+
+    @property
+    def due(self) -> bool:
+        """Have enough entries or bytes been applied to take the next snapshot?"""
+        settings = self.settings
+        if 0 < self._wanted <= self._state.last_applied and not self.covers(self._wanted):
+            return True
+        return (0 < settings.threshold_entries <= self.entries_since_newest) or (
+            0 < settings.threshold_bytes <= self.bytes_since_newest
+        )
+
+    def covers(self, index: LogIndex) -> bool:
+        """Does the newest snapshot cover this entry?"""
+        return self.newest is not None and self.newest.position.index >= index
+
+    @trio.lowlevel.enable_ki_protection
+    def want(self, index: LogIndex) -> None:
+        """Take a snapshot once this entry is applied, unless one covers it."""
+        if self.supported:
+            self._wanted = index
+            self.snapshot_lot.unpark_all()
+
+    def note_applied(self, entries: int, size: int) -> None:
+        """The state machine applied so many entries, of ``size`` bytes together."""
+        self.entries_since_newest += entries
+        self.bytes_since_newest += size
+        if self.snapshot_lot and self.due:
+            self.snapshot_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def note_taken(self, snapshot: StoredSnapshot, seconds: float) -> None:
+        """A snapshot of this server's own state is durable."""
+        self.taken += 1
+        self._events.publish(SnapshotTaken(snapshot.position.index, snapshot.position.term, snapshot.size, seconds))
+        self._update_newest(snapshot)
+
+    @trio.lowlevel.enable_ki_protection
+    def install(self, snapshot: StoredSnapshot) -> bool:
+        """A snapshot from the leader is durable: replace the log that it covers, in one step (N8).
+
+        Returns True if the state machine must be restored from it.  If this server has committed these entries
+        meanwhile, the log and the state stay (N2), and the snapshot is kept like one of its own.
+
+        The term may have changed by now.  That is safe: a snapshot covers only committed entries, and those never
+        change.  Raises AssertionError if this server must install the snapshot but is not a follower, and if the
+        snapshot contradicts committed entries.
+        """
+        point = snapshot.position
+        installed = install_snapshot.install(
+            self._state,
+            last_included_index=point.index,
+            last_included_term=point.term,
+            configuration=snapshot.meta.configuration,
+        )
+        self.is_installing = False
+        if installed is None:
+            self._update_newest(snapshot)
+            return False
+        self.marker_position = self._journal.save_snapshot(point, keep=installed.kept)
+        self.installed += 1
+        self.newest = snapshot
+        self.entries_since_newest = self.bytes_since_newest = 0
+        self.restore_index = point.index
+        self._events.publish(SnapshotInstalled(point.index, point.term, snapshot.size, kept_log=installed.kept))
+        return True
+
+    def _update_newest(self, snapshot: StoredSnapshot) -> None:
+        """Record it as the newest, unless there is a newer one.  One of the same index has replaced the older file."""
+        newest = self.newest
+        if newest is None or newest.position.index <= snapshot.position.index:
+            self.newest = snapshot
+            self.compact()
+
+    @trio.lowlevel.enable_ki_protection
+    def compact(self) -> None:
+        """Remove entries that the newest snapshot covers, but not more than one step may (``compaction_pending``)."""
+        log, target, was_pending = self._state.log, self._compaction_target(), self.compaction_pending
+        if target is not None:
+            log.compact(LogIndex(min(target, log.base_index + FREED_AT_ONCE)))
+        self.compaction_pending = target is not None and log.base_index < target
+        if self.compaction_pending:
+            self.snapshot_lot.unpark_all()
+        elif was_pending or target is not None:
+            self._journal.compact(log.base_index)
+            self._events.publish(LogShortened(log.first_index))
+
+    def _compaction_target(self) -> LogIndex | None:
+        if self.newest is None:
+            return None
+        log, settings = self._state.log, self.settings
+        lowest = LogIndex(max(log.last_index - settings.pinned_entries, 0))
+        # A received snapshot that was not needed (N2) may cover entries that are committed but not applied yet.
+        reached = max(self._state.last_applied, self.restore_index)
+        return install_snapshot.compaction_index(
+            min(self.newest.position.index, reached),
+            trailing=settings.trailing_entries,
+            pins=[max(pin, lowest) for pin in (*self.pins.values(), *self.log_readers())],
+            base_index=log.base_index,
+        )
+
+    async def retain(self) -> None:
+        """Remove old snapshots from the store.  If that fails, publish an event: extra files do no harm."""
+        # During an install, the received snapshot is the newest in the store, but ``newest`` is still needed.
+        keep = self.settings.keep + self.is_installing
+        try:
+            await self.io.run(Worker.SNAPSHOT, self.io.store.retain, keep)
+        except RaftInternalError:
+            raise
+        except RaftError as error:
+            self._events.publish(SnapshotFailed(failure_reason(error)))
+
+    @trio.lowlevel.enable_ki_protection
+    def pin(self, follower: ServerId, index: LogIndex) -> None:
+        """Keep the entries after ``index`` for this follower."""
+        self.pins[follower] = index
+
+    @trio.lowlevel.enable_ki_protection
+    def unpin(self, follower: ServerId) -> None:
+        """The follower no longer needs them.  Calling this twice does no harm."""
+        if self.pins.pop(follower, None) is not None:
+            self.compact()

@@ -1,0 +1,211 @@
+"""``Node.statistics()``: the state of one server at one moment, as frozen objects."""
+
+from collections.abc import Mapping
+
+import attrs
+
+from trio_raft._entry import LogIndex, Term
+from trio_raft._messages import ServerId
+from trio_raft._rules.state import Role
+from trio_raft._server.core.follower_progress import Follower
+from trio_raft._server.core.journal import JournalStatistics
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.snapshot_state import ServerSnapshots, SnapshotTransfer
+
+
+@attrs.frozen
+class TransferStatistics:
+    """Progress of a snapshot that is being sent or received."""
+
+    index: LogIndex
+    done: int
+    """Bytes that the receiver has."""
+    total: int
+    """Bytes."""
+    bytes_per_second: float
+    seconds_left: float | None
+    """An estimate.  None before any data has arrived."""
+
+
+@attrs.frozen
+class PeerStatistics:
+    """One follower, as the leader sees it.  Durations are in seconds."""
+
+    mode: str
+    """``probe``, ``pipeline`` or ``snapshot``."""
+    match_index: LogIndex
+    next_index: LogIndex
+    in_flight: int
+    """AppendEntries requests that are sent and not answered yet."""
+    in_flight_bytes: int
+    last_contact_age: float
+    """Time since the newest heartbeat was sent that the follower has answered."""
+    round_trip: float | None
+    """Moving average over heartbeats."""
+    append_round_trip: float | None
+    """Moving average over AppendEntries.  Includes the follower's write to disk."""
+    entries_sent: int
+    bytes_sent: int
+    failures: int
+    """Failed attempts to replicate to it since this server became leader."""
+    snapshot: TransferStatistics | None
+    """The snapshot that is being sent to it, or None."""
+    lost_data: bool
+    """True if it no longer has entries that it had acknowledged.  Then it does not count for a majority."""
+
+
+@attrs.frozen
+class SnapshotStatistics:
+    """The snapshots of this server."""
+
+    index: LogIndex
+    """Last log index that the newest durable snapshot covers.  0 if there is none."""
+    size: int
+    """Its size in bytes."""
+    taken: int
+    """Snapshots taken since the node started."""
+    installed: int
+    """Snapshots received from a leader and installed since the node started."""
+    receiving: TransferStatistics | None
+    """The snapshot that is being received, or None."""
+    restoring: bool
+    """Is the state machine being restored from a snapshot?"""
+
+
+@attrs.frozen
+class Statistics:
+    """The state of one server at one moment."""
+
+    node_id: ServerId
+    role: str
+    """``follower``, ``candidate`` or ``leader``."""
+    term: Term
+    leader: ServerId | None
+    """None if this server knows no leader."""
+    commit_index: LogIndex
+    last_applied: LogIndex
+    first_index: LogIndex
+    """First index of the log.  Earlier entries are only in the snapshot."""
+    last_index: LogIndex
+    """Last index of the log."""
+    durable_index: LogIndex
+    """Last index that is on this server's disk."""
+    configuration_index: LogIndex
+    """Index of the log entry that says who the members are, committed or not; 0 for the first members."""
+    pending_proposals: int
+    """Commands that this leader has appended and not applied yet."""
+    pending_bytes: int
+    """Size of these commands in the log."""
+    clients: int
+    """Programs outside the cluster that are connected to this server (``Config.max_clients``)."""
+    leader_contact_age: float | None
+    """Seconds since this server heard a leader.  None if it has heard none since it started or last led."""
+    why_no_leader: str
+    """Why there is no leader, in words for people.  Empty if one is known."""
+    bootstrap_missing: tuple[ServerId, ...]
+    """First start: members that have not confirmed the first configuration yet.  Empty once all have."""
+    journal: JournalStatistics
+    """Writes to disk."""
+    snapshots: SnapshotStatistics
+    peers: Mapping[ServerId, PeerStatistics]
+    """By follower.  Empty unless this server leads."""
+
+
+def take_statistics(server: Server) -> Statistics:
+    """The statistics of a server at this moment."""
+    state, leadership, now = server.state, server.leadership, server.environment.clock.now()
+    silence = now - server.election_timer.last_contact
+    return Statistics(
+        node_id=server.node_id,
+        role=state.role.value,
+        term=state.current_term,
+        leader=state.leader,
+        commit_index=state.commit_index,
+        last_applied=state.last_applied,
+        first_index=state.log.first_index,
+        last_index=state.log.last_index,
+        durable_index=server.journal.durable_index,
+        configuration_index=state.configuration.index,
+        pending_proposals=len(leadership.tickets) if leadership else 0,
+        pending_bytes=leadership.pending_bytes if leadership else 0,
+        clients=server.clients,
+        leader_contact_age=None if silence == float("inf") else silence,
+        why_no_leader=why_no_leader(server),
+        bootstrap_missing=server.bootstrap.missing,
+        journal=attrs.evolve(server.journal.statistics),
+        snapshots=_snapshot_statistics(server.snapshots, now),
+        peers={
+            follower.id: _peer_statistics(server, follower, now)
+            for follower in (leadership.followers.values() if leadership else ())
+        },
+    )
+
+
+def _snapshot_statistics(snapshots: ServerSnapshots, now: float) -> SnapshotStatistics:
+    newest = snapshots.newest
+    return SnapshotStatistics(
+        index=newest.position.index if newest else LogIndex(0),
+        size=newest.size if newest else 0,
+        taken=snapshots.taken,
+        installed=snapshots.installed,
+        receiving=_transfer_statistics(snapshots.receiving, now),
+        restoring=snapshots.restore_due,
+    )
+
+
+def _transfer_statistics(transfer: SnapshotTransfer | None, now: float) -> TransferStatistics | None:
+    if transfer is None:
+        return None
+    rate, left = transfer.bytes_per_second(now), transfer.seconds_left(now)
+    return TransferStatistics(transfer.index, transfer.done, transfer.total, rate, left)
+
+
+def _peer_statistics(server: Server, follower: Follower, now: float) -> PeerStatistics:
+    progress = follower.progress
+    return PeerStatistics(
+        mode=progress.mode.value,
+        match_index=progress.match_index,
+        next_index=progress.next_index,
+        in_flight=len(progress.in_flight),
+        in_flight_bytes=progress.in_flight_bytes,
+        last_contact_age=now - progress.last_contact,
+        round_trip=follower.round_trip,
+        append_round_trip=follower.append_round_trip,
+        entries_sent=follower.entries_sent,
+        bytes_sent=follower.bytes_sent,
+        failures=follower.failures,
+        snapshot=_transfer_statistics(server.snapshots.sending.get(follower.id), now),
+        lost_data=progress.lost_data,
+    )
+
+
+def why_no_leader(server: Server) -> str:
+    """Why there is no leader, in words for people.  Empty if one is known."""
+    if server.state.leader is not None:
+        return ""
+    reason = _why_no_leader(server)
+    return reason if server.only_loopback is None else f"{reason}. This server {server.only_loopback}"
+
+
+def _why_no_leader(server: Server) -> str:
+    state, journal = server.state, server.journal
+    if server.quarantined_for:
+        return f"this server is quarantined: {server.quarantined_for}"
+    if server.bootstrap.admission_problem and not (server.ready and state.is_member):
+        problem = server.bootstrap.admission_problem
+        return f"this server waits to be a member of the cluster: {problem}. It uses {server.directory.rstrip(',')}"
+    if not server.ready:
+        missing = ", ".join(server.bootstrap.missing) or "the disk of this server"
+        trouble = server.bootstrap.trouble
+        return f"the first start waits for {missing}" + (f" ({trouble})" if trouble else "")
+    if server.lost_data:
+        return "this server lost entries that it had acknowledged, and may not vote until a leader has repaired it"
+    if journal.full is not None:
+        return f"this server may not campaign: {journal.full.problem}; free some space"
+    if journal.overdue(server.environment.clock.now()):
+        return "this server may not campaign: the disk of its log is stalled"
+    if state.role is Role.CANDIDATE:
+        return server.campaign_report
+    return "no leader was heard, and the election timeout has not passed" + (
+        f"; last campaign: {server.campaign_report}" if server.campaign_report else ""
+    )

@@ -1,0 +1,4 @@
+"""Who leads.
+
+Reading order: ``election``, ``failure_detector``, ``transfer``.
+"""

@@ -1,0 +1,595 @@
+"""The apply task: apply committed entries to the state machine, in log order, and resolve the clients' tickets.
+
+The same task restores the machine from a snapshot when the log no longer holds the entries that the machine needs.  A
+restore may take long, so it runs in a thread.  No other task changes the machine (N3).
+
+House rules:
+
+* An entry is applied once it is committed *and* durable on this server (S11).  No entry is ever skipped.
+* ``Rejected`` is a result.  Any other exception of the machine ends the node, with the index and the term (X4).
+* Entries are applied in bounded batches.  Other tasks run after each one, so a long replay delays no heartbeat (K1).
+* A single call that blocks the event loop for long is reported as an event.
+
+A slow machine (``StateMachine.runs_in_thread``) is called in a thread, and only by the task: ``_apply_in_thread``.
+"""
+
+import math
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from functools import partial
+from itertools import repeat
+from pathlib import Path
+from typing import Any, Generic, NoReturn, TypeVar, cast
+
+import trio
+
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.machine_types import result_type
+from trio_raft._calls.outcome_codec import OutcomeCodec, is_result
+from trio_raft._calls.session_table import Sessions, take_sessions
+from trio_raft._calls.tickets import Ticket
+from trio_raft._entry import (
+    LogIndex,
+    LogPosition,
+    LogTime,
+    Term,
+    commands_in,
+    index_and_term,
+    is_in_session,
+    seconds_of,
+    session_command_in,
+    times_in,
+)
+from trio_raft._environment import Worker
+from trio_raft._errors import (
+    IncompatibleVersion,
+    RaftInternalError,
+    Rejected,
+    SessionExpired,
+    SnapshotCorrupt,
+    StateMachineError,
+    StorageError,
+    StorageFull,
+)
+from trio_raft._events import StateRestored
+from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
+from trio_raft._server.core.server import Server
+from trio_raft._server.machine.expiry import Expiry
+from trio_raft._server.machine.history import History
+from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.lifetime import defines_both, problem_of
+from trio_raft._server.machine.machine_notes import MachineNotes
+from trio_raft.abc import Committed, SavedState, SnapshotStore, StateMachine, StoredSnapshot
+
+CommandT = TypeVar("CommandT")
+ResultT = TypeVar("ResultT")
+
+TURN_SECONDS = 0.005
+"""A batch ends early when it has taken this long."""
+
+APPLIED_AT_ONCE = 64
+"""Entries, at most, that are applied in the step in which they are committed."""
+
+READ_AHEAD_BATCHES = 4
+"""Batches that one read from the log store brings.  Four times as many make a long replay no faster."""
+
+
+class _Refusal(Exception):
+    """The outcome of a command in a session is this error.  Not an error of the machine, which would end the node."""
+
+    def __init__(self, outcome: Exception) -> None:
+        super().__init__(outcome)
+        self.outcome = outcome
+
+
+_Outcome = tuple[Any, Exception | None]
+"""What the machine returned for a command, or raised."""
+
+
+class Applier(Generic[CommandT, ResultT]):
+    """The one task that changes the state machine."""
+
+    def __init__(
+        self,
+        server: Server,
+        machine: StateMachine[CommandT, ResultT],
+        codec: CommandCodec[CommandT],
+        *,
+        history: History | None = None,
+        notes: MachineNotes | None = None,
+    ) -> None:
+        """``notes`` are present if the machine has its own storage."""
+        self._server = server
+        self._machine = machine
+        self._history = history or History()
+        self._notes = notes
+        self._stored_through = LogIndex(0) if notes is None else notes.stored_through
+        """The machine had applied the entries up to this one before the start.  They only rebuild the table of sessions
+        (S8)."""
+        self._decode = None if codec.is_identity else codec.decode_entry
+        self._outcomes = OutcomeCodec[ResultT](
+            result_type(machine),
+            has_old_readers=lambda: not server.features.is_upgraded,
+        )
+        has_expiry = hooks_of(machine).expiry
+        self._expiry = Expiry(machine, self._history, notes) if has_expiry else None
+        self._apply = machine.apply if self._expiry is None else self._expiry.apply
+        if notes is not None:
+            self._apply = self._apply_unless_stored
+        self._seconds = 0.0
+        """The log time of the last applied entry, in seconds since 1970."""
+        self._expires_at = math.inf
+        """What ``_next_expiry`` returned after the last call in a thread."""
+        in_thread = server.machine_thread is not None
+        server.log_clock.next_expiry = (lambda: self._expires_at) if in_thread else self._next_expiry
+        self._stopwatch = server.environment.clock.stopwatch
+        self._records_from_disk: list[bytes] = []
+        """Records that were read from the log store, because memory no longer has them."""
+        self._first_from_disk = LogIndex(0)
+        """Index of the first of them."""
+        self._rest = 0.0
+        """Seconds to pause before the next batch.  Not 0 after a call that blocked the loop, or on a full disk."""
+        self._failure: BaseException | None = None
+        """An error of ``apply_now``, which the task raises."""
+
+    async def run(self) -> None:
+        """Apply entries until cancelled.
+
+        Raises StateMachineError if the machine fails, LogCorrupt and StorageError if entries cannot be read back, and
+        SnapshotCorrupt, IncompatibleVersion and StorageError if a snapshot cannot be restored.
+        """
+        self._context = trio.lowlevel.current_task().context
+        if self._server.machine_thread is not None:
+            await self._run()
+        wake, self._server.apply_now = self._server.apply_now, self.apply_now
+        try:
+            await self._run()
+        finally:
+            self._server.apply_now = wake
+
+    @trio.lowlevel.enable_ki_protection
+    def apply_now(self) -> None:
+        """Apply a few entries at once, without the task.  Never raises.
+
+        The task does what takes longer: many entries, entries of several terms, entries that have left memory, and a
+        snapshot to restore.
+        """
+        server = self._server
+        if not server.apply_lot or server.state.last_applied >= server.applicable_index:
+            return  # The task is at work, or there is nothing to do.
+        try:
+            self._apply_few()
+        except (Exception, SystemExit, KeyboardInterrupt) as error:
+            # An error of the machine must end the node, not only the caller, which may serve one connection.
+            self._failure = error
+        if self._failure is not None or server.state.last_applied < server.applicable_index:
+            server.apply_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def _apply_few(self) -> None:
+        server, log = self._server, self._server.state.log
+        first, last = LogIndex(server.state.last_applied + 1), server.applicable_index
+        if last - first >= APPLIED_AT_ONCE or self._rest or server.snapshots.restore_due:
+            return
+        term = log.term_at(first)
+        records = log.records(first, last, max_bytes=server.config.limits.max_batch_bytes)
+        if records is not None and log.term_at(last) == term:
+            self._context.run(self._apply_batch, records, term)
+            server.features.save_soon()
+
+    async def _run(self) -> NoReturn:
+        server, snapshots = self._server, self._server.snapshots
+        while True:
+            if self._failure is not None:
+                raise self._failure
+            if snapshots.restore_due:
+                await self._restore()
+            elif server.state.last_applied >= server.applicable_index:
+                await server.apply_lot.park()
+            elif self._rest:
+                # The next call may be as slow.  First let heartbeats be sent and answered (K1).
+                await server.environment.clock.sleep(self._rest)
+                self._rest = 0.0
+            else:
+                records, term = await self._next_batch()
+                # If a snapshot was installed while old entries were read, they are no longer needed.
+                if not snapshots.restore_due:
+                    if server.machine_thread is None:
+                        self._apply_batch(records, term)
+                    else:
+                        await self._apply_in_thread(server.machine_thread, records, term)
+                    server.features.save_soon()
+                if server.state.last_applied < server.applicable_index:
+                    # Let other tasks run.  If there is nothing more to apply, parking does that.
+                    await trio.lowlevel.checkpoint()
+
+    async def _restore(self) -> None:
+        """Restore the newest snapshot.  If a newer one is installed meanwhile, ``_run`` restores that next."""
+        server, snapshot = self._server, self._server.snapshots.newest
+        if snapshot is None:
+            raise RaftInternalError(f"there is no snapshot {server.snapshots.restore_index} to restore")
+        work, began = server.snapshots.io, server.environment.clock.now()
+        thread, index = server.machine_thread, snapshot.position.index
+        restore = partial(restore_machine, self._machine, work.store, snapshot, stored_through=self._stored_through)
+        async with nullcontext() if thread is None else thread.turn:
+            try:
+                server.sessions = await work.run(Worker.RESTORE if thread is None else Worker.MACHINE, restore)
+            except (StorageError, SnapshotCorrupt):
+                # If there is a newer one, this one may have been removed, and is no longer needed.
+                if server.snapshots.newest is snapshot:
+                    raise
+                return
+            if thread is None:
+                self._continue_at(snapshot.position)
+            else:
+                await thread.run(self._continue_at, snapshot.position)
+        server.note_restored(index)
+        if index > self._stored_through:
+            server.events.publish(StateRestored(index, server.environment.clock.now() - began))
+
+    @trio.lowlevel.enable_ki_protection
+    def _continue_at(self, snapshot: LogPosition) -> None:
+        """This snapshot was restored.  Runs where the machine is called."""
+        sessions = self._server.sessions
+        self._seconds = seconds_of(sessions.time)
+        self._history.note_restored(snapshot.index, has_sessions=bool(sessions))
+        if self._expiry is not None and snapshot.index > self._stored_through:
+            self._expiry.note_restored(snapshot)
+        self._finish_stored(snapshot.index, snapshot.term)
+        self._expires_at = self._next_expiry()
+
+    async def _next_batch(self) -> tuple[list[bytes], Term]:
+        """The records of the next entries, all of one term: from memory, or else from the log store."""
+        server, limits, log = self._server, self._server.config.limits, self._server.state.log
+        first = LogIndex(server.state.last_applied + 1)
+        reach = min(server.applicable_index, first - 1 + limits.apply_batch_entries)
+        last, term = LogIndex(min(reach, log.end_of_term_at(first))), log.term_at(first)
+        records = log.records(first, last, max_bytes=limits.max_batch_bytes)
+        if records is not None:
+            self._records_from_disk = []
+            return records, term
+        start = first - self._first_from_disk
+        if not 0 <= start < len(self._records_from_disk):
+            # Read several batches at once, because each read costs a switch to a thread.  They stay valid: committed
+            # entries never change.
+            ahead = READ_AHEAD_BATCHES * limits.apply_batch_entries
+            end = LogIndex(min(server.applicable_index, server.state.last_applied + ahead))
+            self._records_from_disk = await server.journal.read_records_back(
+                first, end, max_bytes=limits.max_batch_bytes
+            )
+            self._first_from_disk, start = first, 0
+        return self._records_from_disk[start : start + last - first + 1], term
+
+    @trio.lowlevel.enable_ki_protection
+    def _apply_batch(self, records: list[bytes], term: Term) -> None:
+        """Apply the entries after ``last_applied``.  All of them are of this term.  May end early (TURN_SECONDS)."""
+        server, stopwatch, settle = self._server, self._stopwatch, self._settle
+        tickets = server.leadership.tickets if server.leadership is not None else None
+        links = server.links.open
+        began = before = stopwatch()
+        # One comparison per entry: below this, neither bound is reached.
+        shortest = min(server.config.timeouts.loop_blocked_threshold, TURN_SECONDS)
+        index = applied_before = server.state.last_applied
+        self._begin_batch(records, term)
+        if self._notes is not None:
+            self._notes.begin_batch(index, LogIndex(index + len(records)))
+        indexes = cast("Sequence[LogIndex]", range(index + 1, index + 1 + len(records)))
+        sessions, decode = server.sessions, self._decode
+        series = sessions.series_in(records) if self._notes is None else None
+        apply: Callable[[Committed[Any]], Any] = (
+            self._apply if series is None else self._apply_and_collect(series.outcomes)
+        )
+        commands: Sequence[Any] = commands_in(records) if series is None else series.commands
+        for index, record, data, time in zip(indexes, records, commands, times_in(records), strict=True):
+            # Entries of an earlier version have no time.
+            if time > sessions.time and not self._reach(index, term, record, time):
+                index = LogIndex(index - 1)  # noqa: PLW2901
+                break
+            if data is not None or is_in_session(record):
+                ticket = tickets.get(index) if tickets else None
+                if ticket is not None and ticket.term != term:
+                    raise _wrong_ticket(ticket, term)
+                try:
+                    result: Any = (
+                        self._apply_in_session(index, term, record, wanted=ticket is not None or bool(links))
+                        if data is None
+                        else apply(Committed(index, term, data if decode is None else decode(data), self._seconds))
+                    )
+                except Exception as error:
+                    settle(ticket, index, term, record, None, error)
+                else:
+                    if ticket is not None or links:
+                        settle(ticket, index, term, record, result, None)
+            now = stopwatch()
+            if now - began > shortest and self._is_slow(index, now - before, since_began=now - began):
+                break
+            before = now
+        if series is not None:
+            sessions.keep_series(series)
+        if self._notes is not None:
+            self._notes.end_batch()
+        self._end_batch(records[: index - applied_before])
+
+    # ------------------------------------------------------------------------------------ slow machines
+
+    async def _apply_in_thread(self, thread: MachineThread, records: list[bytes], term: Term) -> None:
+        """``_apply_batch`` for a slow machine.  The event loop goes on meanwhile, so the leadership may change."""
+        applied = self._server.state.last_applied
+        self._begin_batch(records, term)
+        async with thread.turn:
+            outcomes = await thread.run(self._call_machine, records, applied, term)
+            self._settle_batch(records, outcomes, applied, term)
+
+    def _call_machine(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
+        """Apply the records after ``applied`` to the machine and the sessions.  Ends early at an error, and in time.
+
+        Runs in a thread, so it touches nothing else of the server.
+        """
+        outcomes: list[_Outcome] = []
+        began, sessions = self._stopwatch(), self._server.sessions
+        if self._notes is not None:
+            self._notes.begin_batch(applied, LogIndex(applied + len(records)))
+        parts = zip(records, commands_in(records), times_in(records), strict=True)
+        for index, (record, data, time) in enumerate(parts, start=applied + 1):
+            result: Any = None
+            problem: Exception | None = None
+            try:
+                if time > sessions.time and not self._reach(LogIndex(index), term, record, time):
+                    break
+                if data is not None:
+                    command: Any = data if self._decode is None else self._decode(data)
+                    result = self._apply(Committed(LogIndex(index), term, command, self._seconds))
+                elif is_in_session(record):
+                    result = self._apply_in_session(LogIndex(index), term, record, wanted=True)
+            except Exception as error:
+                problem = error
+            outcomes.append((result, problem))
+            is_failure = problem is not None and not isinstance(problem, Rejected | _Refusal)
+            if is_failure or self._stopwatch() - began > THREAD_SECONDS:
+                break
+        if self._notes is not None:
+            self._notes.end_batch()
+        self._expires_at = self._next_expiry()
+        return outcomes
+
+    @trio.lowlevel.enable_ki_protection
+    def _settle_batch(self, records: list[bytes], outcomes: list[_Outcome], applied: LogIndex, term: Term) -> None:
+        """Tell the callers what the thread has found, and note how far it came."""
+        leadership = self._server.leadership
+        for index, (record, outcome) in enumerate(zip(records, outcomes, strict=False), start=applied + 1):
+            ticket = leadership.tickets.get(LogIndex(index)) if leadership is not None else None
+            if ticket is not None and ticket.term != term:
+                raise _wrong_ticket(ticket, term)
+            self._settle(ticket, LogIndex(index), term, record, *outcome)
+        self._end_batch(records[: len(outcomes)])
+
+    # ------------------------------------------------------------------------------------ what both loops share
+
+    def _begin_batch(self, records: list[bytes], term: Term) -> None:
+        state = self._server.state
+        _check_positions(records, state.last_applied, term)
+        if self._expiry is not None:
+            self._expiry.before_batch = LogPosition(state.last_applied, state.log.term_at(state.last_applied))
+
+    def _end_batch(self, applied: list[bytes]) -> None:
+        server = self._server
+        server.snapshots.note_applied(len(applied), sum(map(len, applied)))
+        server.note_applied(LogIndex(server.state.last_applied + len(applied)))
+
+    def _settle(
+        self,
+        ticket: Ticket[Any] | None,
+        index: LogIndex,
+        term: Term,
+        record: bytes,
+        result: Any,
+        error: Exception | None,
+    ) -> None:
+        """Give the outcome of a command to whoever waits for it.  Raises if the error ends the node."""
+        if error is not None:
+            self._handle_exception(ticket, index, term, error)
+        elif ticket is not None:
+            ticket.resolve(result)
+        else:
+            for link in self._server.links.open:
+                link.note_applied(index, term, result)
+        if ticket is not None and (leadership := self._server.leadership) is not None:
+            del leadership.tickets[index]
+            leadership.pending_bytes -= len(record)
+
+    def _is_slow(self, index: LogIndex, seconds: float, *, since_began: float) -> bool:
+        """Report the entry if it took too long.  True if the batch must end."""
+        timeouts = self._server.config.timeouts
+        if seconds > timeouts.loop_blocked_threshold:
+            self._server.note_blocked(f"apply of entry {index}", seconds)
+            self._rest = min(seconds / 10, timeouts.heartbeat_interval / 4)
+        return since_began > TURN_SECONDS
+
+    def _apply_in_session(self, index: LogIndex, term: Term, record: bytes, *, wanted: bool) -> ResultT | None:
+        """Apply a command of a session, unless that was done before (C1).  Return the first result if it is wanted.
+
+        Raises _Refusal for an outcome that is an error, and what the machine raises.
+        """
+        sessions = self._server.sessions
+        command_id, data = session_command_in(record)
+        if not command_id[2]:
+            sessions.open_or_close(LogPosition(index, term), command_id, data)
+            self._history.has_sessions = True
+            return None
+        try:
+            outcome = sessions.outcome(command_id, data)
+        except SessionExpired as error:
+            self._history.note_not_applied(index)
+            raise _Refusal(error) from None
+        if outcome is not None:
+            self._history.note_not_applied(index)
+        elif self._notes is not None and index <= self._stored_through:
+            sessions.keep(command_id, data, self._notes.outcome(command_id))
+            self._finish_stored(index, term)
+            return None
+        else:
+            value: Any = data if self._decode is None else self._decode(data)
+            result, of_none = None, self._outcomes.of_none
+            try:
+                result = self._apply(Committed(index, term, value, self._seconds))
+            except Rejected as error:
+                outcome = self._outcomes.encode_rejection(error)
+            else:
+                outcome = of_none if of_none and result is None else self._outcomes.encode(result)
+            sessions.keep(command_id, data, outcome)
+            if self._notes is not None:
+                self._notes.note_outcome(command_id, outcome)
+            if outcome is of_none or is_result(outcome):
+                return result
+        return self._result_of(outcome) if wanted else None
+
+    def _apply_and_collect(self, outcomes: list[bytes]) -> Callable[[Committed[CommandT]], ResultT]:
+        """A function like ``_apply_in_session`` for the commands of a series.  It appends each outcome to the list."""
+        apply, codec, of_none = self._apply, self._outcomes, self._outcomes.of_none
+
+        def apply_one(entry: Committed[CommandT]) -> Any:
+            try:
+                result = apply(entry)
+            except Rejected as error:
+                outcomes.append(codec.encode_rejection(error))
+            else:
+                # At once, because the next command may change the result.
+                outcome = of_none if of_none and result is None else codec.encode(result)
+                outcomes.append(outcome)
+                if outcome is of_none or is_result(outcome):
+                    return result
+            return self._result_of(outcomes[-1])
+
+        return apply_one
+
+    def _result_of(self, outcome: bytes) -> ResultT:
+        """Raises _Refusal for an outcome that is an error."""
+        try:
+            return self._outcomes.decode(outcome)
+        except Exception as error:
+            raise _Refusal(error) from None
+
+    def _reach(self, index: LogIndex, term: Term, record: bytes, time: LogTime) -> bool:
+        """This entry has a later time than the last one.  Before it is applied, leases and sessions expire (C2).
+
+        False if the entry must wait, because the disk has no room for the note of an expiry.
+        """
+        if self._expiry is not None and index > self._stored_through:
+            try:
+                self._expiry.before_entry(index, term, record, seconds_of(time))
+            except StorageFull:
+                self._rest = self._server.config.timeouts.heartbeat_interval
+                return False
+        self._advance_log_time(index, term, time)
+        return True
+
+    def _advance_log_time(self, _index: LogIndex, _term: Term, time: LogTime) -> None:
+        self._server.sessions.expire(time)
+        self._seconds = seconds_of(time)
+
+    def _apply_unless_stored(self, entry: Committed[CommandT]) -> Any:
+        if entry.index <= self._stored_through:
+            return self._finish_stored(entry.index, entry.term)
+        return self._machine.apply(entry) if self._expiry is None else self._expiry.apply_and_watch(entry)
+
+    def _finish_stored(self, index: LogIndex, term: Term) -> None:
+        """The machine may have crashed between its last command and an expiry which that command made due."""
+        if self._expiry is not None and index == self._stored_through:
+            self._expiry.after_command(index, term, self._seconds)
+
+    def _next_expiry(self) -> float:
+        """The log time at which a session or a part of the machine's state expires, in seconds since 1970."""
+        expiry = seconds_of(self._server.sessions.next_expiry)
+        if self._expiry is not None:
+            try:
+                return min(expiry, self._expiry.next_time())
+            except Exception:
+                # At the next entry with a later time, it raises on every server, and that error names the entry.
+                return math.nextafter(self._seconds, math.inf)
+        return expiry
+
+    def _handle_exception(self, ticket: Ticket[Any] | None, index: LogIndex, term: Term, error: Exception) -> None:
+        """The machine raised an exception.  ``Rejected`` is the result; for any other, raises StateMachineError."""
+        if isinstance(error, Rejected | _Refusal):
+            outcome = error.outcome if isinstance(error, _Refusal) else error
+            if ticket is not None:
+                ticket.fail(outcome)
+            for link in self._server.links.open:
+                link.note_applied(index, term, None, outcome)
+            return
+        if isinstance(error, StorageError) and self._notes is not None and self._notes.has_failed:
+            raise error
+        if isinstance(error, StateMachineError):
+            failure = error
+        else:
+            failure = StateMachineError(index=index, term=term, problem=problem_of(error))
+            failure.__cause__ = error
+        for link in self._server.links.open:
+            link.note_applied(index, term, None, failure)
+        leadership = self._server.leadership
+        if ticket is not None and leadership is not None:
+            # The client must know: if it proposed this command again, the next leader would stop too.
+            ticket.fail(failure)
+            del leadership.tickets[index]
+        raise failure
+
+
+def _wrong_ticket(ticket: Ticket[Any], term: Term) -> RaftInternalError:
+    return RaftInternalError(
+        f"the ticket for index {ticket.index} is of term {ticket.term}, but the entry is of term {term}"
+    )
+
+
+def _check_positions(records: list[bytes], applied: LogIndex, term: Term) -> None:
+    """Raise unless the records are the entries after ``applied``, without gaps, all of this term (C1, X4)."""
+    found = list(map(index_and_term, records))
+    # One comparison of two lists is fast.  Only if it fails, look for the entry.
+    if found == list(zip(range(applied + 1, applied + 1 + len(records)), repeat(term), strict=False)):
+        return
+    for due, (index, found_term) in enumerate(found, start=applied + 1):
+        if (index, found_term) != (due, term):
+            raise RaftInternalError(
+                f"entry {index} of term {found_term} would be applied after entry {due - 1}; "
+                f"entry {due} of term {term} must follow"
+            )
+
+
+def restore_machine(
+    machine: StateMachine[Any, Any], store: SnapshotStore, snapshot: StoredSnapshot, *, stored_through: int = 0
+) -> Sessions:
+    """Replace the machine's state by a snapshot, and return its table of sessions.  Runs in a thread.
+
+    A machine that has stored the entries up to ``stored_through`` itself keeps its state if it is not older.
+
+    Raises StateMachineError if the machine's ``restore`` fails, IncompatibleVersion if a later ``state_version`` wrote
+    the snapshot, SnapshotCorrupt, and StorageError.
+    """
+    point, version = snapshot.position, snapshot.meta.state_version
+    if version > machine.state_version:
+        what = f"the state in {snapshot.name}"
+        raise IncompatibleVersion(what, found=version, supported=machine.state_version, code=type(machine).__name__)
+    reader = store.read(snapshot)
+    try:
+        sessions, pieces = Sessions(), reader.state()
+        if snapshot.meta.has_sessions:
+            try:
+                sessions, pieces = take_sessions(pieces)
+            except ValueError as error:
+                raise SnapshotCorrupt(Path(snapshot.name), offset=0, problem=str(error)) from error
+        sessions.time = snapshot.meta.time
+        if point.index > stored_through:
+            machine.restore(SavedState(point.index, point.term, version, pieces))
+        return sessions
+    except (SnapshotCorrupt, StorageError):
+        raise
+    except Exception as error:
+        raise StateMachineError(
+            index=point.index, term=point.term, problem=problem_of(error), doing="restoring snapshot"
+        ) from error
+    finally:
+        reader.close()
+
+
+def defines_snapshots(machine: StateMachine[Any, Any]) -> bool:
+    """Does the machine define ``snapshot`` and ``restore``?  Raises ConfigurationError if it defines only one."""
+    return defines_both(machine, "snapshot", "restore")

@@ -1,0 +1,137 @@
+"""When ``StateMachine.expire`` is called, and with which arguments (C2).
+
+It runs before the command of an entry whose time has reached ``next_expiry``, and after a command that has set an
+expiry in the past.
+
+House rule: ``expire`` gets only an index that is safe to store.  A machine that stored the index of a command still to
+come, and then crashed, would lose that command (S8).
+"""
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+from trio_raft._entry import LOG_START, LogIndex, LogPosition, Term, commands_in, is_in_session
+from trio_raft._errors import ConfigurationError, Rejected, StateMachineError, StorageError, StorageFull
+from trio_raft._server.machine.history import ExpiryPlace, History
+from trio_raft._server.machine.hooks import declared_signature, hooks_of, outer_signature
+from trio_raft._server.machine.lifetime import problem_of
+from trio_raft._server.machine.machine_notes import MachineNotes
+from trio_raft.abc import Committed, StateMachine
+
+
+class Expiry:
+    """Calls the ``expire`` of one machine.  Its methods raise StateMachineError and StorageError."""
+
+    def __init__(self, machine: StateMachine[Any, Any], history: History, notes: MachineNotes | None) -> None:
+        self._machine = machine
+        self._expire = expire_of(machine)
+        self._history = history
+        self._notes = notes
+        self.before_batch = LOG_START
+        """The entry before those that are being applied."""
+        self._changed_at = LogIndex(0) if notes is None else notes.applied_index
+        """No later command has changed ``next_expiry``."""
+
+    def before_entry(self, index: LogIndex, term: Term, record: bytes, time: float) -> None:
+        """This entry advances log time.  Raises StorageFull without any effect."""
+        if self._is_due(index, term, time):
+            self._run((index, False), term, self._covered(index, term, record), time)
+
+    def apply(self, entry: Committed[Any]) -> Any:
+        """Apply a command, which may set an expiry that has passed already.  Raises what the machine raises."""
+        result = self._machine.apply(entry)
+        if self.next_time() <= entry.time:
+            self.after_command(entry.index, entry.term, entry.time)
+        return result
+
+    def apply_and_watch(self, entry: Committed[Any]) -> Any:
+        """``apply`` for a machine with its own storage: notice whether the command changes ``next_expiry``."""
+        before, changed_at = self.next_time(), self._changed_at
+        self._changed_at = entry.index
+        try:
+            result = self._machine.apply(entry)
+        except Rejected:
+            if self.next_time() == before:
+                self._changed_at = changed_at
+            raise
+        after = self.next_time()
+        if after <= entry.time:
+            self.after_command(entry.index, entry.term, entry.time)
+        elif after == before:
+            self._changed_at = changed_at
+        return result
+
+    def after_command(self, index: LogIndex, term: Term, time: float) -> None:
+        """The machine has applied this command."""
+        if self._is_due(index, term, time):
+            try:
+                self._run((index, True), term, LogPosition(index, term), time)
+            except StorageFull as error:
+                # Half of the entry is applied, so it cannot wait for room.  The next start finishes it.
+                raise StorageError(error.path, "writing", "the disk is full", advice="Free some space") from error
+
+    def note_restored(self, position: LogPosition) -> None:
+        """The state was replaced by this snapshot."""
+        self._changed_at = position.index
+
+    def next_time(self) -> float:
+        """The machine's ``next_expiry``, with infinity for None.  Raises what the machine raises."""
+        time = self._machine.next_expiry()
+        return math.inf if time is None else time
+
+    def _covered(self, index: LogIndex, term: Term, record: bytes) -> LogPosition:
+        """The last entry that the state includes after an expiry at the beginning of this one."""
+        [command] = commands_in([record])
+        if command is None and not is_in_session(record):
+            return LogPosition(index, term)
+        return self.before_batch if index - 1 == self.before_batch.index else LogPosition(LogIndex(index - 1), term)
+
+    def _run(self, place: ExpiryPlace, term: Term, covered: LogPosition, time: float) -> None:
+        arguments = covered.index, covered.term, time
+        if self._notes is not None:
+            self._notes.note_expiry(place, arguments, self._changed_at)
+        self._history.note_expiry(place, arguments)
+        try:
+            self._expire(time, covered.index, covered.term)
+        except Exception as error:
+            raise _failure(place[0], term, error) from error
+
+    def _is_due(self, index: LogIndex, term: Term, time: float) -> bool:
+        try:
+            return self.next_time() <= time
+        except Exception as error:
+            raise _failure(index, term, error) from error
+
+
+def _failure(index: LogIndex, term: Term, error: Exception) -> StateMachineError:
+    return StateMachineError(index=index, term=term, problem=problem_of(error), doing="expiry at entry")
+
+
+def defines_expiry(machine: StateMachine[Any, Any]) -> bool:
+    """Does the machine define ``next_expiry`` and ``expire``?  Raises ConfigurationError for a wrong signature."""
+    found = hooks_of(machine).expiry
+    if found:
+        expire_of(machine)
+    return found
+
+
+def expire_of(machine: StateMachine[Any, Any]) -> Callable[[float, LogIndex, Term], None]:
+    """The machine's ``expire`` as a function of time, index and term.  Raises ConfigurationError."""
+    signature = declared_signature(machine.expire)
+    wanted = [each for each in list(signature.parameters.values())[1:] if each.name in ("index", "term")]
+    by_place = [each.name for each in wanted if each.kind is each.POSITIONAL_ONLY]
+    by_name = [each.name for each in wanted if each.name not in by_place]
+    try:
+        outer_signature(machine.expire).bind(0.0, *by_place, **dict.fromkeys(by_name))
+    except TypeError as error:
+        problem = f"{type(machine).__name__}.expire cannot be called ({error})"
+        raise ConfigurationError(
+            "", f"{problem}: define expire(self, time) or expire(self, time, index, term)"
+        ) from None
+
+    def expire(time: float, index: LogIndex, term: Term) -> None:
+        values = {"index": index, "term": term}
+        machine.expire(time, *(values[name] for name in by_place), **{name: values[name] for name in by_name})
+
+    return expire

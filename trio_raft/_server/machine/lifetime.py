@@ -1,0 +1,122 @@
+"""The user's state machine at the start and the end of a node: what it defines, and what it has stored."""
+
+import math
+import weakref
+from typing import Any
+
+import attrs
+
+from trio_raft._entry import LogIndex
+from trio_raft._environment import Environment, Worker
+from trio_raft._errors import ConfigurationError, error_text
+from trio_raft._server.machine.hooks import hooks_of
+from trio_raft.abc import (
+    StateMachine,
+)
+
+_claimed: "weakref.WeakValueDictionary[int, StateMachine[Any, Any]]" = weakref.WeakValueDictionary()
+"""By ``id()``: the machines that nodes have or had.  A machine may define ``__eq__``, so a set could not hold it."""
+
+
+@attrs.frozen
+class MachineInfo:
+    """What recovery needs to know about the state machine."""
+
+    snapshots: bool
+    """Does it define ``snapshot`` and ``restore``?"""
+    applied_index: LogIndex | None
+    """``StateMachine.applied_index``: the last entry in the state that the machine itself keeps on disk, or None."""
+    next_expiry: float = math.inf
+    """``StateMachine.next_expiry`` of that state."""
+
+
+async def ask_machine(machine: StateMachine[Any, Any], environment: Environment) -> MachineInfo:
+    """What recovery must know about the machine.  Raises what the machine raises."""
+    if not machine.runs_in_thread:
+        return _info(machine, machine.applied_index())
+    try:
+        applied = await environment.run_blocking(Worker.MACHINE, machine.applied_index)
+    except Exception as error:
+        if not is_wrong_thread(error):
+            raise
+        # Earlier releases asked on the event loop, so a machine may use a connection from ``__init__`` just for this.
+        applied = machine.applied_index()
+    return await environment.run_blocking(Worker.MACHINE, _info, machine, applied)
+
+
+def _info(machine: StateMachine[Any, Any], applied: LogIndex | None) -> MachineInfo:
+    next_expiry = math.inf if applied is None else next_expiry_of(machine)
+    return MachineInfo(defines_both(machine, "snapshot", "restore"), applied, next_expiry)
+
+
+def next_expiry_of(machine: StateMachine[Any, Any]) -> float:
+    """The machine's ``next_expiry``, with infinity for None, and for a machine without expiry."""
+    time = machine.next_expiry() if hooks_of(machine).expiry else None
+    return math.inf if time is None else time
+
+
+async def tell_closed(machine: StateMachine[Any, Any], environment: Environment, *, within: float) -> None:
+    """Call ``node_closed``, also if cancelled.  Waits for the machine's thread for ``within`` seconds at most."""
+    if not hooks_of(machine).node_closed:
+        return
+    if not machine.runs_in_thread:
+        machine.node_closed()
+    else:
+        with environment.clock.move_on_after(within) as scope:
+            scope.shield = True
+            await environment.run_blocking(Worker.MACHINE, machine.node_closed)
+
+
+def problem_of(error: Exception) -> str:
+    """An exception of the machine, in words."""
+    advice = " (Set runs_in_thread, and connect at the first use, not in __init__, which runs in another thread)"
+    return error_text(error) + (advice if is_wrong_thread(error) else "")
+
+
+def is_wrong_thread(error: Exception) -> bool:
+    """Was a ``sqlite3`` connection used outside its thread?"""
+    return "SQLite objects created in a thread" in error_text(error)
+
+
+def claim_machine(machine: StateMachine[Any, Any], info: MachineInfo) -> None:
+    """Reserve a machine for one node.  Raises ConfigurationError if a node has it, or had it before.
+
+    A node applies its whole log to an empty machine.  In a used one, every command would count twice.  Only a machine
+    that stores its state itself (``applied_index``) may be used again.
+    """
+    if id(machine) in _claimed and info.applied_index is None:
+        name = type(machine).__name__
+        raise ConfigurationError(
+            "",
+            f"this {name} was already passed to a node, and holds its state. Each node fills an empty state machine "
+            f"from its log: pass a new one to each open_node, for example {name}()",
+        )
+    _claimed[id(machine)] = machine
+
+
+def release_machine(machine: StateMachine[Any, Any]) -> None:
+    """The node did not start, so the machine is still empty."""
+    _claimed.pop(id(machine), None)
+
+
+def defines_both(machine: StateMachine[Any, Any], *methods: str) -> bool:
+    """Does the machine define these two optional methods?  Raises ConfigurationError if it defines only one."""
+    cls = type(machine)
+    missing = [method for method in methods if getattr(cls, method) is getattr(StateMachine, method)]
+    if len(missing) == 1:
+        [has] = set(methods) - set(missing)
+        raise ConfigurationError("", f"{cls.__name__} defines {has} but not {missing[0]}: define both, or neither")
+    return not missing
+
+
+def defines_check(machine: StateMachine[Any, Any]) -> bool:
+    """Does the machine define ``check``?  Raises ConfigurationError if it also runs in a thread."""
+    found = hooks_of(machine).check
+    if found and machine.runs_in_thread:
+        name = type(machine).__name__
+        raise ConfigurationError(
+            "",
+            f"{name} runs in a thread, so the leader cannot call its check while a command is applied. Remove check, "
+            f"or runs_in_thread",
+        )
+    return found

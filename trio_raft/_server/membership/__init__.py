@@ -1,0 +1,4 @@
+"""Who belongs to the cluster.
+
+Reading order: ``reconfiguration``, ``change_guard``, ``joining``, ``admission``, ``bootstrap``.
+"""

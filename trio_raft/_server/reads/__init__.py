@@ -1,0 +1,4 @@
+"""Reads without a log entry.
+
+Reading order: ``read_index``, ``lease``.
+"""

@@ -1,0 +1,64 @@
+"""Linearizable reads without a log entry (dissertation 6.4).
+
+The leader notes its commit index, proves with a new round of heartbeats that it still leads, and waits until the state
+machine has applied that index.  Reads that arrive together share a round.
+"""
+
+from trio_raft._entry import LogIndex
+from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.server import Server
+
+
+async def confirm_read_index(server: Server) -> LogIndex:
+    """An index that covers every write that completed before this call.  Raises NotLeader."""
+    return await _confirm_read_index(server, server.require_leadership())
+
+
+async def confirm_applied(server: Server) -> None:
+    """Return once the state machine reflects every write that completed before this call.
+
+    Raises NotLeader, also if the leadership ends while the state machine is behind: with a hung disk it may never
+    catch up.
+    """
+    leadership = server.require_leadership()
+    index = await _confirm_read_index(server, leadership)
+    while server.state.last_applied < index:
+        await _park(server, leadership)
+
+
+async def confirm_leadership(server: Server) -> None:
+    """Return once a majority has answered a heartbeat that was sent after this call.  Raises NotLeader."""
+    await _confirm_round(server, server.require_leadership())
+
+
+async def confirm_own_entry(server: Server, index: LogIndex) -> None:
+    """Return once the state machine has passed an entry that this leader has just appended, and a majority has then
+    answered a heartbeat.  Raises NotLeader.
+    """
+    leadership = server.require_leadership()
+    while server.state.last_applied < index:
+        await _park(server, leadership)
+    await _confirm_round(server, leadership)
+
+
+async def _confirm_read_index(server: Server, leadership: Leadership) -> LogIndex:
+    # Before the no-op is committed, the commit index may lag behind what earlier leaders committed (Q3).
+    while server.state.commit_index < leadership.no_op_index:
+        await _park(server, leadership)
+    read_index = server.state.commit_index
+    await _confirm_round(server, leadership)
+    return read_index
+
+
+async def _confirm_round(server: Server, leadership: Leadership) -> None:
+    number = leadership.begin_round()
+    while leadership.reads.confirmed(server.state.configuration, server.node_id) < number:
+        await _park(server, leadership)
+
+
+async def _park(server: Server, leadership: Leadership) -> None:
+    """Wait for a change that may matter to a read.  Raises NotLeader once the leadership is over."""
+    await leadership.read_lot.park()
+    server.check_open()
+    if server.leadership is not leadership:
+        raise server.not_leader()

@@ -1,0 +1,4 @@
+"""The tasks for one follower.
+
+Reading order: ``sending``, ``heartbeat``, ``data_loss``.
+"""

@@ -1,0 +1,478 @@
+"""Forwarding: a member passes the calls of its program on to the leader, so that every call works on every member.
+
+A member connects to the leader when a caller first needs it, and keeps this connection for as long as that leadership
+lasts.  ``leader_link.py`` has its state, and this module its tasks::
+
+    send         what callers have given to the link since the last turn of the event loop, in few frames
+    receive      the leader's answers
+    ask          now and then whether the leader still answers, which also keeps an idle connection alive
+    watch        end the connection when the leader does not answer, or when this server applies nothing
+    retire       after the leadership, wait for the outcomes that are still due, and end
+
+What happens to a call when the leader or the connection fails (C3):
+
+* A command that never left, or that the leader says it did not append, *returns*, and goes to the next leader.
+* The caller of any other command gets OutcomeUnknown.  It may be committed, so it is never sent twice.
+* A read, or a change of the members: it goes to the next leader.  It does no harm to repeat it.
+
+``leader_service.py`` is the other side.
+
+House rule: after every await, look again who leads.
+"""
+
+import itertools
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+import trio
+
+from trio_raft._calls.leader_calls import AddMember, LeaderCall, ReadIndex, Result, TransferLeadership, in_doubt
+from trio_raft._calls.tickets import Ticket
+from trio_raft._entry import EntryKind
+from trio_raft._environment import sleep_until_due
+from trio_raft._errors import (
+    MembershipRefused,
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+    ProposalDropped,
+    ProtocolError,
+    RaftError,
+    error_text,
+    leaves,
+)
+from trio_raft._events import BadInput
+from trio_raft._messages import (
+    CommandsReply,
+    Feature,
+    ForwardedCallReply,
+    ForwardedCommands,
+    LogIndex,
+    Purpose,
+    ServerId,
+)
+from trio_raft._rules.state import Role
+from trio_raft._server.core.leader_link import ForwardedTicket, LeaderLink
+from trio_raft._server.core.peers import dial_peer
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.statistics import why_no_leader
+from trio_raft._server.elections.transfer import CLOSING_SHARE
+from trio_raft._server.reads.read_index import confirm_applied, confirm_leadership, confirm_read_index
+from trio_raft._server.requests.leader_service import carry_out
+from trio_raft._transport.backoff import Backoff
+from trio_raft._transport.channel import Channel, ChannelBroken, unanswered
+
+T = TypeVar("T")
+
+RESUBMITTED_AT_ONCE = 64
+"""Returned commands that go to the next leader in one turn of the event loop.  Thousands may return together (K1)."""
+
+# ------------------------------------------------------------------------------------------------ for callers
+
+
+async def find_leader(server: Server) -> None:
+    """Return once this server leads, or has a connection to the leader.
+
+    Raises NoLeader after two election timeouts, and the errors of ``Server.check_open``; and NotLeader at once if this
+    server does not forward and another one leads.  After a restart, the time begins when the members may vote again
+    (E12).
+    """
+    if server.has_leader():
+        return
+    clock, began = server.environment.clock, server.environment.clock.now()
+    ends = max(began, server.election_timer.silent_until) + 2 * server.config.timeouts.election_timeout
+    server.links.seekers += 1
+    try:
+        with clock.move_on_at(ends):
+            while not server.has_leader():
+                server.check_open()
+                if server.links.is_stopped:
+                    raise trio.ClosedResourceError(f"{server.node_id} is closing")
+                if server.state.leader is not None:
+                    if not server.config.forwarding:
+                        raise server.not_leader()
+                    server.links.seek()
+                await server.change_lot.park()
+            return
+    finally:
+        server.links.seekers -= 1
+    not_yet = f"{server.state.leader} leads, but this server is not connected to it yet"
+    raise NoLeader(clock.now() - began, why_no_leader(server) or server.links.problem or not_yet)
+
+
+async def finish_before_closing(server: Server) -> None:
+    """Pass on no more calls, and wait a moment for the outcomes of commands that the leader has."""
+    server.links.stop()
+    timeouts = server.config.timeouts
+    with server.environment.clock.move_on_after(CLOSING_SHARE * timeouts.close_timeout):
+        while any(link.has_commands for link in server.links.open):
+            await server.change_lot.park()
+
+
+async def submit(server: Server, data: bytes, kind: EntryKind = EntryKind.COMMAND) -> Ticket[Any]:
+    """Wait until there is a leader with room for an encoded command, and give it the command then.
+
+    Raises the errors of ``find_leader``, StorageFull, and SessionExpired if not all members know sessions.  If this
+    server does not forward, and its leadership ends while the command waits, raises ProposalDropped.
+
+    Cancelled: the command is not in the log, and never will be.
+    """
+    while True:
+        await find_leader(server)
+        if server.links.are_returning:
+            await server.links.returned_lot.park()
+            continue
+        ticket = await _offer(server, data, kind)
+        if ticket is not None:
+            return ticket
+        server.check_open()
+        if not server.config.forwarding:
+            raise ProposalDropped("the leadership ended while the command waited")
+
+
+async def _offer(server: Server, data: bytes, kind: EntryKind) -> Ticket[Any] | None:
+    """Give a command to the present leader, when it has room.  None if its leadership ends first."""
+    ticket = server.submit_if_possible(data, kind, in_turn=True)
+    leader = server.leadership or server.links.current
+    return await leader.wait_for_room(data, kind) if ticket is None and leader is not None else ticket
+
+
+async def _until_answered(server: Server, ask: Callable[[LeaderLink | None], Awaitable[T]]) -> T:
+    """Ask the leader, and if its leadership ends first, the next one.
+
+    ``ask`` gets the connection to the leader, or None if this server leads.  Raises the errors of ``find_leader``.
+    """
+    while True:
+        await find_leader(server)
+        try:
+            return await ask(server.links.current)
+        except NotLeader:
+            if not server.config.forwarding:
+                raise
+        server.check_open()
+
+
+async def ask_leader(server: Server, call: LeaderCall) -> Result:
+    """Let the leader carry out a call, whichever server that is, and return its result.
+
+    Raises the errors of ``find_leader``, and those of the call.  If the leadership ends first, the next leader gets the
+    call, too, and no error of a change says any more that nothing happened (M7).
+    """
+    asked: ServerId | None = None
+    may_be_appended = False
+
+    async def ask(link: LeaderLink | None) -> Result:
+        nonlocal asked, may_be_appended
+        leader = server.state.leader
+        if isinstance(call, TransferLeadership) and asked not in (None, leader):
+            return leader  # Another server leads, and that was the aim.
+        asked = leader
+        try:
+            if link is None:
+                return await carry_out(server, call)
+            _require_leader_knows(server, link.leader, call)
+            return await link.ask(call)
+        except NotLeader:
+            may_be_appended = not isinstance(call, ReadIndex | TransferLeadership)
+            raise
+
+    try:
+        return await _until_answered(server, ask)
+    except (NoLeader, NotLeader, MembershipRefused) as error:
+        if may_be_appended:
+            raise in_doubt(error) from None
+        raise
+
+
+def _require_leader_knows(server: Server, leader: ServerId, call: LeaderCall) -> None:
+    """A leader of an earlier version would report a demotion as done, and do nothing."""
+    demotes = isinstance(call, AddMember) and not call.voter and call.member in server.state.configuration.voters
+    if demotes and server.features.lacking(Feature.EXACT_VALUES, [leader]):
+        raise MembershipRefused(f"{leader} leads, and its version of trio_raft cannot demote a voter. Upgrade it first")
+
+
+async def find_read_index(server: Server) -> LogIndex:
+    """An index that covers every write that completed before this call.  Raises the errors of ``find_leader``."""
+    return await _until_answered(server, lambda link: confirm_read_index(server) if link is None else link.read_index())
+
+
+async def verify_leader(server: Server) -> ServerId:
+    """A server that still led after this call began.  Raises the errors of ``find_leader``."""
+
+    async def ask(link: LeaderLink | None) -> ServerId:
+        if link is None:
+            await confirm_leadership(server)
+            return server.node_id
+        await link.read_index()
+        return link.leader
+
+    return await _until_answered(server, ask)
+
+
+async def wait_until_current(server: Server) -> None:
+    """Return once the state machine of this server reflects every write that completed before this call.
+
+    Raises the errors of ``find_leader``, and NotLeader if this server applies nothing for long.
+    """
+
+    async def ask(link: LeaderLink | None) -> tuple[LeaderLink, LogIndex] | None:
+        if link is None:
+            await confirm_applied(server)
+            return None
+        return link, await link.read_index()
+
+    while (found := await _until_answered(server, ask)) is not None:
+        if await _is_applied(server, *found):
+            return
+
+
+async def _is_applied(server: Server, link: LeaderLink, index: LogIndex) -> bool:
+    """Wait until the state machine reflects ``index``.  False if the leadership ends first.
+
+    Raises NotLeader if this server's disk is full, or may hang, because nothing is applied for
+    ``replication_stall_timeout``.  Then another server must answer.
+    """
+    clock, timeout = server.environment.clock, server.config.timeouts.replication_stall_timeout
+    # While a snapshot is restored, the state is that of no entry.
+    while (applied := server.state.last_applied) < index or server.snapshots.restore_due:
+        if server.journal.full is not None:
+            raise server.not_leader()
+        with clock.move_on_after(timeout) as stalled:
+            while server.state.last_applied == applied:
+                await server.change_lot.park()
+                server.check_open()
+                if link is not server.links.current:
+                    return False
+        if stalled.cancelled_caught:
+            raise server.not_leader()
+    return True
+
+
+# ------------------------------------------------------------------------------------------------ the connection
+
+
+async def connect_to_leaders(server: Server) -> None:
+    """Connect to the leader whenever callers need it.  Runs until cancelled."""
+    backoff, links = Backoff(server.config.timeouts), server.links
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_submit_again, server, nursery)
+        while True:
+            leader, term = server.state.leader, server.state.current_term
+            is_needed = links.current is None and not links.is_stopped and (links.seekers or links.is_sought)
+            if not is_needed or leader in (None, server.node_id):
+                await links.seek_lot.park()
+                continue
+            links.is_sought, channel = False, None
+            with trio.CancelScope() as links.attempt:
+                channel = await _connect(server, leader, backoff)
+            if links.attempt.cancel_called:
+                backoff.reset()
+            if channel is None:
+                continue
+            if links.is_stopped or not server.follows(leader, term):
+                await channel.drop()
+                continue
+            link = links.add(LeaderLink(leader, server.config.limits, server.features, channel.max_frame_body))
+            nursery.start_soon(_Tasks(server, link, channel).run, name=f"calls[{leader}]")
+            server.change_lot.unpark_all()
+
+
+async def _connect(server: Server, leader: ServerId, backoff: Backoff) -> Channel | None:
+    """A connection on which the leader answers.  None if that failed; then this has paused."""
+    try:
+        channel = await dial_peer(server, leader, Purpose.FORWARD)
+        try:
+            if channel.peer_role != Role.LEADER.value:
+                raise ChannelBroken(leader, "it does not lead any more")
+            # It may have no room for this connection, and end it at once.
+            await channel.send(ForwardedCommands(0), request_id=0)
+            await channel.receive_reply(0, CommandsReply, within=server.config.timeouts.request_timeout)
+        except BaseException:
+            await channel.drop()
+            raise
+    except (ChannelBroken, ProtocolError) as error:
+        server.links.problem = f"{leader} leads, but it cannot be reached: {error.reason}"
+        await server.environment.clock.sleep(backoff.next_pause())
+        return None
+    backoff.reset()
+    return channel
+
+
+async def _submit_again(server: Server, nursery: trio.Nursery) -> None:
+    """Give commands that have returned to the next leader, in their order (T3)."""
+    links = server.links
+    for step in itertools.count():
+        if step % RESUBMITTED_AT_ONCE == 0:
+            await trio.lowlevel.checkpoint()
+        ticket = links.next_returned
+        if ticket is None:
+            await links.returned_lot.park()
+        elif server.has_leader():
+            await _submit_one_again(server, ticket, nursery)
+        else:
+            try:
+                await find_leader(server)
+            except (RaftError, trio.ClosedResourceError) as error:
+                # All of them have waited.
+                links.fail_returned(error)
+
+
+async def _submit_one_again(server: Server, ticket: ForwardedTicket, nursery: trio.Nursery) -> None:
+    # It stays in the queue while it waits: if the node ends, ``LeaderLinks.close`` fails all that are there.
+    try:
+        if ticket.is_abandoned:
+            raise OutcomeUnknown("its caller had given up")
+        again = await _offer(server, ticket.data, ticket.kind)
+        if again is None or server.closed:
+            return
+        nursery.start_soon(_pass_on, again, ticket)
+    except Exception as error:
+        # If this server leads now, perhaps one of the state machine's ``check``.
+        ticket.fail(error)
+    if not server.closed:
+        server.links.forget_returned(ticket)
+
+
+async def _pass_on(again: Ticket[Any], ticket: Ticket[Any]) -> None:
+    """The first ticket of a command gets the outcome of the second."""
+    problem: Exception | None = OutcomeUnknown("the node is closing")
+    result: object = None
+    try:
+        result, problem = await again.wait(), None
+    except Exception as error:
+        problem = error
+    finally:
+        ticket.index, ticket.term = again.index, again.term
+        if problem is None:
+            ticket.resolve(result)
+        else:
+            ticket.fail(problem)
+
+
+class _Tasks:
+    """The tasks of one connection to a leader."""
+
+    def __init__(self, server: Server, link: LeaderLink, channel: Channel) -> None:
+        self._server = server
+        self._link = link
+        self._channel = channel
+        self._clock = server.environment.clock
+        self._timeouts = server.config.timeouts
+        self._heard_at = self._clock.now()
+        """When the leader last sent anything."""
+
+    async def run(self) -> None:
+        """Run until the connection ends."""
+        reason = "the node is closing"
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._send)
+                nursery.start_soon(self._ask)
+                nursery.start_soon(self._watch_leader)
+                nursery.start_soon(self._watch_applying)
+                nursery.start_soon(self._end_when_retired, nursery)
+                await self._receive()
+            reason = f"{self._link.leader} no longer leads"
+        except* ChannelBroken as group:
+            # The first one is the cause of the others.
+            reason = next(error.reason for error in leaves(group) if isinstance(error, ChannelBroken))
+        except* (ProtocolError, ValueError) as group:
+            reason = "; ".join(map(error_text, leaves(group)))
+            self._server.events.publish_problem(BadInput(self._link.leader, reason), host=self._link.leader)
+        finally:
+            self._server.links.end(self._link, reason)
+            self._server.change_lot.unpark_all()
+            await self._channel.drop()
+
+    async def _send(self) -> None:
+        while True:
+            frames = self._link.next_frames()
+            if frames:
+                await self._channel.send_frames(frames)
+            else:
+                await self._link.work_lot.park()
+
+    async def _receive(self) -> None:
+        link, state = self._link, self._server.state
+        while True:
+            frames = await self._channel.receive_batch()
+            self._heard_at = self._clock.now()
+            for frame in frames:
+                match frame.message:
+                    case CommandsReply():
+                        link.note_reply(frame.message, last_applied=state.last_applied)
+                    case ForwardedCallReply():
+                        link.note_result(frame.request_id, frame.message.result)
+                    case _:
+                        raise ProtocolError(
+                            link.leader, f"it sent {type(frame.message).__name__} as an answer to a call"
+                        )
+            if link.is_over and link is self._server.links.current:
+                self._server.links.retire()
+            if link.retired.is_set():
+                self._server.links.take_back(link)
+                self._server.change_lot.unpark_all()
+            elif link.waiting:
+                link.admit_waiting()
+
+    async def _ask(self) -> None:
+        while True:
+            await self._clock.sleep(self._timeouts.keep_alive_interval)
+            self._link.ask_whether_alive()
+
+    async def _watch_leader(self) -> None:
+        """End the connection if the leader answers nothing on it, also if it goes on sending heartbeats."""
+        timeout, interval = self._timeouts.request_timeout, self._timeouts.heartbeat_interval
+        # A large command shows progress while it is sent.
+        await sleep_until_due(
+            self._clock, lambda: max(self._heard_at, self._channel.send_moved_at) + timeout, interval=interval
+        )
+        raise unanswered(self._link.leader, timeout)
+
+    async def _watch_applying(self) -> None:
+        """End the connection if commands wait, but this server applies nothing.  Its disk may hang (X1)."""
+        state, timeout = self._server.state, self._timeouts.replication_stall_timeout
+        applied, since = state.last_applied, self._clock.now()
+        while self._clock.now() - since < timeout:
+            await self._clock.sleep(timeout / 10)
+            if state.last_applied != applied or not self._link.tickets:
+                applied, since = state.last_applied, self._clock.now()
+        raise ChannelBroken(self._link.leader, f"this server has applied nothing for {timeout} s")
+
+    async def _end_when_retired(self, nursery: trio.Nursery) -> None:
+        """After the leadership, wait for outcomes for two election timeouts at most.
+
+        The old leader still tells which commands it has not appended.  And this server learns from the next leader
+        which of the others are committed.  Both take about a round trip once there is a next leader.
+
+        If the old leader was silent already, its callers have waited long enough.  But what it sent before a pause of
+        this process is still read (K2).
+        """
+        await self._link.retired.wait()
+        timeouts = self._timeouts
+        longest = timeouts.heartbeat_interval if self._link.is_silent else 2 * timeouts.election_timeout
+        ends = self._clock.now() + longest
+        while self._link.has_commands and self._clock.now() < ends:
+            if self._server.state.leader is not None:
+                ends = min(ends, self._clock.now() + self._timeouts.heartbeat_timeout / 2)
+            await self._clock.sleep(self._timeouts.heartbeat_interval)
+        nursery.cancel_scope.cancel()
+
+
+class OwnOrigin:
+    """The ``Origin`` of a member."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+
+    def origin_for_keys(self) -> str:
+        """See ``Origin``."""
+        server = self._server
+        is_mixed = server.features.lacking(Feature.EXACT_VALUES, server.state.configuration.members)
+        return "" if is_mixed else server.bootstrap.origin
+
+    async def has_origin(self, prefix: str) -> bool:
+        """See ``Origin``."""
+        if not self._server.bootstrap.done:
+            await find_leader(self._server)
+        return self._server.bootstrap.origin.startswith(prefix)

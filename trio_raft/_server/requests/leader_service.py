@@ -1,0 +1,298 @@
+"""The leader's side of forwarding: it carries out the calls that members pass on (``forwarding.py``).
+
+Commands go into the log, or into the queue of those that wait for room, in the order in which they arrive: there is no
+difference to the leader's own callers (X5).  The reply is sent once a command is in the log, and before anybody else
+has the entry.
+
+House rule: a call that was passed on once is never passed on again (C3).  If this server does not lead, it says so, and
+the other one finds the next leader.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+import trio
+
+from trio_raft._calls.leader_calls import (
+    TRANSFERABLE,
+    AddMember,
+    ChangeMembers,
+    LeaderCall,
+    ReadIndex,
+    RemoveMember,
+    ReplaceMember,
+    Result,
+    TransferLeadership,
+    decode_call,
+    encode_error,
+    encode_result,
+)
+from trio_raft._calls.tickets import Ticket, WaitingCommand
+from trio_raft._entry import COMMAND_ID_BYTES, EntryKind
+from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError, Rejected
+from trio_raft._messages import (
+    CommandsReply,
+    Feature,
+    ForwardedCall,
+    ForwardedCallReply,
+    ForwardedCommands,
+    LogIndex,
+    ServerId,
+    Term,
+)
+from trio_raft._server.core.leader_link import MOST_CALLS, MOST_UNANSWERED
+from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.server import Server
+from trio_raft._server.elections.transfer import transfer_leadership
+from trio_raft._server.membership.reconfiguration import add_member, change_members, remove_member, replace_member
+from trio_raft._server.reads.read_index import confirm_read_index
+from trio_raft._transport.channel import Channel
+from trio_raft._transport.codec import MAX_FORWARDED_COMMANDS, MAX_HEADER_BYTES, encode_frame
+
+LONGEST_ERROR = MAX_HEADER_BYTES - 1024
+"""Bytes of an encoded error, which must fit into the header of a reply."""
+
+_KINDS = {int(kind): kind for kind in EntryKind}
+"""Looking up a member of an enum is slow."""
+
+
+async def carry_out(server: Server, call: LeaderCall) -> Result:
+    """Carry out a call on this server, which must lead.  Raises NotLeader, and the errors of the call."""
+    match call:
+        case ReadIndex():
+            return await confirm_read_index(server)
+        case AddMember():
+            expected, member = _index(call.expected), ServerId(call.member)
+            await add_member(server, member, call.address, voter=call.voter, expected=expected)
+        case RemoveMember():
+            await remove_member(server, ServerId(call.member), expected=_index(call.expected))
+        case ReplaceMember():
+            old, new = ServerId(call.old), ServerId(call.new)
+            await replace_member(server, old, new, call.address, expected=_index(call.expected))
+        case ChangeMembers():
+            voters = {ServerId(member): address for member, address in call.voters.items()}
+            await change_members(server, voters, expected=_index(call.expected))
+        case TransferLeadership():
+            return await transfer_leadership(server, None if call.to is None else ServerId(call.to))
+    return None
+
+
+def _index(expected: int | None) -> LogIndex | None:
+    return None if expected is None else LogIndex(expected)
+
+
+async def serve_calls(server: Server, channel: Channel) -> None:
+    """Serve the calls of one member until its connection ends, or until it is no member any more."""
+    service = _Service(server, channel)
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(service.send_replies, name=f"call replies[{channel.peer}]")
+            while server.state.configuration.names(channel.peer, channel.peer_incarnation):
+                for frame in await channel.receive_batch():
+                    match frame.message:
+                        case ForwardedCommands():
+                            service.take(frame.message)
+                            # Each may have a thousand commands.
+                            await trio.lowlevel.checkpoint()
+                        case ForwardedCall():
+                            service.call(nursery, frame.request_id, frame.message.call)
+                        case _:
+                            raise ProtocolError(channel.peer, f"it sent {type(frame.message).__name__} as a call")
+            nursery.cancel_scope.cancel()
+    finally:
+        service.forget_waiting()
+
+
+@attrs.define(eq=False)
+class _ForwardedCommand(WaitingCommand):
+    """A command of another server's caller, which waits for room in this leader's log."""
+
+    number: int = attrs.field(kw_only=True)
+    note_admitted: Callable[[int, Ticket[Any] | None, Exception | None], None] = attrs.field(kw_only=True)
+
+    def admit(self, ticket: Ticket[Any] | None, refusal: Exception | None = None) -> None:
+        """See ``WaitingCommand``."""
+        self.note_admitted(self.number, ticket, refusal)
+
+
+@attrs.define(eq=False)
+class _Run:
+    """What became of consecutive commands: see ``CommandsReply``."""
+
+    first: int
+    count: int
+    term: Term
+    index: LogIndex
+    error: bytes = b""
+
+
+class _Service:
+    """Serves the calls of one member."""
+
+    def __init__(self, server: Server, channel: Channel) -> None:
+        self._server = server
+        self._channel = channel
+        self._leadership = server.leadership
+        """The member has connected to this leadership.  A later one has a connection of its own."""
+        self._newest = 0
+        """The highest number of a command so far."""
+        self._waiting: dict[int, _ForwardedCommand] = {}
+        """The commands that wait for room, by number."""
+        self._runs: list[_Run] = []
+        """What must be told about commands."""
+        self._results: list[tuple[int, bytes]] = []
+        """Request id and encoded result of other calls, which must be told."""
+        self._reply_lot = trio.lowlevel.ParkingLot()
+        """Where ``send_replies`` waits while there is nothing to send."""
+        self._calls: dict[int, trio.CancelScope] = {}
+        """The calls under way, by request id."""
+
+    # ------------------------------------------------------------------------------------ commands
+
+    @trio.lowlevel.enable_ki_protection
+    def take(self, request: ForwardedCommands) -> None:
+        """Append these commands, or let them wait for room.  Raises ProtocolError."""
+        if len(self._waiting) + len(request.commands) > MOST_UNANSWERED + MAX_FORWARDED_COMMANDS:
+            raise ProtocolError(self._channel.peer, f"it has more than {MOST_UNANSWERED} unanswered commands")
+        if request.commands:
+            if request.first <= self._newest:
+                raise ProtocolError(self._channel.peer, f"it used the number {request.first} for two commands")
+            self._newest = request.first + len(request.commands) - 1
+        leadership = self._leadership if self._server.leadership is self._leadership else None
+        if not request.commands:
+            self._runs.append(_Run(request.first, 0, self._server.state.current_term, LogIndex(0)))
+        last: Ticket[Any] | None = None
+        for number, (kind, data) in enumerate(zip(request.kinds, request.commands, strict=True), request.first):
+            last = self._append(leadership, number, data, _KINDS[kind]) or last
+        if last is not None and leadership is not None:
+            leadership.note_awaited(self._channel.peer, last.index)
+        # At once: the journal is about to send the entries to the member.
+        self._send_due()
+
+    def _append(self, leadership: Leadership | None, number: int, data: bytes, kind: EntryKind) -> Ticket[Any] | None:
+        if leadership is None:
+            self._note(number, None)
+            return None
+        try:
+            limit = self._server.config.limits.max_command_bytes
+            start = 0 if kind is EntryKind.COMMAND else COMMAND_ID_BYTES
+            if len(data) - start > limit:
+                data = data[:start] + self._server.features.codec.fit(data[start:], limit)
+            if (size := len(data) - start) > limit:
+                raise ValueError(f"the command has {size} bytes, but {self._server.node_id} accepts only {limit}")
+            ticket = self._server.submit_if_possible(data, kind, in_turn=True)
+        except Exception as error:
+            # Perhaps one of the state machine's ``check``.
+            self._note(number, None, error)
+            return None
+        if ticket is None:
+            waiting = _ForwardedCommand(data, kind, None, number=number, note_admitted=self._note_admitted)
+            waiting.read_round = leadership.reads.next_unsent
+            self._waiting[number] = waiting
+            leadership.waiting[waiting] = None
+        else:
+            self._note(number, ticket)
+        return ticket
+
+    def _note_admitted(self, number: int, ticket: Ticket[Any] | None, refusal: Exception | None) -> None:
+        """A command that waited for room is in the log, or never will be."""
+        self._waiting.pop(number, None)
+        if ticket is not None and self._leadership is not None:
+            self._leadership.note_awaited(self._channel.peer, ticket.index)
+        self._note(number, ticket, refusal)
+        self._reply_lot.unpark_all()
+
+    def _note(self, number: int, ticket: Ticket[Any] | None, refusal: Exception | None = None) -> None:
+        index, term = (ticket.index, ticket.term) if ticket is not None else (LogIndex(0), Term(0))
+        if refusal is not None:
+            in_chunks = isinstance(refusal, Rejected) and self._channel.peer_features & Feature.EXACT_VALUES
+            error = encode_error(refusal, longest=self._channel.max_frame_body if in_chunks else LONGEST_ERROR)
+            for start in range(0, len(error), LONGEST_ERROR):
+                self._runs.append(_Run(number, 0, term, index, error[start : start + LONGEST_ERROR]))
+            self._runs[-1].count = 1
+            return
+        last = self._runs[-1] if self._runs else None
+        if (
+            last is not None
+            and number == last.first + last.count
+            and index == (last.index and last.index + last.count)
+            and term == last.term
+            and not last.error
+        ):
+            last.count += 1
+        else:
+            self._runs.append(_Run(number, 1, term, index))
+
+    @trio.lowlevel.enable_ki_protection
+    def forget_waiting(self) -> None:
+        """The connection has ended.  Its commands that still wait for room are not appended any more."""
+        for command in self._waiting.values():
+            if self._leadership is not None:
+                self._leadership.waiting.pop(command, None)
+        self._waiting.clear()
+
+    # ------------------------------------------------------------------------------------ other calls
+
+    def call(self, nursery: trio.Nursery, request_id: int, data: bytes) -> None:
+        """Begin to carry out a call, or end one that its caller has given up.  Raises ProtocolError."""
+        if not data:
+            if (scope := self._calls.pop(request_id, None)) is not None:
+                scope.cancel()
+            return
+        if len(self._calls) > MOST_CALLS:
+            raise ProtocolError(self._channel.peer, f"it has more than {MOST_CALLS} calls under way")
+        try:
+            call = decode_call(data)
+        except ValueError as error:
+            # A later version may have other calls.  If the connection ended, the member would repeat the call for ever.
+            unknown = ValueError(f"{self._server.node_id} leads, and does not know this call: {error}")
+            self._results.append((request_id, encode_error(unknown, longest=LONGEST_ERROR)))
+            self._send_due()
+            return
+        if request_id in self._calls:
+            raise ProtocolError(self._channel.peer, f"it used the number {request_id} for two calls")
+        scope = self._calls[request_id] = trio.CancelScope()
+        nursery.start_soon(self._carry_out, request_id, call, scope, name=f"call[{self._channel.peer}]")
+
+    async def _carry_out(self, request_id: int, call: LeaderCall, scope: trio.CancelScope) -> None:
+        # Its caller may have given it up already.
+        with scope:
+            try:
+                result = await carry_out(self._server, call)
+                encoded = encode_result(result)
+                leadership = self._server.leadership
+                if isinstance(call, ReadIndex) and isinstance(result, int) and leadership is not None:
+                    leadership.note_awaited(self._channel.peer, LogIndex(result))
+                    leadership.send_now()
+            except (NotLeader, IncarnationRefused, trio.ClosedResourceError):
+                encoded = b""
+            except TRANSFERABLE as error:
+                encoded = encode_error(error, longest=LONGEST_ERROR)
+            self._results.append((request_id, encoded))
+            self._send_due()
+        if self._calls.get(request_id) is scope:
+            del self._calls[request_id]
+
+    # ------------------------------------------------------------------------------------ replies
+
+    @trio.lowlevel.enable_ki_protection
+    def _send_due(self) -> None:
+        """Send what is due, as far as the connection takes it."""
+        runs, self._runs = self._runs, []
+        results, self._results = self._results, []
+        frames = [
+            encode_frame(CommandsReply(run.first, run.count, run.term, run.index, run.error), request_id=run.first)
+            for run in runs
+        ]
+        frames += [encode_frame(ForwardedCallReply(result), request_id=number) for number, result in results]
+        if frames and not self._channel.send_soon(b"".join(frames)):
+            self._reply_lot.unpark_all()
+
+    async def send_replies(self) -> None:
+        """Send what the connection did not take at once, and what was noted in a step of another task."""
+        while True:
+            self._send_due()
+            await self._channel.flush()
+            if not self._runs and not self._results:
+                await self._reply_lot.park()

@@ -1,0 +1,4 @@
+"""Taking, sending and installing snapshots.
+
+Reading order: ``taking``, ``sending``, ``receiving``.
+"""

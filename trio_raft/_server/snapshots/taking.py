@@ -1,0 +1,312 @@
+"""Taking snapshots of this server's own state machine (paper section 7).
+
+A snapshot is taken after so many entries, so many bytes or so much time (``Config.snapshots``), or when the program
+asks for one (``Node.snapshot``).
+
+1. Capture: ``StateMachine.snapshot`` is called on the event loop, between two commands.  So the state is consistent.
+2. Write: a thread iterates over the capture and writes it, in steps.  Meanwhile, further commands are applied.
+3. Compact: once the file is complete and durable, the log is compacted (``core/snapshot_state.py``).
+
+One snapshot is taken at a time.  Several callers share one if it is captured after all of them asked.  If only callers
+wanted it, and all of them are cancelled, the snapshot is cancelled too.
+
+The same task removes log entries in steps when ``ServerSnapshots.compact`` could not remove all at once.
+
+House rule: a failed snapshot does no harm.  The old snapshot stays, the unfinished file is removed, an event gives the
+reason, and the pause before the next attempt doubles.  This holds for errors of the store and of the state machine; a
+bug in this package ends the node.
+"""
+
+from collections.abc import Iterator
+from contextlib import nullcontext
+from itertools import chain
+from typing import Any
+
+import attrs
+import trio
+
+from trio_raft._calls.session_table import encode_sessions
+from trio_raft._environment import Worker
+from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable, error_text
+from trio_raft._events import SnapshotFailed
+from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.snapshot_io import failure_reason
+from trio_raft._server.machine.history import History
+from trio_raft._server.machine.lifetime import is_wrong_thread
+from trio_raft.abc import (
+    LogPosition,
+    SnapshotMeta,
+    SnapshotWriter,
+    StateMachine,
+    StoredSnapshot,
+)
+
+STEP_BYTES = 1 << 20
+"""Bytes of state that are written in one step.  Between steps, the worker thread does other work that waits."""
+
+LONGEST_RETRY_PAUSE = 60.0
+"""Longest pause in seconds after a failed attempt."""
+
+_END = bytes(bytearray(b"the end"))
+"""Marks the end of the pieces.  Compared by identity, so no state machine can yield it."""
+
+
+@attrs.define(eq=False)
+class _SnapshotRequest:
+    """One call of ``take``.  It wants a snapshot that is captured after this moment."""
+
+    outcome: StoredSnapshot | SnapshotUnavailable | None = None
+
+
+class SnapshotTaker:
+    """The one task of a node that takes snapshots."""
+
+    def __init__(
+        self,
+        server: Server,
+        machine: StateMachine[Any, Any],
+        *,
+        history: History | None = None,
+        is_stored: bool = False,
+    ) -> None:
+        """``is_stored``: does the machine have its own storage?"""
+        self._history = history or History()
+        self._is_stored = is_stored
+        self._reads_in: MachineThread | None = None
+        """Set once a capture could be read only there.  Not the default: it may hold a lock that ``apply`` needs."""
+        self._server = server
+        self._snapshots = server.snapshots
+        self._machine = machine
+        self._clock = server.environment.clock
+        self._requests: list[_SnapshotRequest] = []
+        self._current_requests: list[_SnapshotRequest] = []
+        """The requests that the snapshot in progress will serve."""
+        self._requested_scope: trio.CancelScope | None = None
+        """Scope of the snapshot in progress, if only requests wanted it."""
+
+    async def take(self) -> StoredSnapshot:
+        """Return a snapshot of the current state, or of a newer one.
+
+        Raises SnapshotUnavailable, and ``trio.ClosedResourceError`` when the node ends.  Cancelled: unless somebody
+        else wants this snapshot, its unfinished file is removed.  The old snapshot stays.
+        """
+        if not self._snapshots.supported:
+            name = type(self._machine).__name__
+            raise SnapshotUnavailable(f"{name} defines no snapshot() and restore(); define both")
+        request = _SnapshotRequest()
+        self._requests.append(request)
+        self._snapshots.snapshot_lot.unpark_all()
+        try:
+            while request.outcome is None:
+                self._server.check_open()
+                await self._server.change_lot.park()
+        finally:
+            self._withdraw(request)
+        if isinstance(request.outcome, SnapshotUnavailable):
+            raise SnapshotUnavailable(request.outcome.reason) from request.outcome
+        return request.outcome
+
+    @trio.lowlevel.enable_ki_protection
+    def _withdraw(self, request: _SnapshotRequest) -> None:
+        for requests in (self._requests, self._current_requests):
+            if request in requests:
+                requests.remove(request)
+        if self._requested_scope is not None and not self._current_requests:
+            self._requested_scope.cancel()
+
+    # ------------------------------------------------------------------------------------ the task
+
+    async def run(self) -> None:
+        """Take snapshots when they are due or requested, until cancelled."""
+        pause = 0.0
+        while True:
+            await self._wait_until_due(pause)
+            is_due = self._snapshots.due or not self._requests
+            self._current_requests, self._requests = self._requests, []
+            outcome: StoredSnapshot | SnapshotUnavailable | None = None
+            with trio.CancelScope() as scope:
+                self._requested_scope = None if is_due else scope
+                outcome = await self._try_to_take()
+            self._requested_scope = None
+            failed = isinstance(outcome, SnapshotUnavailable)
+            pause = min(max(2 * pause, 1.0), LONGEST_RETRY_PAUSE) if failed else 0.0
+            self._settle_requests(outcome)
+            await self._snapshots.io.remove_abandoned()
+
+    async def _wait_until_due(self, pause: float) -> None:
+        """Wait for a request, or until the settings say that a snapshot is due, but the latter not before ``pause``.
+
+        Meanwhile, compact the log if there is more to remove.  Always a checkpoint.
+        """
+        await trio.lowlevel.checkpoint()
+        snapshots, now = self._snapshots, self._clock.now()
+        not_before = now + pause
+        interval = snapshots.settings.interval or float("inf")
+        due_at = now + interval
+        while not self._requests:
+            if snapshots.compaction_pending:
+                snapshots.compact()
+                await trio.lowlevel.checkpoint()
+                continue
+            now = self._clock.now()
+            by_time = now >= due_at and snapshots.entries_since_newest > 0
+            if snapshots.supported and (snapshots.due or by_time):
+                if now >= not_before:
+                    return
+                wake_at = not_before
+            else:
+                wake_at = due_at if now < due_at else now + interval
+            with self._clock.move_on_at(wake_at):
+                await snapshots.snapshot_lot.park()
+
+    def _settle_requests(self, outcome: StoredSnapshot | SnapshotUnavailable | None) -> None:
+        for request in self._current_requests:
+            request.outcome = outcome
+        self._current_requests = []
+        self._server.change_lot.unpark_all()
+
+    # ------------------------------------------------------------------------------------ one snapshot
+
+    async def _try_to_take(self) -> StoredSnapshot | SnapshotUnavailable:
+        try:
+            return await self._take_in_right_thread()
+        except RaftInternalError:
+            raise
+        except RaftError as error:
+            # The disk is full or failing, or the state machine raised.
+            reason = error.reason if isinstance(error, SnapshotUnavailable) else failure_reason(error)
+            self._server.events.publish(SnapshotFailed(reason))
+            unavailable = SnapshotUnavailable(reason)
+            unavailable.__cause__ = error
+            return unavailable
+
+    async def _take_in_right_thread(self) -> StoredSnapshot | SnapshotUnavailable:
+        try:
+            return await self._take()
+        except SnapshotUnavailable as error:
+            if self._reads_in is self._server.machine_thread or not is_wrong_thread(error):
+                raise
+        self._reads_in = self._server.machine_thread
+        return await self._take()
+
+    async def _take(self) -> StoredSnapshot | SnapshotUnavailable:
+        snapshots, server, began = self._snapshots, self._server, self._clock.now()
+        while snapshots.restore_due or self._machine_is_ahead():
+            await server.change_lot.park()
+        thread, newest = server.machine_thread, snapshots.newest
+        entries = size = 0
+        try:
+            async with nullcontext() if thread is None else thread.turn:
+                newest, index = snapshots.newest, server.state.last_applied
+                if newest is not None and newest.position.index >= index:
+                    # Nothing was applied since: the newest snapshot holds the current state.
+                    snapshots.entries_since_newest = snapshots.bytes_since_newest = 0
+                    return newest
+                if not index:
+                    return SnapshotUnavailable("no entry was applied yet")
+                meta = self._meta()
+                entries, size = snapshots.entries_since_newest, snapshots.bytes_since_newest
+                snapshots.entries_since_newest = snapshots.bytes_since_newest = 0
+                pieces = self._capture_now() if thread is None else await thread.run(self._capture)
+                save_history = self._history.capture(index)
+            if save_history is not None:
+                await snapshots.io.run(Worker.SNAPSHOT, save_history)
+            stored = await self._write(meta, pieces)
+        except BaseException:
+            if snapshots.newest is newest:
+                snapshots.entries_since_newest += entries
+                snapshots.bytes_since_newest += size
+            raise
+        snapshots.note_taken(stored, self._clock.now() - began)
+        await snapshots.retain()
+        return stored
+
+    def _machine_is_ahead(self) -> bool:
+        """After a start, a machine with its own storage has a later state than ``last_applied`` says (S8)."""
+        return self._is_stored and self._server.state.last_applied < self._server.start_index
+
+    def _meta(self) -> SnapshotMeta:
+        """The header for a snapshot of the current state, with the configuration in force there (N6)."""
+        state = self._server.state
+        return SnapshotMeta(
+            cluster_id=self._server.config.cluster_id,
+            position=LogPosition(state.last_applied, state.log.term_at(state.last_applied)),
+            configuration=state.configuration_at(state.last_applied),
+            state_version=self._machine.state_version,
+            time=self._server.sessions.time,
+            has_sessions=bool(self._server.sessions),
+            upgraded=self._server.features.is_upgraded,
+        )
+
+    def _capture(self) -> Iterator[bytes]:
+        """Capture the state.  Nothing may be applied after ``_meta``, so that they match.  Raises SnapshotUnavailable.
+
+        It is one unit with the table of sessions (S8).
+        """
+        sessions = self._server.sessions
+        try:
+            state = iter(self._machine.snapshot())
+            return chain(encode_sessions(sessions.capture()), state) if sessions else state
+        except Exception as error:
+            raise SnapshotUnavailable(error_text(error)) from error
+
+    def _capture_now(self) -> Iterator[bytes]:
+        """``_capture`` on the event loop."""
+        clock, server = self._clock, self._server
+        began = clock.stopwatch()
+        try:
+            return self._capture()
+        finally:
+            blocked = clock.stopwatch() - began
+            if blocked > server.config.timeouts.loop_blocked_threshold:
+                server.note_blocked(f"{type(self._machine).__name__}.snapshot", blocked)
+
+    async def _write(self, meta: SnapshotMeta, pieces: Iterator[bytes]) -> StoredSnapshot:
+        io = self._snapshots.io
+        writer = await io.begin(meta)
+        try:
+            if (thread := self._reads_in) is None:
+                while await io.run(Worker.SNAPSHOT, _write_some, writer, pieces):
+                    pass
+            else:
+                while step := await thread.run(self._next_step, pieces):
+                    await io.run(Worker.SNAPSHOT, _write_some, writer, iter(step))
+            return await io.run(Worker.SNAPSHOT, writer.finish)
+        except BaseException:
+            io.abandon(writer)
+            raise
+
+    def _next_step(self, pieces: Iterator[bytes]) -> list[bytes]:
+        """The pieces for one ``_write_some``.  Runs in the machine's thread, so commands wait meanwhile."""
+        step: list[bytes] = []
+        size, ends = 0, self._clock.stopwatch() + THREAD_SECONDS
+        while (piece := _next_piece(pieces)) is not _END:
+            step.append(piece)
+            size += len(piece)
+            if size >= STEP_BYTES or self._clock.stopwatch() > ends:
+                break
+        return step
+
+
+def _write_some(writer: SnapshotWriter, pieces: Iterator[bytes]) -> bool:
+    """Write the next pieces, about ``STEP_BYTES``.  Returns False at the end of the state.  Runs in a thread."""
+    size = 0
+    while size < STEP_BYTES:
+        piece = _next_piece(pieces)
+        if piece is _END:
+            return False
+        writer.write(piece)
+        size += len(piece)
+    return True
+
+
+def _next_piece(pieces: Iterator[bytes]) -> bytes:
+    """The state machine's own code runs here, so any exception is its failure, not the store's."""
+    try:
+        piece = next(pieces, _END)
+    except Exception as error:
+        raise SnapshotUnavailable(error_text(error)) from error
+    if not isinstance(piece, bytes):
+        raise SnapshotUnavailable(f"snapshot() gave {type(piece).__name__}, not bytes")
+    return piece
