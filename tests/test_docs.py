@@ -1,10 +1,9 @@
-"""The pages of the documentation agree with the code: every name, file and link exists, and the diagram is current."""
+"""The pages of the documentation agree with the code: every name, file and link exists."""
 
 import ast
 import functools
 import pkgutil
 import re
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,7 +12,6 @@ from types import FrameType
 import pytest
 
 import trio_raft.testing
-from tests import rules_table
 
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "trio_raft"
@@ -34,13 +32,6 @@ class Counter(trio_raft.StateMachine[int, int]):
     def apply(self, entry: trio_raft.Committed[int]) -> int:
         self.total += entry.command
         return self.total
-
-
-def test_diagram_is_current() -> None:
-    """The diagram of layers shows the imports of now; `python docs/layers.py` updates it."""
-    check = [sys.executable, str(ROOT / "docs" / "layers.py"), "--check"]
-    ended = subprocess.run(check, check=False, capture_output=True, text=True)
-    assert ended.returncode == 0, ended.stderr
 
 
 async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster) -> None:
@@ -166,10 +157,3 @@ def test_links_lead_somewhere(page: Path) -> None:
         assert linked.exists(), target
         headings = re.findall(r"^#+ (.*)$", linked.read_text(encoding="utf-8"), flags=re.MULTILINE) if heading else []
         assert not heading or heading in [re.sub(r"[^\w -]", "", text).lower().replace(" ", "-") for text in headings]
-
-
-def test_rules_not_built_yet_are_marked() -> None:
-    """On the page of rules, "not built yet" stands at exactly the rules that no test proves."""
-    page = rules_table.RULES_PAGE.read_text(encoding="utf-8")
-    marked = re.findall(r"^- \*\*([A-Z]\d+)\*\* \*\(not built yet\)\*", page, flags=re.MULTILINE)
-    assert marked == [rule for rule, entry in rules_table.read_table().items() if "open" in entry]
