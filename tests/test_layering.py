@@ -51,7 +51,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
     "conformance suites": ("testing._conformance", "testing._conformance.*"),
     "simulated cluster": (
         *("testing._cluster", "testing._client", "testing._running_cluster", "testing._final_check"),
-        *("testing._pytest", "testing._web"),
+        *("testing._pytest", "testing._pytest_loader", "testing._web"),
     ),
     "faults": ("testing._faults", "testing._faults.*"),
     "swarm": ("testing._swarm", "testing._swarm.*"),
