@@ -134,7 +134,9 @@ async def kill_contradicted(machines: Machines) -> None:
     while True:
         for line in list(machines.cluster.feed.lines):
             name, _, text = line.text.partition(": ")
-            if "contradicts what this server knows for certain" in text:
+            # The leader reports a contradiction, too, and must go on.
+            refuses = "contradicts what this server knows for certain" in text and "from the leader's" not in text
+            if refuses or text.startswith(f"{name} is quarantined"):
                 node = machines.cluster.children[name]
                 if node.condition is Condition.RUNNING:
                     await machines.cluster.kill(node)
