@@ -35,7 +35,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
             *("_lost_indexes", "_settings", "_settings.*"),
             *("_values", "_values.*"),
         ),
-        *("_config", "abc", "_deprecated", "_events", "_event_hub"),
+        *("_config", "abc", "_deprecated", "_events", "events", "_platform", "_event_hub"),
     ),
     "calls": ("_calls", "_calls.*"),
     "rules": ("_rules", "_rules.*"),
@@ -92,7 +92,7 @@ RULES_MAY_IMPORT_FOREIGN = (
 
 # Time, randomness and blocking work are accessed only through these modules, so that a simulation can replace them.
 SEAM = (
-    *("_environment", "_threads", "_storage.uring"),
+    *("_environment", "_platform", "_threads", "_storage.uring"),
     # Belongs to the TCP transport, which a simulation replaces.
     "_transport.names",
     # For programs without Trio, which no simulation runs.

@@ -60,12 +60,14 @@ To learn more:
 
 * ``StateMachine``: commands, ``snapshot`` and ``restore``.
 * ``Config`` with ``Timeouts``, ``Limits`` and ``Snapshots``: all settings.
+* ``trio_raft.events``: everything that a node reports.
 * ``trio_raft.testing``: test your program on simulated clusters, under faults.
 * ``trio_raft.abc``: write your own log store, snapshot store or transport.
 * ``python -m trio_raft --help`` and ``trio_raft.recovery``: inspect data directories, and recover from a lost majority.
 * README.md and docs/ in the source: guarantees, limits, operations; docs/architecture.md explains the code.
 """
 
+from trio_raft import events as events
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.session import Session
 from trio_raft._calls.tickets import Ticket
@@ -105,7 +107,29 @@ from trio_raft._errors import (
     show_public_names,
 )
 from trio_raft._event_hub import EventReceiver
-from trio_raft._events import (
+from trio_raft._messages import LogIndex, ServerId, Term
+from trio_raft._node import Node, open_node, serve_node
+from trio_raft._server.core.statistics import PeerStatistics, Statistics
+from trio_raft._server.jobs import LeadershipScope
+from trio_raft._server.machine.changes import Changes
+from trio_raft._server.machine.history import Expired
+from trio_raft._server.membership.reconfiguration import Member
+from trio_raft._storage.log_store import FileLogStore
+from trio_raft._storage.memory import MemoryLogStore, MemorySnapshotStore
+from trio_raft._storage.snapshot_store import FileSnapshotStore
+from trio_raft._transport.identity import certificate_names
+from trio_raft._transport.tcp import TCPTransport
+from trio_raft.abc import (
+    Committed,
+    LogPosition,
+    LogStore,
+    SavedState,
+    SnapshotStore,
+    StateMachine,
+    StoredSnapshot,
+    Transport,
+)
+from trio_raft.events import (
     AddressesMissing,
     BadInput,
     BootstrapDone,
@@ -115,7 +139,6 @@ from trio_raft._events import (
     CertificateExpires,
     CertificateNotLoaded,
     CertificateRenewed,
-    ClockSkew,
     ConfigurationChanged,
     ContactLost,
     ContactResumed,
@@ -143,7 +166,6 @@ from trio_raft._events import (
     PeerLostData,
     PeerRefused,
     ProblemsOmitted,
-    Quarantined,
     ReplicationRestarted,
     ReplicationResumed,
     ReplicationStalled,
@@ -161,28 +183,8 @@ from trio_raft._events import (
     TransferAbandoned,
     WaitsForAdmission,
 )
-from trio_raft._messages import LogIndex, ServerId, Term
-from trio_raft._node import Node, open_node, serve_node
-from trio_raft._server.core.statistics import PeerStatistics, Statistics
-from trio_raft._server.jobs import LeadershipScope
-from trio_raft._server.machine.changes import Changes
-from trio_raft._server.machine.history import Expired
-from trio_raft._server.membership.reconfiguration import Member
-from trio_raft._storage.log_store import FileLogStore
-from trio_raft._storage.memory import MemoryLogStore, MemorySnapshotStore
-from trio_raft._storage.snapshot_store import FileSnapshotStore
-from trio_raft._transport.identity import certificate_names
-from trio_raft._transport.tcp import TCPTransport
-from trio_raft.abc import (
-    Committed,
-    LogPosition,
-    LogStore,
-    SavedState,
-    SnapshotStore,
-    StateMachine,
-    StoredSnapshot,
-    Transport,
-)
+
+__version__ = "0.1.0.dev0"
 
 __all__ = [
     "AddressesMissing",
@@ -235,7 +237,6 @@ __all__ = [
     "LogShortened",
     "LogStore",
     "LoopBlocked",
-    "ClockSkew",
     "Member",
     "MemberAwaited",
     "MemberContradicts",
@@ -257,7 +258,6 @@ __all__ = [
     "PeerStatistics",
     "ProposalDropped",
     "ProtocolError",
-    "Quarantined",
     "RaftError",
     "RaftInternalError",
     "RecoveryRefused",

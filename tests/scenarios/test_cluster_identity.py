@@ -9,8 +9,9 @@ import trio
 import trio_raft
 from tests.support.cluster import running_cluster
 from tests.support.stores import copy_of
-from trio_raft import IncarnationRefused, MemoryLogStore, MemorySnapshotStore, Quarantined
+from trio_raft import IncarnationRefused, MemoryLogStore, MemorySnapshotStore
 from trio_raft.abc import SaveBootstrap, StoreIdentity
+from trio_raft.events import Quarantined
 
 
 async def grow_and_wipe(cluster, count):

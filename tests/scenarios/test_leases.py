@@ -93,7 +93,7 @@ async def test_log_time_meets_dates_that_were_set(raft_cluster):
             for name in cluster.ids:
                 cluster.set_date(name, 6)
             async for event in events:
-                seen += [str(event)] if isinstance(event, trio_raft.ClockSkew) else []
+                seen += [str(event)] if isinstance(event, trio_raft.events.ClockSkew) else []
         assert [text[:22] for text in seen] == ["log time is 6 s behind"]
         assert await leader.propose(0) == pytest.approx(cluster.clock.wall_time() + 6, abs=0.1)
 

@@ -271,7 +271,7 @@ def test_every_event_has_a_logger_and_a_level() -> None:
     for name, event in events.items():
         assert event.logger.startswith("trio_raft."), name
         assert event.level in (logging.INFO, logging.WARNING, logging.ERROR), name
-        assert name in trio_raft.__all__
+        assert name in trio_raft.events.__all__
 
 
 def test_events_speak_in_one_line() -> None:

@@ -1,0 +1,826 @@
+"""All events of a node: what it reports to readers of ``node.events()`` and to the log.
+
+An event reports one change; it is not repeated while the state lasts.  For example, a follower that fails gives one
+``ContactLost`` and later one ``ContactResumed``.
+
+``str(event)`` is the event's log line, one sentence after the node's id.
+"""
+
+import logging
+from typing import ClassVar
+
+import attrs
+
+from trio_raft._errors import RaftError, wrong_incarnation
+from trio_raft._messages import Incarnation, LogIndex, ServerId, Term
+
+__all__ = [
+    "AddressesMissing",
+    "BadInput",
+    "BootstrapDone",
+    "BootstrapWaiting",
+    "CannotReturn",
+    "CatchingUp",
+    "CertificateExpires",
+    "CertificateNotLoaded",
+    "CertificateRenewed",
+    "ClockSkew",
+    "ConfigurationChanged",
+    "ContactLost",
+    "ContactResumed",
+    "DataLost",
+    "DataRegained",
+    "DirectoryReplaced",
+    "DiskFull",
+    "DiskHasRoom",
+    "DiskRecovered",
+    "DiskStalled",
+    "Event",
+    "JobNotEnded",
+    "LeaderChanged",
+    "LeaderGone",
+    "LogShortened",
+    "LogWayChosen",
+    "LoopBlocked",
+    "MemberAwaited",
+    "MemberContradicts",
+    "MembersDiffer",
+    "NoMajority",
+    "NodeStopped",
+    "OnlyLoopback",
+    "OwnNameUnknown",
+    "PeerLostData",
+    "PeerRefused",
+    "ProblemsOmitted",
+    "Quarantined",
+    "ReplicationRestarted",
+    "ReplicationResumed",
+    "ReplicationStalled",
+    "RoleChanged",
+    "SnapshotFailed",
+    "SnapshotIgnored",
+    "SnapshotInstalled",
+    "SnapshotReceiving",
+    "SnapshotSending",
+    "SnapshotTaken",
+    "StateRestored",
+    "TLSNotUsed",
+    "TLSUsed",
+    "TornTailCut",
+    "TransferAbandoned",
+    "WaitsForAdmission",
+]
+
+
+class Event:
+    """Base class of all events."""
+
+    __slots__ = ()
+
+    logger: ClassVar[str]
+    """The name of the logger that writes the event."""
+    level: ClassVar[int]
+    """The level of the log line."""
+
+    def __init_subclass__(cls, *, subsystem: str = "", level: int = logging.INFO) -> None:
+        # attrs makes each class a second time, with slots and without these arguments; that one has the attributes.
+        if subsystem:
+            cls.logger = f"trio_raft.{subsystem}"
+            cls.level = level
+
+
+# ---------------------------------------------------------------------------------------------- elections
+
+
+@attrs.frozen
+class RoleChanged(Event, subsystem="election"):
+    """This server's role or term changed."""
+
+    role: str
+    term: Term
+    reason: str
+
+    def __str__(self) -> str:
+        return f"is now {self.role} in term {self.term}: {self.reason}"
+
+
+@attrs.frozen
+class LeaderChanged(Event, subsystem="election"):
+    """This server learned who leads its term, or no longer knows it."""
+
+    leader: ServerId | None
+    term: Term
+
+    def __str__(self) -> str:
+        return f"the leader of term {self.term} is {self.leader or 'not known'}"
+
+
+@attrs.frozen
+class LeaderGone(Event, subsystem="election"):
+    """The leader's connections closed, and its process has ended or no longer leads; an election follows."""
+
+    leader: ServerId
+    term: Term
+    reason: str
+
+    def __str__(self) -> str:
+        return f"{self.leader}, the leader of term {self.term}, is gone: {self.reason}"
+
+
+@attrs.frozen
+class NoMajority(Event, subsystem="election", level=logging.WARNING):
+    """This server hears no leader, and a whole round of pre-votes found no majority.
+
+    Published again only if other voters refuse, cannot be reached, or have lost their data.
+    """
+
+    refused: tuple[ServerId, ...]
+    """The voters that refused, sorted."""
+    unreachable: tuple[ServerId, ...]
+    """The voters that could not be reached, sorted."""
+    lost_data: tuple[ServerId, ...]
+    """The voters whose data directory was replaced, if the others are no majority.  Then ``recover`` may be needed."""
+    problem: str = attrs.field(eq=False)
+    """The votes received and needed, and the reason of each voter."""
+
+    def __str__(self) -> str:
+        return f"hears no leader, and has no majority for an election: {self.problem}"
+
+
+@attrs.frozen
+class TransferAbandoned(Event, subsystem="election", level=logging.WARNING):
+    """This leader was to hand over its leadership, but no server took over in time.  It accepts commands again."""
+
+    to: ServerId | None
+    """The server that was to lead; None: any voter."""
+    problem: str
+
+    def __str__(self) -> str:
+        return f"leads on, because no other server took over in time: {self.problem}"
+
+
+@attrs.frozen
+class JobNotEnded(Event, subsystem="election", level=logging.WARNING):
+    """This server leads again, but a job of an earlier leadership still runs.  So it asks another server to lead.
+
+    Its program was told to end the job, by cancelling it.  Perhaps the job catches ``trio.Cancelled``, or its cleanup
+    waits without a time limit.
+    """
+
+    seconds: float
+    """How long this server has waited for it in this leadership (``timeouts.job_end_timeout``)."""
+
+    def __str__(self) -> str:
+        return (
+            f"a job of an earlier leadership was cancelled, but has not ended within {self.seconds:g} s of this one; "
+            f"no new job can begin here, so another server shall lead"
+        )
+
+
+# -------------------------------------------------------------------------------------------- replication
+
+
+@attrs.frozen
+class ContactLost(Event, subsystem="replication", level=logging.WARNING):
+    """The leader's heartbeats to a follower fail."""
+
+    peer: ServerId
+    problem: str
+
+    def __str__(self) -> str:
+        return f"heartbeats to {self.peer} fail: {self.problem}"
+
+
+@attrs.frozen
+class ContactResumed(Event, subsystem="replication"):
+    """A follower answers heartbeats again."""
+
+    peer: ServerId
+    silence: float
+    """Seconds without an answer."""
+
+    def __str__(self) -> str:
+        return f"{self.peer} answers heartbeats again, after {self.silence:.2f} s"
+
+
+@attrs.frozen
+class ReplicationStalled(Event, subsystem="replication", level=logging.WARNING):
+    """A follower answers heartbeats, but it has stored nothing new for ``replication_stall_timeout``."""
+
+    peer: ServerId
+    match_index: LogIndex
+    """The last entry that it is known to have."""
+    last_index: LogIndex
+    """The last entry of the leader."""
+    problem: str
+    """Why the last connection for entries or snapshots ended; empty if none failed."""
+
+    def __str__(self) -> str:
+        text = (
+            f"{self.peer} answers heartbeats, but it stores no new entries: it has those up to index "
+            f"{self.match_index} of {self.last_index}"
+        )
+        return f"{text} ({self.problem})" if self.problem else text
+
+
+@attrs.frozen
+class ReplicationResumed(Event, subsystem="replication"):
+    """A follower that ``ReplicationStalled`` reported stores new entries again."""
+
+    peer: ServerId
+    silence: float
+    """Seconds without progress."""
+
+    def __str__(self) -> str:
+        return f"{self.peer} stores new entries again, after {self.silence:.1f} s"
+
+
+@attrs.frozen
+class ReplicationRestarted(Event, subsystem="replication", level=logging.ERROR):
+    """An unexpected error ended a task that replicates to a follower; the task was started again."""
+
+    peer: ServerId
+    task: str
+    problem: str
+
+    def __str__(self) -> str:
+        return f"the task {self.task} for {self.peer} failed and was started again: {self.problem}"
+
+
+@attrs.frozen
+class PeerLostData(Event, subsystem="replication", level=logging.ERROR):
+    """A follower no longer has entries that it had acknowledged; it does not count until it has received them again."""
+
+    peer: ServerId
+    match_index: LogIndex
+
+    def __str__(self) -> str:
+        up_to = f", up to index {self.match_index}" if self.match_index else ""
+        return (
+            f"{self.peer} lost entries that it had acknowledged{up_to}: perhaps an older copy of its data directory "
+            f"was restored. It does not count towards a majority until it has received them again"
+        )
+
+
+@attrs.frozen
+class DataLost(Event, subsystem="replication", level=logging.ERROR):
+    """This server lost entries that it had acknowledged; it neither votes nor counts until a leader has repaired it."""
+
+    leader: ServerId | None
+    """The leader that noticed it; None at a later start."""
+    directory: str
+    """The data directory in words, with its path."""
+
+    def __str__(self) -> str:
+        return (
+            f"{self.directory} lacks entries that this server had acknowledged: it is an older copy, or its disk lost "
+            f"writes. This server neither votes nor counts towards a majority until a leader has sent it everything "
+            f"again; keep a majority of the other members running. Never restore a data directory"
+        )
+
+
+@attrs.frozen
+class DataRegained(Event, subsystem="replication"):
+    """After ``DataLost``: this server has all committed entries again, and votes and counts as before."""
+
+    commit_index: LogIndex
+
+    def __str__(self) -> str:
+        return f"has all committed entries again, up to index {self.commit_index}; it votes and counts as before"
+
+
+# -------------------------------------------------------------------------------------------- connections
+
+
+@attrs.frozen
+class PeerRefused(Event, subsystem="transport", level=logging.WARNING):
+    """This server or the peer refused the connection in the handshake."""
+
+    peer: str
+    code: str
+    """The ``refusal_code`` of ``HelloReply``, or "tls" if this server refused the peer's TLS or certificate."""
+    reason: str
+
+    def __str__(self) -> str:
+        return f"the connection with {self.peer} was refused ({self.code}): {self.reason}"
+
+
+@attrs.frozen
+class BadInput(Event, subsystem="transport", level=logging.WARNING):
+    """This server closed a connection because the peer sent something wrong, or because too many were open."""
+
+    peer: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"closed the connection with {self.peer}: {self.reason}"
+
+
+@attrs.frozen
+class MemberContradicts(Event, subsystem="transport", level=logging.ERROR):
+    """This server closed a connection because a member said what this server knows to be false.
+
+    A correct member never does.  Its disk may have lost or changed data, or its identity is used by another program.
+    """
+
+    peer: str
+    problem: str
+
+    def __str__(self) -> str:
+        return (
+            f"closed the connection with {self.peer}, which contradicts what this server knows for certain: "
+            f"{self.problem}. If this repeats, stop {self.peer} and check its data with python -m trio_raft log verify"
+        )
+
+
+@attrs.frozen
+class ProblemsOmitted(Event, subsystem="transport", level=logging.WARNING):
+    """A peer caused so many problems of one kind within a minute that only the first ones were published."""
+
+    host: str
+    """The host of the connections, or the member's id."""
+    kind: str
+    """The type of the events that were omitted, with the code of a refusal."""
+    count: int
+
+    def __str__(self) -> str:
+        return f"omitted {self.count} more events of the last minute about {self.host or 'unknown hosts'}: {self.kind}"
+
+
+@attrs.frozen
+class TLSNotUsed(Event, subsystem="transport", level=logging.WARNING):
+    """A connection with a member exists only because ``tls.required`` is false.
+
+    Published again only if the reason changes.  See ``TLSUsed``.
+    """
+
+    peer: ServerId
+    problem: str
+
+    def __str__(self) -> str:
+        return f"would refuse a connection with {self.peer} if tls.required were true: {self.problem}"
+
+
+@attrs.frozen
+class TLSUsed(Event, subsystem="transport"):
+    """While ``tls.required`` is false: the last connection with a member would be accepted if it were true."""
+
+    peer: ServerId
+
+    def __str__(self) -> str:
+        return f"connects with {self.peer} over TLS, and knows it by its certificate"
+
+
+@attrs.frozen
+class CertificateExpires(Event, subsystem="transport", level=logging.WARNING):
+    """The certificate of this server, or that of a CA in its chain, ends soon, or has ended.
+
+    Published when a quarter of its lifetime is left, or 20 days if that is less; again at a tenth, or 3 days if that is
+    less; and when it has expired.
+    """
+
+    expires: str
+    """Date and time in UTC."""
+    expired: bool
+    authority: str = ""
+    """The subject and the file of the CA's certificate that ends; empty if it is this server's own."""
+
+    def __str__(self) -> str:
+        which = f"the certificate of its CA {self.authority}" if self.authority else "its certificate"
+        if self.expired:
+            return f"{which} has expired ({self.expires}): no member can connect until the file is renewed"
+        return f"{which} expires at {self.expires}: renew the file before. The node loads it without a restart"
+
+
+@attrs.frozen
+class CertificateRenewed(Event, subsystem="transport"):
+    """The files of ``Config.tls`` have changed, and were loaded."""
+
+    expires: str
+    """When the new certificate ends: date and time in UTC."""
+
+    def __str__(self) -> str:
+        return f"has loaded its changed certificates; its own one is valid until {self.expires}"
+
+
+@attrs.frozen
+class CertificateNotLoaded(Event, subsystem="transport", level=logging.ERROR):
+    """The files of ``Config.tls`` have changed, but cannot be used.  The old ones stay in use."""
+
+    problem: str
+
+    def __str__(self) -> str:
+        return f"goes on with its old certificates, because the changed files cannot be used: {self.problem}"
+
+
+@attrs.frozen
+class OwnNameUnknown(Event, subsystem="transport", level=logging.WARNING):
+    """The start waits until the host name in this server's own address is known, with an address of this machine."""
+
+    address: str
+    problem: str
+    advice: str
+    """The setting that needs no lookup."""
+
+    def __str__(self) -> str:
+        return (
+            f"cannot listen on {self.address} yet: {self.problem}. It looks up the host again for some seconds. If "
+            f"that does not help, set {self.advice}, which needs no lookup"
+        )
+
+
+@attrs.frozen
+class AddressesMissing(Event, subsystem="transport", level=logging.WARNING):
+    """This server listens only on some addresses of its host name, because this machine does not have the others."""
+
+    address: str
+    bound: tuple[str, ...]
+    """The IP addresses on which it listens."""
+    missing: tuple[str, ...]
+    """The others, each with the reason."""
+
+    def __str__(self) -> str:
+        return f"listens for {self.address} on {', '.join(self.bound)}, but not on {'; '.join(self.missing)}"
+
+
+@attrs.frozen
+class OnlyLoopback(Event, subsystem="transport", level=logging.WARNING):
+    """This server listens only on loopback addresses, so members on other machines cannot connect to it."""
+
+    bound: tuple[str, ...]
+    """The IP addresses on which it listens."""
+    members: tuple[ServerId, ...]
+    """Members on other machines, sorted."""
+    advice: str
+    """The setting that helps."""
+
+    def __str__(self) -> str:
+        return (
+            f"listens only on {', '.join(self.bound)}, a loopback address, so {', '.join(self.members)} cannot connect "
+            f"to it. Set {self.advice}"
+        )
+
+
+# -------------------------------------------------------------------------------------- first start, members
+
+
+@attrs.frozen
+class BootstrapWaiting(Event, subsystem="bootstrap", level=logging.WARNING):
+    """The first start of the cluster waits for members that have not confirmed the first configuration."""
+
+    missing: tuple[ServerId, ...]
+    problem: str
+
+    def __str__(self) -> str:
+        return f"the first start waits for {', '.join(self.missing)}" + (f": {self.problem}" if self.problem else "")
+
+
+@attrs.frozen
+class BootstrapDone(Event, subsystem="bootstrap"):
+    """All members confirmed the first configuration."""
+
+    members: tuple[ServerId, ...]
+
+    def __str__(self) -> str:
+        return f"the first start is done; the cluster began with {', '.join(self.members)}"
+
+
+@attrs.frozen
+class DirectoryReplaced(Event, subsystem="bootstrap", level=logging.WARNING):
+    """This server's data directory is not the one that the cluster knows.  It neither votes nor acknowledges until the
+    leader has readmitted it."""
+
+    known: Incarnation
+    """"none" if the cluster does not know the id."""
+    found: Incarnation
+    directory: str = "the data directory"
+    """The data directory in words, with its path, and whether this start has created it."""
+
+    def __str__(self) -> str:
+        return f"{wrong_incarnation(known=self.known, found=self.found, directory=self.directory)}; it asks to return"
+
+
+@attrs.frozen
+class WaitsForAdmission(Event, subsystem="membership", level=logging.WARNING):
+    """This server is not a member of the cluster yet, or not under its present address, and keeps asking the leader."""
+
+    problem: str
+
+    def __str__(self) -> str:
+        return f"waits to be a member of the cluster: {self.problem}"
+
+
+@attrs.frozen
+class MemberAwaited(Event, subsystem="membership"):
+    """A change of the members waits for this server: it does not answer yet, or lacks entries."""
+
+    member: ServerId
+    address: str
+    problem: str
+
+    def __str__(self) -> str:
+        return f"waits for {self.member} at {self.address}, to change the members: {self.problem}"
+
+
+@attrs.frozen
+class CatchingUp(Event, subsystem="membership"):
+    """A new member receives the log.  If it shall be a voter, it becomes one when it has nearly all of it."""
+
+    member: ServerId
+    percent: int
+    """How much of the committed log it has."""
+
+    def __str__(self) -> str:
+        return f"{self.member} has {self.percent} % of the log"
+
+
+@attrs.frozen
+class ConfigurationChanged(Event, subsystem="membership"):
+    """A new configuration of the cluster is committed."""
+
+    index: LogIndex
+    """Index of its log entry."""
+    voters: tuple[ServerId, ...]
+    learners: tuple[ServerId, ...]
+    old_voters: tuple[ServerId, ...]
+    """While the cluster goes from one set of voters to another: the old set, of which a majority is needed, too."""
+
+    def __str__(self) -> str:
+        text = f"the voters are {', '.join(self.voters)}"
+        if self.old_voters:
+            text += f", in place of {', '.join(self.old_voters)}"
+        return text + (f"; the learners are {', '.join(self.learners)}" if self.learners else "")
+
+
+@attrs.frozen
+class Quarantined(Event, subsystem="membership", level=logging.ERROR):
+    """A server serves nothing, because its data contradicts the cluster's.  It and its leader both publish this."""
+
+    member: ServerId
+    problem: str
+
+    def __str__(self) -> str:
+        return (
+            f"{self.member} is quarantined and serves nothing: {self.problem}. Keep a copy of its data directory, "
+            f"which may hold acknowledged writes that the cluster lacks. Then start it with an empty one and the "
+            f"setting join, without init"
+        )
+
+
+@attrs.frozen
+class CannotReturn(Event, subsystem="membership", level=logging.WARNING):
+    """The cluster has outgrown the servers that this one's settings name.  After a loss of data it could split."""
+
+    others: tuple[ServerId, ...]
+    """The members that the settings do not name."""
+
+    def __str__(self) -> str:
+        return (
+            f"names too few servers in its settings. If these lost their data directories, they might not find this "
+            f"cluster, and without join they might begin a second one. Set address, and join with the addresses of "
+            f"{', '.join(self.others)}, in place of members"
+        )
+
+
+@attrs.frozen
+class MembersDiffer(Event, subsystem="bootstrap", level=logging.WARNING):
+    """``Config.members`` does not name all members in the data directory.  They are members all the same."""
+
+    stored: tuple[ServerId, ...]
+    """The members in the data directory, sorted."""
+    configured: tuple[ServerId, ...]
+    """The members in the settings, sorted."""
+
+    def __str__(self) -> str:
+        unnamed = ", ".join(sorted(set(self.stored) - set(self.configured)))
+        return (
+            f"the cluster of this data directory has the members {', '.join(self.stored)}, but the setting members "
+            f"names only {', '.join(self.configured)}. It has no address for {unnamed}, so a majority is harder to "
+            f"reach: add {unnamed} to it. If a majority is lost for good, python -m trio_raft recover makes a new "
+            f"cluster"
+        )
+
+
+# --------------------------------------------------------------------------------------- the disk of the log
+
+
+@attrs.frozen
+class TornTailCut(Event, subsystem="storage", level=logging.WARNING):
+    """Recovery removed a write that a crash had left unfinished."""
+
+    path: str
+    cut_bytes: int
+
+    def __str__(self) -> str:
+        return f"removed an unfinished write of {self.cut_bytes} bytes from {self.path}"
+
+
+@attrs.frozen
+class LogWayChosen(Event, subsystem="storage"):
+    """How this server writes its log until it ends."""
+
+    way: str
+    """``io_uring`` or ``thread``."""
+    reason: str = ""
+    """Why not through io_uring."""
+
+    def __str__(self) -> str:
+        return "writes its log through io_uring" if not self.reason else f"writes its log in a thread: {self.reason}"
+
+
+@attrs.frozen
+class DiskStalled(Event, subsystem="storage", level=logging.WARNING):
+    """A read or a write of the log takes longer than ``disk_stall_timeout``."""
+
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"the disk has not finished a read or write of the log for {self.seconds:.2f} s"
+
+
+@attrs.frozen
+class DiskRecovered(Event, subsystem="storage"):
+    """The read or write that ``DiskStalled`` reported has ended."""
+
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"the disk finished the read or write of the log after {self.seconds:.2f} s"
+
+
+@attrs.frozen
+class DiskFull(Event, subsystem="storage", level=logging.ERROR):
+    """The disk has no room for more log; commands are refused until it has."""
+
+    problem: str
+
+    def __str__(self) -> str:
+        return self.problem
+
+
+@attrs.frozen
+class DiskHasRoom(Event, subsystem="storage"):
+    """The disk has room for more log again."""
+
+    def __str__(self) -> str:
+        return "the disk has room for the log again; commands are accepted"
+
+
+# ---------------------------------------------------------------------------------------------- snapshots
+
+
+@attrs.frozen
+class SnapshotTaken(Event, subsystem="snapshots"):
+    """A snapshot of this server's state machine is durable."""
+
+    index: LogIndex
+    term: Term
+    size: int
+    """Bytes."""
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"took snapshot {self.index} of term {self.term}: {self.size} bytes in {self.seconds:.2f} s"
+
+
+@attrs.frozen
+class SnapshotFailed(Event, subsystem="snapshots", level=logging.WARNING):
+    """A snapshot could not be taken, received, sent or deleted; older snapshots are unchanged."""
+
+    reason: str
+
+    def __str__(self) -> str:
+        return f"a snapshot failed: {self.reason}"
+
+
+@attrs.frozen
+class SnapshotIgnored(Event, subsystem="snapshots", level=logging.WARNING):
+    """Recovery ignored a snapshot file that is unfinished or damaged."""
+
+    path: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"ignored the snapshot file {self.path}: {self.reason}"
+
+
+@attrs.frozen
+class SnapshotSending(Event, subsystem="snapshots"):
+    """This server sends a snapshot to a follower; published at the start, about every second, and at the end."""
+
+    peer: ServerId
+    index: LogIndex
+    sent: int
+    """Bytes that the follower has."""
+    total: int
+    """Bytes."""
+    bytes_per_second: float
+    seconds_left: float | None
+    """An estimate; None if there is none yet."""
+
+    def __str__(self) -> str:
+        rate = f"{self.bytes_per_second / 1e6:.1f} MB/s"
+        return f"sending snapshot {self.index} to {self.peer}: {self.sent} of {self.total} bytes, {rate}"
+
+
+@attrs.frozen
+class SnapshotReceiving(Event, subsystem="snapshots"):
+    """This server receives a snapshot from its leader; published at the start, about every second, and at the end."""
+
+    peer: ServerId
+    index: LogIndex
+    received: int
+    """Bytes."""
+    total: int
+    """Bytes."""
+    bytes_per_second: float
+    seconds_left: float | None
+    """An estimate; None if there is none yet."""
+
+    def __str__(self) -> str:
+        rate = f"{self.bytes_per_second / 1e6:.1f} MB/s"
+        return f"receiving snapshot {self.index} from {self.peer}: {self.received} of {self.total} bytes, {rate}"
+
+
+@attrs.frozen
+class SnapshotInstalled(Event, subsystem="snapshots"):
+    """A snapshot from the leader replaced the log up to its index."""
+
+    index: LogIndex
+    term: Term
+    size: int
+    """Bytes."""
+    kept_log: bool
+    """True if the log agreed with the snapshot, so that the entries after it stay."""
+
+    def __str__(self) -> str:
+        log = "kept" if self.kept_log else "discarded"
+        return f"installed snapshot {self.index} of term {self.term}: {self.size} bytes; the log after it was {log}"
+
+
+@attrs.frozen
+class StateRestored(Event, subsystem="snapshots"):
+    """The state machine was restored from a snapshot."""
+
+    index: LogIndex
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"restored the state machine from snapshot {self.index} in {self.seconds:.2f} s"
+
+
+@attrs.frozen
+class LogShortened(Event, subsystem="snapshots"):
+    """The entries that a snapshot covers were removed from the log."""
+
+    first_index: LogIndex
+    """The first entry that the log still holds."""
+
+    def __str__(self) -> str:
+        return f"the log now begins at index {self.first_index}"
+
+
+# ------------------------------------------------------------------------------------------- the whole node
+
+
+@attrs.frozen
+class ClockSkew(Event, subsystem="node", level=logging.WARNING):
+    """Log time differs from the date of a majority, for example because clocks were set.  Leases keep their length."""
+
+    seconds: float
+    """How far log time is ahead; negative if it is behind."""
+
+    def __str__(self) -> str:
+        faster = ", or at once if all servers are stopped and then started" if self.seconds < 0 else ""
+        return (
+            f"log time is {abs(self.seconds):.0f} s {'behind' if self.seconds < 0 else 'ahead of'} the clocks of a "
+            f"majority; check these. The difference shrinks by 3 s a minute{faster}"
+        )
+
+
+@attrs.frozen
+class LoopBlocked(Event, subsystem="node", level=logging.WARNING):
+    """One call blocked the event loop, and with it the heartbeats, for longer than ``loop_blocked_threshold``.
+
+    Up to ``heartbeat_timeout`` this costs no leadership.  Split the call, or raise this timeout.
+    """
+
+    call: str
+    """The state machine's ``apply`` or ``snapshot``, the function of a read, or a log handler."""
+    seconds: float
+
+    def __str__(self) -> str:
+        return (
+            f"{self.call} blocked the event loop for {self.seconds:.3f} s; if a call takes longer than "
+            f"timeouts.heartbeat_timeout, the others elect a new leader"
+        )
+
+
+@attrs.frozen
+class NodeStopped(Event, subsystem="node", level=logging.ERROR):
+    """The node ended because of an error."""
+
+    error: RaftError
+
+    def __str__(self) -> str:
+        return str(self.error)
