@@ -1,4 +1,4 @@
-"""``python -m trio_raft``: begin a cluster, inspect a data directory, and recover a cluster that lost its majority.
+"""``trio-raft``, or ``python -m trio_raft``: begin a cluster, inspect a data directory, and recover a cluster.
 
     certificates DIR n1=HOST n2=HOST …          create certificates with which the members prove who they are
     init DIR --node-id ID --cluster-id ID       begin a new cluster of one node, which others can join
@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Protocol
 
+from trio_raft import __version__
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._messages import CLIENT
 from trio_raft._settings.mistakes import is_key, shown
@@ -74,10 +75,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="python -m trio_raft",
+        prog="trio-raft" if Path(sys.argv[0]).stem == "trio-raft" else "python -m trio_raft",
         description="Begin a cluster, inspect a data directory, and recover a cluster that lost its majority.",
         epilog=EXIT_STATUSES,
     )
+    parser.add_argument("--version", action="version", version=f"trio-raft {__version__}")
     groups = parser.add_subparsers(required=True)
     _add_certificates(groups)
     _add_init(groups)
@@ -260,9 +262,15 @@ def _entries(text: str) -> tuple[int, int]:
     return int(first), int(last)
 
 
-if __name__ == "__main__":
+def script() -> int:
+    """``main`` for a process of its own."""
     # A service manager's stop ends a command as Ctrl-C does: what is half made is removed.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     # Whoever reads the output may have seen enough.
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    sys.exit(main())
+    if hasattr(signal, "SIGPIPE"):
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    return main()
+
+
+if __name__ == "__main__":
+    sys.exit(script())

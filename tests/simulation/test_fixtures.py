@@ -5,7 +5,6 @@ import re
 import subprocess
 import sys
 import textwrap
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -51,15 +50,24 @@ def run_pytest(directory: Path, *arguments: str | Path, source: str = "") -> tup
 
 
 def is_installed() -> bool:
-    return any(point.value == PLUGIN for point in importlib.metadata.entry_points(group="pytest11"))
+    return any(point.name == PLUGIN for point in importlib.metadata.entry_points(group="pytest11"))
 
 
-def test_plugin_is_announced() -> None:
-    """Installing the package is enough for pytest to find the fixtures."""
-    with (ROOT / "pyproject.toml").open("rb") as file:
-        project = tomllib.load(file)["project"]
-    assert project["entry-points"]["pytest11"] == {PLUGIN: PLUGIN}
-    assert any(requirement.startswith("pytest-trio") for requirement in project["optional-dependencies"]["test"])
+def test_other_tests_do_not_load_the_library(tmp_path):
+    """pytest finds the installed plugin, and imports none of the library for a test without a cluster."""
+    if not is_installed():
+        pytest.skip("trio_raft is not installed")
+    (tmp_path / "test_other.py").write_text("import sys\ndef test(raft_seed): assert 'trio_raft' not in sys.modules")
+    code, output = run_pytest(tmp_path)
+    assert code == 0, output
+
+
+@pytest.mark.parametrize("options", [(), ("--disable-plugin-autoload",)])
+def test_plugin_by_name(tmp_path, options):
+    """The plugin can be named with -p, whether or not pytest finds it too."""
+    source = "def test(raft_seed): assert raft_seed == 7"
+    code, output = run_pytest(tmp_path, *options, "-p", PLUGIN, "--raft-seed=7", source=source)
+    assert code == 0, output
 
 
 def test_examples_pass(tmp_path: Path) -> None:

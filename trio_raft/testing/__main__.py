@@ -21,9 +21,7 @@ import trio
 from trio_raft._errors import leaves
 from trio_raft.testing._deprecated import add_old_flags, with_old_keys
 from trio_raft.testing._faults.fault_plan import FAULTS
-from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._swarm.fault_coverage import warnings
-from trio_raft.testing._swarm.mutation_testing import MutantResult, MutationTest
 from trio_raft.testing._swarm.plan import PROFILES, SECONDS, Overrides, draw_plan
 from trio_raft.testing._swarm.process_pool import CLOCK, Job, JobResult, cores, run_all, work
 from trio_raft.testing._swarm.seed_run import run_seed
@@ -213,8 +211,11 @@ def _run(options: argparse.Namespace) -> int:
 
 def _replay(options: argparse.Namespace) -> int:
     overrides = _overrides(options, options.seed)
-    if options.mutant is not None and options.mutant not in MUTANTS:
-        raise UsageError(f"unknown mutant {options.mutant!r}. Known: {', '.join(MUTANTS)}")
+    if options.mutant is not None:
+        from trio_raft.testing._mutants import MUTANTS
+
+        if options.mutant not in MUTANTS:
+            raise UsageError(f"unknown mutant {options.mutant!r}. Known: {', '.join(MUTANTS)}")
     if options.last is not None and options.last < 0:
         raise UsageError(f"--last {options.last}: must not be negative")
     report = run_seed(options.seed, overrides=overrides, mutant=options.mutant, trace=True)
@@ -232,6 +233,9 @@ def _work(_: argparse.Namespace) -> int:
 
 
 def _mutants(options: argparse.Namespace) -> int:
+    from trio_raft.testing._mutants import MUTANTS
+    from trio_raft.testing._swarm.mutation_testing import MutantResult, MutationTest
+
     unknown = [name for name in options.names if name not in MUTANTS]
     if unknown:
         raise UsageError(f"unknown mutant {', '.join(unknown)}. Known: {', '.join(MUTANTS)}")

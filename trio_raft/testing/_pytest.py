@@ -10,27 +10,28 @@ pytest loads it wherever trio_raft is installed.  It needs pytest-trio, which ``
 The seed is 0, or the value of ``--raft-seed``.  ``@pytest.mark.parametrize("raft_seed", range(50))`` runs a test with
 50 seeds.  To move the time by hand, use ``autojump_clock`` or ``mock_clock`` as well.
 
-House rule: a test that fails shows the command that repeats the failure.
+House rules: a test that fails shows the command that repeats the failure.  The library is imported only when a test
+uses ``raft_cluster``.
 """
 
+from __future__ import annotations
+
+import functools
 import shlex
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Never, TypeVar
+from typing import TYPE_CHECKING, Any, Never, TypeVar
 
-import attrs
 import pytest
-import trio
 
-from trio_raft._errors import leaves
-from trio_raft.abc import StateMachine
-from trio_raft.testing._cluster import Cluster
-from trio_raft.testing._running_cluster import StartCluster, running_cluster
-from trio_raft.testing._world.determinism import run
-from trio_raft.testing._world.errors import without_libraries
-from trio_raft.testing._world.settings import ClusterSettings, refuse_unknown
+if TYPE_CHECKING:
+    import trio
 
-MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
+    from trio_raft.abc import StateMachine
+    from trio_raft.testing._cluster import Cluster
+    from trio_raft.testing._running_cluster import StartCluster
+
+MachineT = TypeVar("MachineT", bound="StateMachine[Any, Any]")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -43,32 +44,27 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Run tests with a cluster on virtual time, with a schedule that the seed decides."""
     if "raft_cluster" in getattr(item, "fixturenames", ()) and item.config.pluginmanager.hasplugin("trio"):
-        item.add_marker(pytest.mark.trio(run=_Runner(item)), append=False)
+        item.add_marker(pytest.mark.trio(run=functools.partial(_run, item)), append=False)
 
 
-@attrs.frozen
-class _Runner:
+def _run(
+    item: Any, test: Callable[[], Any], *, clock: trio.abc.Clock | None, instruments: Sequence[trio.abc.Instrument]
+) -> object:
     """Replaces ``trio.run`` in pytest-trio."""
+    from trio_raft._errors import leaves
+    from trio_raft.testing._world.determinism import run
+    from trio_raft.testing._world.errors import without_libraries
 
-    item: Any
-
-    def __call__(
-        self,
-        test: Callable[[], Any],
-        *,
-        clock: trio.abc.Clock | None,
-        instruments: Sequence[trio.abc.Instrument],
-    ) -> object:
-        __tracebackhide__ = True
-        try:
-            return run(test, seed=self.item.funcargs["raft_seed"], clock=clock, instruments=instruments)
-        except BaseExceptionGroup as group:
-            found = leaves(group)
-            if len(found) > 1:
-                raise
-            [error] = found
-        # Outside of the handler, so that pytest shows the error like that of any other test.
-        raise error.with_traceback(without_libraries(error.__traceback__))
+    __tracebackhide__ = True
+    try:
+        return run(test, seed=item.funcargs["raft_seed"], clock=clock, instruments=instruments)
+    except BaseExceptionGroup as group:
+        found = leaves(group)
+        if len(found) > 1:
+            raise
+        [error] = found
+    # Outside of the handler, so that pytest shows the error like that of any other test.
+    raise error.with_traceback(without_libraries(error.__traceback__))
 
 
 @pytest.fixture
@@ -81,6 +77,11 @@ def raft_seed(request: pytest.FixtureRequest) -> int | str:
 @pytest.fixture
 def raft_cluster(request: pytest.FixtureRequest, raft_seed: int | str) -> StartCluster:
     """``async with raft_cluster(Machine) as cluster``: run a simulated cluster and check it at the end."""
+    import attrs
+
+    from trio_raft.testing._running_cluster import running_cluster
+    from trio_raft.testing._world.settings import ClusterSettings, refuse_unknown
+
     if not request.config.pluginmanager.hasplugin("trio"):
         pytest.fail("raft_cluster needs pytest-trio: pip install 'trio_raft[test]'", pytrace=False)
     node_id = request.node.nodeid

@@ -11,7 +11,7 @@ itself.
 import itertools
 import math
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import attrs
@@ -34,7 +34,6 @@ from trio_raft.testing._faults.snapshots import SNAPSHOT_FAULTS
 from trio_raft.testing._faults.strangers import STRANGER_FAULTS
 from trio_raft.testing._faults.transfers import TRANSFER_FAULTS
 from trio_raft.testing._final_check import repair_and_check, required_members
-from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._running_cluster import running_cluster
 from trio_raft.testing._swarm.counters import Counter
 from trio_raft.testing._swarm.leader_jobs import JobLog, JobRunner
@@ -108,12 +107,17 @@ def run_seed(
 
     ValueError: unknown mutant, or impossible overrides.  All other errors are in the report.
     """
-    if mutant is not None and mutant not in MUTANTS:
-        raise ValueError(f"unknown mutant {mutant!r}. Known: {', '.join(MUTANTS)}")
+    mutation: AbstractContextManager[object] = nullcontext()
+    if mutant is not None:
+        from trio_raft.testing._mutants import MUTANTS
+
+        if mutant not in MUTANTS:
+            raise ValueError(f"unknown mutant {mutant!r}. Known: {', '.join(MUTANTS)}")
+        mutation = MUTANTS[mutant].applied()
     plan = draw_plan(seed, overrides)
     watched = _Run(plan, Trace(keep=None) if trace else Trace())
     failure: BaseException | None = None
-    with MUTANTS[mutant].applied() if mutant is not None else nullcontext():
+    with mutation:
         try:
             with watched.counter.listening():
                 run(watched.simulate, seed=seed)
