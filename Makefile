@@ -1,10 +1,11 @@
 # Every target works in a fresh clone with Python 3.11 or newer. It first creates the virtual environment .venv, and
-# creates it again if pyproject.toml has changed or the checkout has moved.
+# creates it again if pyproject.toml has changed or the checkout has moved. A target installs only the extras it needs.
 
 PYTHON ?=
 VENV := .venv
 RUN := $(VENV)/bin/python
 READY := $(VENV)/.ready
+WITH := $(VENV)/.with
 
 # .ready contains the path of the checkout. An editable install contains this absolute path, so a moved or copied checkout
 # needs a new environment. So does one without a working interpreter, which cannot read the file.
@@ -12,67 +13,81 @@ ifneq ($(shell $(RUN) -c 'print(open("$(READY)").read())' 2>/dev/null),$(CURDIR)
 .PHONY: $(READY)
 endif
 
-.PHONY: help demo torture test compatibility lint format bench bench-snapshots compare coverage clean
+.PHONY: help demo torture test test-slow compatibility lint docs format bench bench-snapshots compare coverage clean
+# All targets install into one environment.
+.NOTPARALLEL:
 
 help:
 	@echo 'make demo             run the example cluster: three nodes, a live view, keys to kill and restart them'
 	@echo 'make torture          cut the power of real file systems, kill nodes, fill disks, and look for lost writes (root)'
-	@echo 'make test             run the tests on all cores'
+	@echo 'make test             run the quick tests'
+	@echo 'make test-slow        run the rest: long scenarios, simulations and real processes'
 	@echo 'make compatibility    compare the public interface with the releases, and run mixed clusters (needs git history)'
 	@echo 'make lint             run ruff check, ruff format --check, mypy and pyright'
+	@echo 'make docs             build the manual in build/docs'
 	@echo 'make format           sort imports and format the code'
 	@echo 'make bench            measure writes per second, what forwarding and sessions cost, and reads'
 	@echo 'make bench-snapshots  measure starting, catching up and installing snapshots, beside their goals'
 	@echo 'make compare          measure writes beside the systems that benchmarks/peers/install.sh has installed'
-	@echo 'make coverage         run the tests and report the branches that they do not reach'
+	@echo 'make coverage         run the quick and the slow tests, and report the branches that they do not reach'
 	@echo 'make clean            remove .venv and all caches'
 	@echo 'The first call creates the virtual environment .venv. PYTHON=/path/to/python chooses the interpreter.'
 
-demo: $(READY)
+demo: $(WITH)-demo,tls
 	@$(RUN) examples/cluster.py
 
 MINUTES ?= 10
 
-torture: $(READY)
+torture: $(WITH)-test
 	@$(RUN) -m tests.torture --minutes $(MINUTES)
 
 # Bytecode is kept, whatever the shell says: these start many processes, and each would compile the package again.
-demo torture test compatibility coverage: export PYTHONDONTWRITEBYTECODE =
+demo torture test test-slow compatibility coverage: export PYTHONDONTWRITEBYTECODE =
 
-# tests/conftest.py chooses the number of workers. A free one takes the next file. The long ones come first.
-test: $(READY)
-	$(RUN) -m pytest -n auto --dist loadgroup --no-loadscope-reorder
+# tests/conftest.py divides the tests into the two suites, and among the workers.
+PYTEST := $(RUN) -m pytest -n auto --maxprocesses 8 --dist loadgroup --no-loadscope-reorder
 
-compatibility: $(READY)
+test: $(WITH)-test
+	$(PYTEST) -m 'not slow'
+
+# The tests of the public types run mypy and pyright.
+test-slow: $(WITH)-dev
+	$(PYTEST) -m slow
+
+docs: $(WITH)-docs
+	$(RUN) -m sphinx -W --keep-going docs build/docs
+
+compatibility: $(WITH)-dev
 	$(RUN) -m tests.interface
 	$(RUN) -m pytest tests/releases
 
 # Run every tool, even if an earlier one fails.
-lint: $(READY)
+lint: $(WITH)-dev
 	@status=0; \
 	for tool in 'ruff check' 'ruff format --check' 'mypy' 'pyright --pythonpath $(RUN)'; do \
 	    echo "$$tool"; $(RUN) -m $$tool || status=1; \
 	done; \
 	exit $$status
 
-format: $(READY)
+format: $(WITH)-dev
 	$(RUN) -m ruff check --select I --fix
 	$(RUN) -m ruff format
 
-bench: $(READY)
+bench: $(WITH)-test
 	@$(RUN) benchmarks/throughput.py --callers 1,64,1024 --seconds 2
 	@$(RUN) benchmarks/throughput.py --forwarded --sessions --callers 64,1024 --seconds 10
 	@$(RUN) benchmarks/reads.py --seconds 1
 
-bench-snapshots: $(READY)
+bench-snapshots: $(WITH)-test
 	@$(RUN) benchmarks/snapshots.py
 
-compare: $(READY)
+compare: $(WITH)-test
 	@mkdir -p build
 	@$(RUN) benchmarks/compare.py --plot build/compare.svg
 
-coverage: $(READY)
-	$(RUN) -m coverage run -m pytest
+# Both suites. Tracing makes the longest simulations several times as slow.
+coverage: $(WITH)-dev
+	$(RUN) -m coverage run -m pytest -o faulthandler_timeout=600
 	$(RUN) -m coverage report
 
 # Run each candidate to test it: the command of a version manager may exist and fail, and a distribution may leave out venv
@@ -87,11 +102,15 @@ $(READY): pyproject.toml
 	        'python3.11 python3). Install one (on Debian also python3-venv), or name it: make PYTHON=...' >&2; \
 	    exit 1; \
 	fi; \
-	echo "Creating $(VENV) with $$("$$found" --version): trio_raft, the example's live view, test and lint tools."; \
-	echo 'This takes about a minute, once.'; \
+	echo "Creating $(VENV) with $$("$$found" --version)."; \
 	"$$found" -m venv --clear $(VENV)
-	@$(RUN) -m pip install --quiet --disable-pip-version-check --editable '.[demo,test,dev]'
 	@printf '%s' '$(CURDIR)' > $@
+
+# The plugin's loader is the one file that an editable install copies.
+$(WITH)-%: $(READY) trio_raft/testing/_pytest_loader.py
+	@echo 'Installing trio_raft[$*] in $(VENV), once.'
+	@$(RUN) -m pip install --quiet --disable-pip-version-check --editable '.[$*]'
+	@touch $@
 
 clean:
 	rm -rf $(VENV) .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage .coverage.* build dist

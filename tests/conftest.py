@@ -1,4 +1,4 @@
-"""Settings for all tests: repeatable task schedules, and limits for property tests.
+"""Settings for all tests: the quick and the slow suite, repeatable task schedules, and limits for property tests.
 
 Trio runs ready tasks in random order. Here the order depends only on the run's seed and the test's name. The
 run prints its seed, and `--schedule-seed` repeats it. That does not make threads, sockets and the real clock
@@ -11,6 +11,7 @@ import os
 # a test's schedule would depend on which other files were collected. The fixture below decides instead.
 os.environ["HYPOTHESIS_NO_PLUGINS"] = "1"
 
+import functools
 import random
 import secrets
 import signal
@@ -24,8 +25,33 @@ import trio._core._run
 hypothesis.settings.register_profile("project", derandomize=True, max_examples=100, deadline=None, database=None)
 hypothesis.settings.load_profile("project")
 
+ROOT = Path(__file__).parent.parent
 
-PROCESSES = Path(__file__).parent / "processes"
+PROCESSES = ("tests/processes", "tests/releases")
+SLOW = (
+    *PROCESSES,
+    "tests/scenarios",
+    "tests/simulation",
+    "tests/test_readme.py",
+    "tests/test_types.py",
+    "examples/test_lock_service.py",
+)
+# The quick suite's sample of the slow directories.
+QUICK = (
+    "tests/processes/test_clients.py",
+    *(f"tests/scenarios/test_{name}.py" for name in ("changes", "figures", "jobs", "lease_reads", "snapshots")),
+    *(f"tests/simulation/test_{name}.py" for name in ("client", "conformance", "determinism", "history")),
+    *(f"tests/simulation/test_{name}.py" for name in ("invariants", "staged_mutants", "stories")),
+)
+
+
+@functools.cache
+def is_among(path: Path, places: tuple[str, ...]) -> bool:
+    return any(path.is_relative_to(ROOT / place) for place in places)
+
+
+def is_slow(path: Path) -> bool:
+    return is_among(path, SLOW) and not is_among(path, QUICK)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -50,20 +76,36 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """The quick suite saves the time to import the slow files."""
+    if config.option.markexpr == "not slow" and collection_path.is_file() and is_slow(collection_path):
+        return True
+    return None
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m and xdist read the markers
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """One worker runs a whole file, and one runs all of ``tests/processes``: those programs draw free ports, and two at
-    a time could draw the same.
+    """Set the markers by path, and divide the tests among the workers.
+
+    One worker runs all of ``PROCESSES``: those programs draw free ports, and two at a time could draw the same. Other
+    slow tests go to the workers one by one, because one file can take minutes. Quick tests go by file.
     """
-    if config.pluginmanager.hasplugin("xdist"):
-        for item in items:
-            group = PROCESSES if PROCESSES in item.path.parents else item.path
-            item.add_marker(pytest.mark.xdist_group(str(group)))
+    for item in items:
+        group = item.nodeid.partition("::")[0]
+        if is_slow(item.path):
+            item.add_marker(pytest.mark.slow)
+            group = None
+        if is_among(item.path, PROCESSES):
+            item.add_marker(pytest.mark.processes)
+            group = "processes"
+        if group and config.pluginmanager.hasplugin("xdist"):
+            item.add_marker(pytest.mark.xdist_group(group))
 
 
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers() -> int:
-    """One worker more than cores, because the one that runs ``tests/processes`` mostly waits."""
-    return len(os.sched_getaffinity(0)) + 1
+@pytest.hookimpl(optionalhook=True, wrapper=True)
+def pytest_xdist_auto_num_workers():
+    """One worker more than cores, because tests on the real clock mostly wait."""
+    return (yield) + 1
 
 
 def pytest_report_header(config: pytest.Config) -> str:

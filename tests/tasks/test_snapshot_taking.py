@@ -341,6 +341,7 @@ async def test_run_bug_ends_the_node(bug: Exception, autojump_clock: MockClock) 
     assert caught.group_contains(type(bug), match="a bug", depth=1)
 
 
+@pytest.mark.slow
 async def test_run_repeats_with_growing_pauses(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """After a failure the snapshot is repeated after 1, 2, 4, … seconds."""
     setup = await set_up(nursery, Snapshots(threshold_entries=2, threshold_bytes=0, trailing_entries=0))
