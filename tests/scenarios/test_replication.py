@@ -14,7 +14,7 @@ from tests.support.cluster import Journal, Member, running_cluster
 from tests.support.stores import copy_of
 from trio_raft import LeadershipLost, NoLeader, NotLeader, PeerLostData, ReplicationRestarted
 from trio_raft._messages import AppendEntries, Feature, Heartbeat, Message, ServerId
-from trio_raft._server.replication import sending as replication
+from trio_raft._server.replication import pipeline
 from trio_raft._transport import codec
 from trio_raft._transport.channel import Channel
 from trio_raft._transport.codec import EncodedMessage
@@ -119,7 +119,7 @@ async def test_request_is_encoded_once(autojump_clock: object, monkeypatch: pyte
         encoded.append(message)
         return codec.encode_message(message, compact=compact)
 
-    monkeypatch.setattr(replication, "encode_message", encode_message)
+    monkeypatch.setattr(pipeline, "encode_message", encode_message)
     async with running_cluster(5) as cluster:
         leader = await cluster.elected()
         await cluster.write(leader, b"first")

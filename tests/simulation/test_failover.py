@@ -211,7 +211,7 @@ async def test_voter_that_lost_nothing() -> None:
         cluster.network.reset(leader.node_id, claimant)
         await cluster.until(lambda: server.state.role is Role.CANDIDATE, "it believes that the leader is gone")
         await cluster.clock.sleep(TIMEOUTS.heartbeat_timeout)
-        refusals = server.campaign_report
+        refusals = server.candidacy.report
         assert all(f"{voter} refused: it hears a leader in term {term}" in refusals for voter in voters)
         cluster.heal()
 

@@ -123,7 +123,7 @@ async def test_member_that_lost_data_does_not_vote_before_it_is_repaired() -> No
             await trio.sleep(20)
             assert server_of(cluster, victim).lost_data
             assert cluster.leader() is None
-            refusals = server_of(cluster, other).campaign_report
+            refusals = server_of(cluster, other).candidacy.report
             assert f"{victim} refused: it lost entries that it had acknowledged" in refusals
         await cluster.start(leader)
         assert await cluster.client().propose(1) == 12

@@ -155,8 +155,8 @@ async def test_campaign_without_a_pre_vote_quorum(autojump_clock: MockClock, nur
     await trio.sleep(100)
     assert server.state.current_term == 1
     assert all(len(voter.asked_pre_vote) > 50 and not voter.asked_vote for voter in voters)
-    assert "1 of 2 pre-votes needed for term 2" in server.campaign_report
-    assert "n2 refused: no" in server.campaign_report
+    assert "1 of 2 pre-votes needed for term 2" in server.candidacy.report
+    assert "n2 refused: no" in server.candidacy.report
 
 
 async def test_campaign_report_names_unreachable_voters(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
@@ -164,8 +164,8 @@ async def test_campaign_report_names_unreachable_voters(autojump_clock: MockCloc
     server, _ = await start(nursery, None, None)
     nursery.start_soon(run_roles, server)
     await trio.sleep(10)
-    assert "n2 not reached" in server.campaign_report
-    assert "n3 not reached" in server.campaign_report
+    assert "n2 not reached" in server.candidacy.report
+    assert "n3 not reached" in server.candidacy.report
 
 
 async def test_campaign_reports_a_missing_majority_once(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
@@ -349,22 +349,22 @@ async def test_campaign_pre_votes_expire_with_the_candidacy(autojump_clock: Mock
     server.transition(Term(3), Role.CANDIDATE, "the test says so")
     # This is what a pre-vote round does when it has a quorum.
     server.transition(Term(4), Role.CANDIDATE, "the test says so")
-    server.candidacy_term = Term(4)
+    server.candidacy.term = Term(4)
     server.answer_heartbeat(Heartbeat(Term(4), N2, 0))
     assert server.state.role is Role.FOLLOWER
     server.transition(Term(4), Role.CANDIDATE, "the test says so")
     await campaign(server)
     assert (server.state.role, server.state.current_term) == (Role.CANDIDATE, 4)
-    assert "pre-votes needed for term 5" in server.campaign_report
+    assert "pre-votes needed for term 5" in server.candidacy.report
 
 
 async def test_campaign_pre_votes_expire_with_the_leadership() -> None:
     """A leader that steps down has no pre-votes left (E8)."""
     server = await make_server()
-    server.candidacy_term = Term(1)
+    server.candidacy.term = Term(1)
     lead_term(server, 1)
     server.step_down("the test says so")
-    assert server.candidacy_term is None
+    assert server.candidacy.term is None
 
 
 # ------------------------------------------------------------------------------------------- fast failover

@@ -2,9 +2,7 @@
 
 Each connection has one purpose, and ``PeerService`` looks up the service for it in a table:
 
-* *replication*: a reader answers each AppendEntries at once and puts the reply into a bounded queue.  A second task
-  waits for the disk and sends the replies, in order.  So the next requests are read, and join the next write, while the
-  entries of earlier ones are synced.  A serial loop would need one sync for each request, however many are in flight.
+* *replication*: see ``replication/receiving.py``.
 * *control*: a heartbeat is answered immediately and may overtake a vote that waits for the disk.
 * *snapshot*: see ``snapshots/receiving.py``.
 * *join*: see ``admission.py``.
@@ -29,7 +27,6 @@ from trio_raft._errors import Contradiction, HandshakeRefused, OtherProtocol, Pr
 from trio_raft._events import BadInput, MemberContradicts, PeerRefused
 from trio_raft._messages import (
     CLIENT,
-    AppendEntries,
     BootstrapStatement,
     Heartbeat,
     LossNotice,
@@ -40,20 +37,17 @@ from trio_raft._messages import (
 )
 from trio_raft._rules import append_entries
 from trio_raft._server.core.peers import Connections, Strangers, check_sender, note_tls
-from trio_raft._server.core.reply_queue import ReplyQueue
 from trio_raft._server.core.rivals import disowns, note_hello
 from trio_raft._server.core.server import Server
 from trio_raft._server.elections.failure_detector import FailureDetector
 from trio_raft._server.elections.transfer import answer_timeout_now
 from trio_raft._server.membership.admission import serve_join
 from trio_raft._server.membership.bootstrap import answer_statement
+from trio_raft._server.replication.receiving import QUEUED_REPLIES, serve_replication
 from trio_raft._server.requests.leader_service import serve_calls
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._transport.channel import Arriving, Channel, ChannelBroken, accept, name_of
 from trio_raft._transport.codec import Frame
-
-QUEUED_REPLIES = 64
-"""Replies that may wait for the disk on one connection.  Further requests are not read until there is room."""
 
 
 class PeerService:
@@ -75,7 +69,7 @@ class PeerService:
         """Open connections of members."""
         self._services: Mapping[Purpose, Callable[[Channel], Awaitable[None]]] = {
             Purpose.CONTROL: self._serve_control,
-            Purpose.REPLICATION: self._serve_replication,
+            Purpose.REPLICATION: partial(serve_replication, server),
             Purpose.SNAPSHOT: snapshots.serve,
             Purpose.JOIN: partial(serve_join, server),
             Purpose.FORWARD: partial(serve_calls, server),
@@ -198,39 +192,6 @@ class PeerService:
         except ProtocolError as error:
             server.events.publish_problem(BadInput(error.peer, error.reason), host=host, is_stranger=True)
         return None
-
-    # ------------------------------------------------------------------------------------ replication
-
-    async def _serve_replication(self, channel: Channel) -> None:
-        server = self._server
-        replies = ReplyQueue(channel, server.journal)
-        server.reply_queues.append(replies)
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(replies.run, name=f"reply[{channel.peer}]")
-                await self._read_requests(channel, replies)
-        finally:
-            server.reply_queues.remove(replies)
-
-    async def _read_requests(self, channel: Channel, replies: ReplyQueue) -> None:
-        server = self._server
-        while True:
-            frames = await channel.receive_batch()
-            try:
-                for frame in frames:
-                    if not isinstance(frame.message, AppendEntries):
-                        raise ProtocolError(channel.peer, f"it sent {type(frame.message).__name__} for replication")
-                    check_sender(channel, frame.message.leader)
-                    reply, position = server.answer_append(frame.message)
-                    replies.put(position, frame.request_id, reply, frame.size)
-                # Replies that promise nothing new leave at once.
-                replies.send_ready()
-            finally:
-                # The first requests may have raised the commit index, and a later one may be wrong.
-                server.apply_now()
-            await channel.flush()
-            while len(replies) > QUEUED_REPLIES or replies.request_bytes > server.config.limits.max_frame_body:
-                await replies.room_lot.park()
 
     # ------------------------------------------------------------------------------------ control
 

@@ -4,7 +4,7 @@
 task of the leader keeps the object with which it started.  After every await it asks whether
 ``server.leadership is leadership``; if not, it returns.
 
-The tasks are elsewhere: ``leader.py`` starts them, ``replication/sending.py`` and ``heartbeat.py`` serve one follower
+The tasks are elsewhere: ``leader.py`` starts them, those in ``replication/`` serve one follower
 each.
 """
 
@@ -24,7 +24,7 @@ from trio_raft._server.core.follower_progress import EncodedRequest, Follower, H
 
 
 class Sender(Protocol):
-    """The sender of a pipeline (``replication/sending.py``)."""
+    """The sender of a pipeline (``replication/pipeline.py``)."""
 
     def send_now(self) -> bool:
         """Send what there is without waiting.  False if only the sender's task can do the rest.  Never raises."""

@@ -8,33 +8,22 @@ House rule: no command enters the log that a member is known not to accept.
 
 import sys
 from collections.abc import Iterable
-from contextlib import suppress
-
-import trio
 
 from trio_raft._entry import record_size
-from trio_raft._environment import Environment, Worker
-from trio_raft._errors import RaftError, StorageError, StorageFull
 from trio_raft._messages import ServerId
-from trio_raft._server.core.features import MOST_KEPT
-from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.member_facts import MemberFacts
 
 
-class MemberLimits:
+class MemberLimits(MemberFacts):
     """The ``max_frame_body`` of the other members, as this server knows it."""
 
-    def __init__(self) -> None:
-        self.safe_bytes = sys.maxsize
-        """An entry with no more data fits everywhere, and needs no ``check``."""
-        self.told: dict[ServerId, int] = {}
-        self._change_lot = trio.lowlevel.ParkingLot()
+    safe_bytes = sys.maxsize
+    """An entry with no more data fits everywhere, and needs no ``check``."""
 
-    def note(self, member: ServerId, max_frame_body: int) -> None:
+    def note(self, member: ServerId, value: int) -> None:
         """A member told its limit in a handshake."""
-        if self.told.get(member) != max_frame_body:
-            self.told[member] = max_frame_body
-            self.safe_bytes = min(self.told.values()) - record_size(1)
-            self._change_lot.unpark_all()
+        super().note(member, value)
+        self.safe_bytes = min(self.told.values()) - record_size(1)
 
     def check(self, members: Iterable[ServerId], data: bytes) -> None:
         """Raise ValueError if one of these members would not accept an entry with this data."""
@@ -42,24 +31,6 @@ class MemberLimits:
         for member in members:
             if size > self.told.get(member, size):
                 raise too_large_for(member, size, self.told[member])
-
-    async def keep(self, notes: Notes, environment: Environment, interval: float) -> None:
-        """Load what was known before the start, and save changes until cancelled."""
-        saved: dict[ServerId, int] = {}
-        # Without the notes, a member that is down may need a snapshot when it returns.
-        with suppress(RaftError):
-            saved = dict(await environment.run_blocking(Worker.READ, notes.read))
-        for member, limit in (saved | self.told).items():
-            self.note(member, limit)
-        while True:
-            if self.told == saved:
-                await self._change_lot.park()
-            told = self.told.copy()
-            try:
-                await environment.run_blocking(Worker.READ, notes.replace, list(told.items())[-MOST_KEPT:])
-                saved = told
-            except (StorageError, StorageFull):
-                await environment.clock.sleep(interval)
 
 
 def too_large_for(member: ServerId, size: int, limit: int) -> ValueError:

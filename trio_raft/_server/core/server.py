@@ -53,7 +53,6 @@ from trio_raft._events import (
     LeaderChanged,
     LeaderGone,
     LoopBlocked,
-    NoMajority,
     OnlyLoopback,
     Quarantined,
     RoleChanged,
@@ -76,6 +75,7 @@ from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.progress import NEVER
 from trio_raft._rules.state import Role, State
 from trio_raft._server.core.addresses import AddressBook
+from trio_raft._server.core.candidacy import Candidacy
 from trio_raft._server.core.change_lot import ChangeLot
 from trio_raft._server.core.command_check import CommandCheck
 from trio_raft._server.core.election_timer import LATE_HEARTBEATS, ElectionTimer
@@ -116,9 +116,6 @@ class Server:
     """Did the last command take long to decode for ``check``?  Then the next one may, too."""
     only_loopback: OnlyLoopback | None = None
     """Set if members on other machines cannot connect to this server."""
-
-    campaign_report = ""
-    """How the last campaign went, in words."""
 
     closed = False
     crash: BaseException | None = None
@@ -182,12 +179,7 @@ class Server:
         tells the candidate, so that the next leader notices, too, if a member has lost data since (R6)."""
         self.logs_agree: dict[ServerId, bool] = {}
         """For each follower that this leadership has reached: does its committed log agree with this one (O4)?"""
-        self.candidacy_term: Term | None = None
-        """The term for which a pre-vote found a majority.  Only then does ``campaign`` ask for votes in it."""
-        self.ordered_term: Term | None = None
-        """The term for which a leader ordered this server to campaign, without a pre-vote (``transfer.py``)."""
-        self.no_majority: NoMajority | None = None
-        """The last ``NoMajority`` event since this server became a candidate."""
+        self.candidacy = Candidacy()
         self.election_timer = ElectionTimer(environment, config.timeouts, restarted=bootstrap.done)
         self._patient_until = -math.inf
         """Until then the silence of another server may come from a slow call (``excused_until``)."""
@@ -241,7 +233,7 @@ class Server:
             self.jobs.end_all(reason)
         self.links.retire(is_silent=self.election_timer.leader_is_silent())
         # Pre-votes count for the candidacy that they began, not for a later one in the same term.
-        self.candidacy_term = None
+        self.candidacy.term = None
         if role is Role.LEADER:
             self._begin_leadership(term)
         elif role_before is not Role.FOLLOWER:
@@ -288,7 +280,7 @@ class Server:
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes)
         self.logs_agree = {}
         self.knows_log_time(leadership)
-        if term not in (1, self.ordered_term) and not self.is_alone:
+        if term not in (1, self.candidacy.ordered_term) and not self.is_alone:
             self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
         self._follow_configuration(leadership)
         self.election_timer.elected()

@@ -205,7 +205,7 @@ def _why_no_leader(server: Server) -> str:
     if journal.overdue(server.environment.clock.now()):
         return "this server may not campaign: the disk of its log is stalled"
     if state.role is Role.CANDIDATE:
-        return server.campaign_report
+        return server.candidacy.report
     return "no leader was heard, and the election timeout has not passed" + (
-        f"; last campaign: {server.campaign_report}" if server.campaign_report else ""
+        f"; last campaign: {server.candidacy.report}" if server.candidacy.report else ""
     )

@@ -51,7 +51,7 @@ async def follow(server: Server) -> None:
             break
         else:
             await _let_others_go_first(server)
-    server.no_majority = None
+    server.candidacy.no_majority = None
     server.transition(server.state.current_term, Role.CANDIDATE, _why_campaign(server))
 
 
@@ -76,11 +76,11 @@ async def campaign(server: Server) -> None:
     state = server.state
     if not server.may_campaign():
         server.step_down("this server may not campaign now")
-    elif server.candidacy_term != state.current_term:
+    elif server.candidacy.term != state.current_term:
         await _Round(server, pre_vote=True).run()
     else:
         # There is one vote round for each term.  If it fails, the next round is a pre-vote again.
-        server.candidacy_term, term = None, state.current_term
+        server.candidacy.term, term = None, state.current_term
         await server.journal.wait_durable(server.vote_position)
         # The role or term may have changed in the same turn of the event loop in which the write became durable.
         if state.role is Role.CANDIDATE and state.current_term == term:
@@ -94,7 +94,7 @@ class _Round:
         self._server = server
         self._pre_vote = pre_vote
         self._term = server.state.current_term
-        transfer = not pre_vote and server.ordered_term == self._term
+        transfer = not pre_vote and server.candidacy.ordered_term == self._term
         self._request = request_vote.make(server.state, pre_vote=pre_vote, transfer=transfer)
         self._tally = Tally(server.state.configuration, term=self._request.term, pre_vote=pre_vote, own=server.node_id)
         self._unreachable: dict[ServerId, ChannelBroken | ProtocolError] = {}
@@ -192,7 +192,7 @@ class _Round:
         if self._pre_vote:
             next_term = Term(self._term + 1)
             server.transition(next_term, Role.CANDIDATE, f"{supporters} would vote for it")
-            server.candidacy_term = next_term
+            server.candidacy.term = next_term
         else:
             server.transition(state.current_term, Role.LEADER, f"elected by {supporters}")
         return True
@@ -211,7 +211,7 @@ class _Round:
                 f"without {', '.join(lost)} there is no majority. If their old data is lost for ever, see python -m "
                 f"trio_raft recover --help"
             )
-        self._server.campaign_report = "; ".join(parts)
+        self._server.candidacy.report = "; ".join(parts)
 
     def _lost_data(self) -> tuple[ServerId, ...]:
         """The voters that have another data directory than the cluster knows, if the others are no majority."""
@@ -227,9 +227,9 @@ class _Round:
     def _publish_failure(self) -> None:
         """Warn that there is no majority, but not again in each round for the same reason."""
         refused, unreachable = sorted(self._tally.refusals), sorted(self._unreachable)
-        event = NoMajority(tuple(refused), tuple(unreachable), self._lost_data(), self._server.campaign_report)
-        if event != self._server.no_majority:
-            self._server.no_majority = event
+        event = NoMajority(tuple(refused), tuple(unreachable), self._lost_data(), self._server.candidacy.report)
+        if event != self._server.candidacy.no_majority:
+            self._server.candidacy.no_majority = event
             self._server.events.publish(event)
             # Perhaps the others do not answer because this server was removed.
             self._server.membership_lot.unpark_all()

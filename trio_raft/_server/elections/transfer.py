@@ -276,9 +276,9 @@ def answer_timeout_now(server: Server, order: TimeoutNow) -> tuple[TimeoutNowRep
 def _take_over(server: Server, reason: str) -> None:
     """Campaign in the next term without a pre-vote.  Voters that hear the leader of this term grant their votes."""
     next_term = Term(server.state.current_term + 1)
-    server.no_majority = None
+    server.candidacy.no_majority = None
     server.transition(next_term, Role.CANDIDATE, reason)
-    server.candidacy_term = server.ordered_term = next_term
+    server.candidacy.term = server.candidacy.ordered_term = next_term
 
 
 def _why_not_campaign(server: Server, order: TimeoutNow) -> str:

@@ -1,6 +1,6 @@
 """Sending a snapshot to a follower that needs entries which the log no longer holds (InstallSnapshot, paper section 7).
 
-``replication/sending.py`` calls ``send_snapshot`` and then continues with the log.  The transfer has a connection of
+``replication/replicate.py`` calls ``send_snapshot`` and then continues with the log.  The transfer has a connection of
 its own, so it delays neither heartbeats nor other followers (W4).
 
 1. Ask for the status.  The reply says how many bytes of this snapshot the follower has already; the transfer continues
@@ -12,7 +12,7 @@ its own, so it delays neither heartbeats nor other followers (W4).
 If a transfer is interrupted, the next one goes on with the same snapshot.  Its file and the log after it are kept as
 long as there is progress, and for ``LONGEST_STALL`` after that (N7).
 
-House rules: those of ``replication/sending.py``.  And a damaged snapshot file is an error of this node, not of the
+House rules: those of ``replication/``.  And a damaged snapshot file is an error of this node, not of the
 follower.
 """
 

@@ -52,8 +52,8 @@ async def _campaign_before_the_vote_is_durable(server: Server) -> None:
     if not server.may_campaign():
         server.step_down("this server may not campaign now")
         return
-    pre_vote = server.candidacy_term != server.state.current_term
-    server.candidacy_term = None
+    pre_vote = server.candidacy.term != server.state.current_term
+    server.candidacy.term = None
     await _Round(server, pre_vote=pre_vote).run()
 
 

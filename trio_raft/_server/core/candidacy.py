@@ -1,0 +1,20 @@
+"""What a server remembers from one round of an election to the next."""
+
+import attrs
+
+from trio_raft._entry import Term
+from trio_raft.events import NoMajority
+
+
+@attrs.define
+class Candidacy:
+    """The state of the tasks in ``elections/``."""
+
+    term: Term | None = None
+    """The term for which a pre-vote found a majority.  Only then does ``campaign`` ask for votes in it."""
+    ordered_term: Term | None = None
+    """The term for which a leader ordered this server to campaign, without a pre-vote (``transfer.py``)."""
+    no_majority: NoMajority | None = None
+    """The last ``NoMajority`` event since this server became a candidate."""
+    report: str = ""
+    """How the last campaign went, in words."""
