@@ -42,6 +42,10 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
     "storage": ("_storage", "_storage.*"),
     "transport": ("_transport", "_transport.*"),
     "client": ("_client", "_client.*"),
+    **{
+        name: (f"_server.{name}", f"_server.{name}.*")
+        for name in ("core", "machine", "reads", "elections", "snapshots", "replication", "membership", "requests")
+    },
     "server": ("_server", "_server.*"),
     "node": ("_node", ""),
     "tools": ("_tools", "_tools.*", "recovery", "__main__"),
@@ -59,8 +63,20 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
 }
 """Lowest first.  A module imports from its own layer and from lower ones, never in a circle."""
 
-APART = (("storage", "transport"), ("tools", "simulated world"))
-"""Pairs of layers that must not import each other in either direction."""
+CORE = ("calls", "rules", "transport", "core")
+TOPICS = ("machine", "reads", "elections", "snapshots")
+MAY_IMPORT = {
+    **dict.fromkeys(("calls", "rules", "storage", "transport"), ()),
+    "client": ("calls", "transport"),
+    **dict.fromkeys(("core", "machine", "reads", "elections"), CORE),
+    "snapshots": (*CORE, "machine"),  # Taking one calls the machine.
+    "replication": (*CORE, "reads", "snapshots"),
+    "membership": (*CORE, "reads", "snapshots", "replication"),
+    **dict.fromkeys(("requests", "server"), (*CORE, *TOPICS, "replication", "membership", "requests")),
+    "tools": (*CORE, "storage", "client", "node"),
+    "simulated world": tuple(set(LAYERS) - {"tools"}),
+}
+"""Of the lower layers, these may import only the vocabulary and the ones named."""
 
 # Only open_node chooses one of these stores and transports; no layer below it may import them.
 CONCRETE = ("_storage.memory", "_storage.log_store", "_storage.snapshot_store", "_transport.tcp", "_transport.tls")
@@ -288,17 +304,18 @@ def check_layers(module: Module, known: frozenset[str]) -> list[str]:
     layer = layer_of(module.name)
     if layer is None:
         return [f"{module.name} belongs to no layer: add it to LAYERS"]
+    allowed = ("vocabulary", layer, *MAY_IMPORT.get(layer, order))
     complaints = []
     for line, imported in own_imports(module, known):
         other = layer_of(imported)
-        if other is not None and (order.index(other) > order.index(layer) or (other, layer) in APART):
+        if other is not None and (order.index(other) > order.index(layer) or other not in allowed):
             complaints.append(f"{module.name}:{line} ({layer}) imports {imported or PACKAGE} ({other})")
     return complaints
 
 
 def check_concrete(module: Module, known: frozenset[str]) -> list[str]:
     """Below the node, only storage and transport modules import a concrete store or transport."""
-    if layer_of(module.name) not in ("vocabulary", "rules", "server"):
+    if not module.name.startswith("_server"):
         return []
     return [
         f"{module.name}:{line} imports a concrete store or transport: {imported}"
@@ -437,6 +454,7 @@ def test_package_has_no_circle() -> None:
 LONG_BODY = "def f():\n    '''Doc.'''\n" + "    x = 1\n" * LONGEST_BODY
 
 REFUSED: list[tuple[str, str, str]] = [
+    ("layers", "_server.reads.lease", "from trio_raft._server.machine import apply"),
     ("layers", "_novelty", "x = 1"),
     ("layers", "_entry", "from trio_raft._rules import log"),
     ("layers", "_entry", "import trio_raft._rules.log as log"),

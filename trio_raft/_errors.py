@@ -17,6 +17,7 @@ Who has to act:
 
 import functools
 import re
+import sys
 import types
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -504,9 +505,11 @@ class RaftInternalError(RaftError):
 
 
 def show_public_names(package: str, names: Mapping[str, object]) -> None:
-    """Let tracebacks name a package's errors as programs import them: ``trio_raft.NotLeader``, without ``_errors``."""
+    """Let a package's classes show as programs import them: ``trio_raft.NotLeader``, without ``_errors``."""
+    # Sphinx finds the docstrings of attributes only in the source of ``__module__``.
+    base = Exception if "sphinx.ext.autodoc" in sys.modules else object
     for value in names.values():
-        if isinstance(value, type) and issubclass(value, Exception) and value.__module__.startswith(f"{package}._"):
+        if isinstance(value, type) and issubclass(value, base) and value.__module__.startswith(f"{package}._"):
             value.__module__ = package
 
 

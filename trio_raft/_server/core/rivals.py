@@ -15,7 +15,7 @@ import trio
 from trio_raft._errors import HandshakeRefused, ProtocolError, shown_id
 from trio_raft._messages import CLIENT, Hello, Purpose, ServerId
 from trio_raft._server.core.server import Server
-from trio_raft._transport.channel import ChannelBroken, dial
+from trio_raft._transport.channel import Channel, ChannelBroken, dial
 
 SECOND_CLUSTER = "it belongs to a second cluster"
 """How the stored reason for this kind of quarantine begins."""
@@ -63,16 +63,7 @@ async def look_for_rival(server: Server) -> None:
 
 async def _look_at(server: Server, address: str) -> None:
     try:
-        channel = await dial(
-            server.transport,
-            address,
-            server.handshake,
-            receiver=ServerId(""),
-            purpose=Purpose.JOIN,
-            environment=server.environment,
-            timeouts=server.config.timeouts,
-            is_given=True,
-        )
+        channel = await dial_to_join(server, address)
     except (ChannelBroken, ProtocolError) as error:
         # Of two lone founders, only one that has not served yet knows that it is the second.
         codes = ("rival",) if server.state.current_term else ("rival", "namesake")
@@ -90,3 +81,17 @@ def _is_lone_founder(server: Server) -> bool:
 def give_way(server: Server, evidence: str) -> None:
     """Quarantine this server as a member of a second cluster."""
     server.quarantine(f"{SECOND_CLUSTER} named {server.config.cluster_id!r}: {evidence}")
+
+
+async def dial_to_join(server: Server, address: str) -> Channel:
+    """Connect to whichever server is at this address.  Raises what ``dial`` raises."""
+    return await dial(
+        server.transport,
+        address,
+        server.handshake,
+        receiver=ServerId(""),
+        purpose=Purpose.JOIN,
+        environment=server.environment,
+        timeouts=server.config.timeouts,
+        is_given=True,
+    )

@@ -26,9 +26,10 @@ from trio_raft._events import WaitsForAdmission
 from trio_raft._messages import JoinReply, JoinRequest, Purpose, ServerId
 from trio_raft._rules.state import Role
 from trio_raft._server.core.peers import connected
+from trio_raft._server.core.rivals import dial_to_join
 from trio_raft._server.core.server import Server
 from trio_raft._server.membership.admission import admit
-from trio_raft._transport.channel import ChannelBroken, dial
+from trio_raft._transport.channel import ChannelBroken
 
 NOBODY_TO_ASK = "the setting join names no other server. Add the address of a member"
 """Why a server waits that knows only its own address."""
@@ -155,16 +156,7 @@ async def _ask_leader(server: Server, *, waited: float = 0.0) -> str:
 
 
 async def _ask(server: Server, address: str, request: JoinRequest) -> tuple[ServerId, JoinReply]:
-    channel = await dial(
-        server.transport,
-        address,
-        server.handshake,
-        receiver=ServerId(""),
-        purpose=Purpose.JOIN,
-        environment=server.environment,
-        timeouts=server.config.timeouts,
-        is_given=True,
-    )
+    channel = await dial_to_join(server, address)
     server.addresses.learn_all({channel.peer: address})
     try:
         return channel.peer, await channel.request(request, JoinReply, within=server.config.timeouts.request_timeout)
