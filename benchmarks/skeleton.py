@@ -7,7 +7,7 @@ it durable too. A majority commits it, every node applies it, and one direct res
 tuples.
 
 House rule: the skeleton gets every improvement of trio_raft's engine, so that it stays the bound. It uses the package's
-own code for files, io_uring, worker threads and sockets. Work that need not wait happens in the step that makes it
+own code for files, worker threads and sockets. Work that need not wait happens in the step that makes it
 possible. A separate task sends only when a socket is full.
 
 To read along: on the leader ``Leader.propose`` → ``_append`` (encode, send, sync) → ``_receive`` (a follower has it) →
@@ -20,17 +20,15 @@ import socket
 import struct
 import sys
 import zlib
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 
 import trio
 from node_program import KEY_BYTES, Answer, Request, RequestFailed, propose_in_loops, serve_requests
 
-from trio_raft._environment import DurableWrite, Worker
+from trio_raft._environment import Worker
 from trio_raft._storage.files import SECTOR_BYTES, OsFiles, aligned_copy
-from trio_raft._storage.uring import Ring
 from trio_raft._threads import WorkerThreads
 from trio_raft._transport.tcp import TCPStream
 
@@ -57,9 +55,6 @@ class Segments:
         self._files = OsFiles()
         self._files.sync_directory(directory.parent)
         self._threads = WorkerThreads()
-        self._ring: Ring | None = None
-        with suppress(OSError):
-            self._ring = Ring()
         self._ahead = ThreadPoolExecutor(max_workers=1)
         self._count = 0
         self._next = self._ahead.submit(self._prepare)
@@ -67,25 +62,17 @@ class Segments:
         self._end = SEGMENT_BYTES
 
     async def append(self, records: bytes) -> None:
-        """Return when the records are durable. Writes through io_uring, or in a thread where that is not permitted."""
+        """Return when the records are durable."""
         data = aligned_copy(records + bytes(-len(records) % SECTOR_BYTES))
         if self._end + len(data) > SEGMENT_BYTES:
             await self._threads(Worker.JOURNAL, self._begin_segment)
-        if self._ring is not None:
-            await self._ring(self._writes(data))
-        else:
-            await self._threads(Worker.JOURNAL, lambda: self._files.write_durably(self._file, data, offset=self._end))
+        await self._threads(Worker.JOURNAL, lambda: self._files.write_durably(self._file, data, offset=self._end))
         self._end += len(data)
 
     def close(self) -> None:
-        """End the threads, and release the ring."""
+        """End the threads."""
         self._ahead.shutdown()
         self._threads.close()
-        if self._ring is not None:
-            self._ring.close()
-
-    def _writes(self, data: memoryview) -> Generator[DurableWrite, None, None]:
-        yield DurableWrite(self._file, data, self._end)
 
     def _begin_segment(self) -> None:
         if self._file >= 0:

@@ -160,7 +160,7 @@ def main() -> None:
     parser.add_argument("members", nargs="+", metavar="ID=HOST:PORT", help="all members, including this one")
     parser.add_argument("--directory", type=Path, required=True, help="the data directory of this node")
     parser.add_argument("--heartbeat-timeout", type=float, metavar="SECONDS", help="longer on a busy machine")
-    parser.add_argument("--thread", action="store_true", help="write the log in a thread, not through io_uring")
+    parser.add_argument("--thread", action="store_true", help="has no effect: a thread always writes the log")
     parser.add_argument("--tls", type=Path, metavar="DIR", help="use this node's certificate in this directory")
     arguments = parser.parse_args()
     timeouts = trio_raft.Timeouts()
@@ -173,7 +173,6 @@ def main() -> None:
         cluster_id="throughput",
         members=dict(member.split("=", 1) for member in arguments.members),
         data_directory=arguments.directory,
-        io_uring=not arguments.thread,
         tls=None if arguments.tls is None else trio_raft.TLS.from_directory(arguments.tls / arguments.node_id),
         timeouts=timeouts,
     )

@@ -487,8 +487,7 @@ class Config:
     that only your own program decides who may write.  Each takes some KiB, and up to ``limits.max_frame_body`` bytes
     for the calls that it has under way."""
     io_uring: bool = True
-    """Write the log through Linux's io_uring, which takes less processor time, where the system permits it.  If False,
-    and elsewhere, a thread writes.  The event ``LogWayChosen`` and ``JournalStatistics.way`` tell which it is."""
+    """Has no effect: a thread writes the log.  Accepted so that existing settings stay valid."""
     tls: TLS | None = None
     """Certificates for the connections between members.  If None, these are neither encrypted nor authenticated, and
     use only loopback addresses, unless ``insecure`` is set."""

@@ -18,12 +18,10 @@ import attrs
 import trio
 
 from trio_raft._errors import ConfigurationError
+from trio_raft._platform import seconds_suspended
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
-
-_CLOCK_SINCE_BOOT: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""Counts the time of a suspend, too.  Linux has it."""
 
 
 class Worker(enum.Enum):
@@ -147,8 +145,7 @@ class TrioClock:
     def now_for_leases(self) -> float:
         # Trio's clock stands still during a suspend.  The order matters: if the process is paused between these calls,
         # the sum is still a time between the first call and the last.
-        now, awake = trio.current_time(), time.clock_gettime(time.CLOCK_MONOTONIC)
-        return now + time.clock_gettime(_CLOCK_SINCE_BOOT) - awake
+        return trio.current_time() + seconds_suspended()
 
     async def sleep(self, seconds: float) -> None:
         await trio.sleep(seconds)
@@ -174,7 +171,7 @@ class Environment:
     random: random.Random
     run_blocking: RunBlocking
     run_writes: RunWrites | None = None
-    """For short writes to the log.  None if the system offers no way: then ``run_blocking`` does them."""
+    """An application's own way to do short writes to the log.  If None, ``run_blocking`` does them."""
     observe: Callable[[Any], None] = lambda _: None
     """Called with each new ``Server`` before it runs; a simulation attaches its invariant checks here."""
 

@@ -200,9 +200,7 @@ _PYSYNCOBJ_PYTHON = PEERS / "pysyncobj" / "bin" / "python"
 SUBJECT = System("trio_raft", _python("throughput_node.py"))
 """All other systems are compared with this one."""
 
-IN_THREAD = System(
-    "trio_raft-thread", (*SUBJECT.program, "--thread"), remark="trio_raft where io_uring is not permitted"
-)
+IN_THREAD = System("trio_raft-thread", SUBJECT.program, remark="another name for trio_raft")
 
 OVER_TLS = OverTLS("trio_raft-tls", SUBJECT.program, remark="trio_raft with certificates")
 

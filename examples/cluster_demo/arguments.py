@@ -103,7 +103,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         metavar="R",
         help=f"writes per second (default: {RATE:g}; with --script none but those of its steps)",
     )
-    parser.add_argument("--thread", action="store_true", help="write the log in a thread, not through io_uring")
+    parser.add_argument("--thread", action="store_true", help="has no effect: a thread always writes the log")
     parser.add_argument(
         "--tls", action="store_true", help="encrypt the connections between the nodes; creates certificates for them"
     )

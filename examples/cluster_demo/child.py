@@ -327,6 +327,9 @@ class Child:
 
 def _has_stopped(pid: int) -> bool:
     """Has this child process stopped or ended?"""
+    if not hasattr(os, "waitid"):  # macOS before Python 3.13.
+        state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, check=False).stdout
+        return state.strip()[:1] in (b"T", b"Z", b"")
     try:
         # WNOWAIT leaves the status for Trio, which waits for the end of the process.
         return os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is not None

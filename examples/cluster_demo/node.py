@@ -267,7 +267,7 @@ def main() -> None:
     parser.add_argument("--snapshot-threshold", type=int, required=True, metavar="ENTRIES")
     parser.add_argument("--trailing", type=int, required=True, metavar="ENTRIES")
     parser.add_argument("--segment-bytes", type=int, metavar="BYTES", help="the size of a log file, at least 131072")
-    parser.add_argument("--thread", action="store_true", help="write the log in a thread, not through io_uring")
+    parser.add_argument("--thread", action="store_true", help="has no effect: a thread always writes the log")
     arguments = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
     try:
@@ -288,7 +288,6 @@ def main() -> None:
                 threshold_entries=arguments.snapshot_threshold, trailing_entries=arguments.trailing
             ),
             limits=trio_raft.Limits() if arguments.segment_bytes is None else small_limits(arguments.segment_bytes),
-            io_uring=not arguments.thread,
         )
         tune_garbage_collector()
         trio.run(serve, config)

@@ -1,11 +1,10 @@
 """A child process of these tests: it runs one or more nodes, writes all the time, and reports what happens.
 
-    python member.py IDS PORTS DIRECTORY [--writes N [--thread]]
+    python member.py IDS PORTS DIRECTORY [--writes N]
 
 It runs the nodes IDS (``n2``, or ``n1,n2,n3``) of a cluster with one node for each of PORTS. It prints ``ready``,
 ``role ID ROLE TERM``, ``lost PEER``, ``resumed PEER``, ``ack COMMAND``, ``applied ID COUNT``; ``wrote BATCHES`` after N
-writes; and ``interrupted`` after Ctrl-C. ``--thread``: the log is not written through io_uring. It ends when its
-standard input ends, so it never outlives the test.
+writes; and ``interrupted`` after Ctrl-C. It ends when its standard input ends, so it never outlives the test.
 """
 
 import itertools
@@ -49,7 +48,6 @@ def make_config(node_id: str, ports: list[int], directory: Path) -> Config:
         members=members,
         data_directory=directory / node_id,
         timeouts=TIMEOUTS,
-        io_uring="--thread" not in sys.argv,
     )
 
 

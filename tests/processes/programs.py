@@ -24,7 +24,6 @@ LEASES = ROOT / "examples" / "leases.py"
 LOCKS = ROOT / "examples" / "lock_service.py"
 THROUGHPUT = ROOT / "benchmarks" / "throughput.py"
 COMPARE = ROOT / "benchmarks" / "compare.py"
-WITHOUT_IO_URING = Path(__file__).parent / "without_io_uring.py"
 
 TIMEOUT_SECONDS = 60.0
 """The timeout of every wait."""

@@ -20,7 +20,6 @@ import trio.testing
 from tests.processes.programs import (
     CLUSTER,
     TIMEOUT_SECONDS,
-    WITHOUT_IO_URING,
     environment,
     processes_naming,
     run_program,
@@ -68,19 +67,6 @@ async def test_script_kill_and_pause() -> None:
     assert any(
         "killed → " in event["text"] and "0 acknowledged writes lost" in event["text"] for event in found["events"]
     )
-
-
-async def test_script_without_io_uring() -> None:
-    """Where the system forbids io_uring, every node writes its log in a thread, and kills and pauses lose nothing."""
-    script = "write 80; kill leader; write 80; restart; pause leader; write 40; resume leader; write 40; verify"
-    ended = await run_program(WITHOUT_IO_URING, str(CLUSTER), QUICK, "--json", "--script", script)
-    if "this system offers no seccomp filter" in ended.errors:
-        pytest.skip("this system offers no seccomp filter")
-    found = ended.last_json
-    assert ended.status == 0, ended
-    assert (found["acknowledged"], found["lost"], found["phantom"], found["identical"]) == (240, 0, 0, True)
-    chosen = {event["text"].partition(": ")[2] for event in found["events"] if "writes its log" in event["text"]}
-    assert chosen == {"writes its log in a thread: io_uring cannot be used here (Operation not permitted)"}
 
 
 async def test_script_transfer() -> None:

@@ -103,21 +103,14 @@ def why_no_strace() -> str:
     return "" if done.returncode == 0 else f"strace may not trace here: {done.stderr.decode().strip()}"
 
 
-WAYS = {
-    "io_uring": ((), r"io_uring_enter\(\d+<[^>]*>, 1, "),
-    "thread": (("--thread",), r"pwritev2\(\d+<[^>]*\.segment>.* RWF_DSYNC"),
-}
-"""For each way to write the log: the options of the child process, and the system call that writes a batch durably."""
-
-
-async def durable_writes_of(directory: Path, writes: int, way: str) -> tuple[int, int]:
+async def durable_writes_of(directory: Path, writes: int) -> tuple[int, int]:
     """Make writes on a single node. Returns the number of journal batches, and of durable writes to its log."""
-    options, call = WAYS[way]
+    call = r"pwritev2\(\d+<[^>]*\.segment>.* RWF_DSYNC|fdatasync\(\d+<[^>]*\.segment>"
     directory.mkdir()
     trace = directory / "trace"
     async with run_child_nodes(directory, size=1) as children:
-        strace = ["strace", "-f", "-y", "-e", "trace=pwritev2,io_uring_enter", "-o", str(trace)]
-        process = await children.start("n1", "--writes", str(writes), *options, wrapper=strace)
+        strace = ["strace", "-f", "-y", "-e", "trace=pwritev2,fdatasync", "-o", str(trace)]
+        process = await children.start("n1", "--writes", str(writes), wrapper=strace)
         await children.until(lambda: children.said("n1", "wrote"))
         [[_, batches]] = children.said("n1", "wrote")
         assert process.stdin is not None
@@ -126,13 +119,12 @@ async def durable_writes_of(directory: Path, writes: int, way: str) -> tuple[int
     return int(batches), len(re.findall(call, trace.read_text()))
 
 
-@pytest.mark.parametrize("way", WAYS)
-async def test_one_durable_write_per_batch(tmp_path: Path, way: str) -> None:
+async def test_one_durable_write_per_batch(tmp_path: Path) -> None:
     """Each batch of the journal costs exactly one durable write. The start costs some more, but always as many (S1)."""
     reason = why_no_strace()
     if reason:
         pytest.skip(reason)
-    few_batches, few_syncs = await durable_writes_of(tmp_path / "few", 5, way)
-    many_batches, many_syncs = await durable_writes_of(tmp_path / "many", 45, way)
+    few_batches, few_syncs = await durable_writes_of(tmp_path / "few", 5)
+    many_batches, many_syncs = await durable_writes_of(tmp_path / "many", 45)
     assert many_batches - few_batches == 40
     assert many_syncs - few_syncs == 40

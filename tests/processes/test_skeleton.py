@@ -1,6 +1,5 @@
 """The skeleton of the benchmarks takes no shortcut: it writes and sends every byte."""
 
-import errno
 import random
 import socket
 from contextlib import closing
@@ -13,15 +12,8 @@ import trio
 from trio_raft._transport.tcp import TCPStream
 
 
-@pytest.mark.parametrize("forbidden", [False, True])
-async def test_append_two_segments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, forbidden: bool) -> None:
-    """Each batch is written at the start of a sector, also where io_uring is forbidden."""
-
-    def refuse() -> None:
-        raise OSError(errno.EPERM, "forbidden")
-
-    if forbidden:
-        monkeypatch.setattr(skeleton, "Ring", refuse)
+async def test_append_two_segments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each batch is written at the start of a sector."""
     monkeypatch.setattr(skeleton, "SEGMENT_BYTES", 4096)
     with closing(skeleton.Segments(tmp_path)) as segments:
         for records in (b"a", b"b" * 600, b"c" * 4096):

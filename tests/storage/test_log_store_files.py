@@ -127,10 +127,7 @@ def test_log_is_asked_for_one_write_and_one_sync(can: str, directory: Path, monk
 
 
 def test_files_are_opened_to_wait(tmp_path: Path) -> None:
-    """No file keeps the flag with which it is opened so that a pipe in its place is no trap.
-
-    With it, io_uring would fail where a write has to wait for the disk, or would block the event loop (K1).
-    """
+    """No file keeps the flag with which it is opened so that a pipe in its place is no trap (K1)."""
     for descriptor in (FILES.create(tmp_path / "file"), FILES.open(tmp_path / "file", write=True)):
         assert os.get_blocking(descriptor)
         FILES.close(descriptor)

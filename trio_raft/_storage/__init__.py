@@ -2,8 +2,8 @@
 
 Reading order for the log: ``log_format`` (the bytes), ``log_store`` (the store) with ``log_writer``, ``log_reader`` and
 ``log_segments``, ``log_index`` (where each entry is stored), ``log_recovery`` (what a crash may leave) and
-``log_repair`` (what is done about it).  Below them are ``open_files`` (who closes descriptors), ``files`` (the
-operations of a disk) and ``uring`` (durable writes without a thread).
+``log_repair`` (what is done about it).  Below them are ``open_files`` (who closes descriptors) and ``files`` (the
+operations of a disk).
 
 Reading order for snapshots: ``snapshot_format`` (the bytes), ``snapshot_store``, ``snapshot_files``.
 

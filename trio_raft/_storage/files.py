@@ -1,4 +1,4 @@
-"""The file operations that storage needs.  Only this module and ``uring.py`` touch files.
+"""The file operations that storage needs.  Only this module and ``_platform.py`` touch files.
 
 All other modules use a ``Files``.  In tests that is a simulated disk, which loses exactly what a power cut may lose.
 
@@ -11,7 +11,6 @@ creating, renaming or removing a file, the caller syncs the directory too.
 import contextlib
 import ctypes
 import errno
-import fcntl
 import os
 import stat
 from collections.abc import Callable, Iterator
@@ -19,20 +18,21 @@ from pathlib import Path
 from typing import Protocol
 
 from trio_raft._errors import ConfigurationError, StorageError, StorageFull
+from trio_raft._platform import (
+    CAN_ALLOCATE,
+    CAN_START_WRITING,
+    CAN_WRITE_DURABLY,
+    lock_nowait,
+    require_posix,
+    set_direct_io,
+    sync,
+)
 
 STAGING_NAME = "recovery.partial"
 """While a data directory has a subdirectory of this name, a recovery has not finished filling it."""
 
 LOCK_NAME = "lock"
 """Name of the lock file in a data directory."""
-
-CAN_START_WRITING = hasattr(os, "posix_fadvise")
-"""False where ``start_writing`` does nothing."""
-CAN_ALLOCATE = hasattr(os, "posix_fallocate")
-"""False where the system cannot allocate space without writing."""
-
-CAN_WRITE_DURABLY = all(hasattr(os, name) for name in ("pwritev", "RWF_DSYNC", "O_DIRECT"))
-"""False where the system has no single call that writes and syncs."""
 
 SECTOR_BYTES = 512
 """A disk writes a sector completely or not at all."""
@@ -50,8 +50,8 @@ _NO_DIRECTORY = frozenset(
     }
 )
 _NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT})
-_NO_DIRECTORY_SYNC = frozenset({errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP})
-_NO_DIRECTORY_LOCK = frozenset({errno.EBADF, errno.EINVAL, errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP})
+_NO_DIRECTORY_SYNC = frozenset({errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOTTY})
+_NO_DIRECTORY_LOCK = frozenset({errno.EBADF, errno.EINVAL, errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP})
 
 _KINDS = {
     stat.S_IFDIR: "a directory",
@@ -213,6 +213,7 @@ class OsFiles:
     """The operating system's files."""
 
     def make_directory(self, path: Path) -> bool:
+        require_posix()
         created = not path.is_dir()
         if created:
             os.mkdir(path, 0o700)
@@ -242,19 +243,18 @@ class OsFiles:
         _sync_directory(path)
 
     def lock(self, path: Path) -> int:
-        descriptor = _lock(_open(path, os.O_RDWR | os.O_CREAT), fcntl.LOCK_EX, holder=path)
+        descriptor = _lock(_open(path, os.O_RDWR | os.O_CREAT), shared=False, holder=path)
         # For the error message of a second node; the lock does not depend on it.
         os.pwrite(descriptor, f"{os.getpid():<31}\n".encode("ascii"), 0)
         return descriptor
 
     def lock_directory(self, path: Path, *, shared: bool = False) -> int:
-        kind = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
         try:
-            return _lock(os.open(path, _DIRECTORY), kind, holder=path / LOCK_NAME)
+            return _lock(_open_directory(path), shared=shared, holder=path / LOCK_NAME)
         except OSError as error:
             if error.errno in _NO_DIRECTORY_LOCK:
                 # Some network file systems lock files only.
-                return os.open(path, _DIRECTORY)
+                return _open_directory(path)
             raise
 
     def is_at(self, directory: int, path: Path) -> bool:
@@ -264,7 +264,7 @@ class OsFiles:
             return False
 
     def lock_shared(self, path: Path) -> int:
-        return _lock(_open(path, os.O_RDONLY), fcntl.LOCK_SH, holder=path)
+        return _lock(_open(path, os.O_RDONLY), shared=True, holder=path)
 
     def create(self, path: Path) -> int:
         return _open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
@@ -320,13 +320,12 @@ class OsFiles:
     def bypass_cache(self, descriptor: int) -> None:
         if not CAN_WRITE_DURABLY:
             return
-        flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
         try:
-            fcntl.fcntl(descriptor, fcntl.F_SETFL, flags | os.O_DIRECT)
+            set_direct_io(descriptor, enabled=True)
             # Some disks have sectors of 4096 bytes.  There this fails, like every write of the log would.
             os.preadv(descriptor, [aligned_copy(bytes(SECTOR_BYTES))], SECTOR_BYTES)
         except OSError:
-            fcntl.fcntl(descriptor, fcntl.F_SETFL, flags)
+            set_direct_io(descriptor, enabled=False)
 
     def allocate(self, descriptor: int, *, size: int, offset: int) -> bool:
         if not CAN_ALLOCATE:
@@ -347,7 +346,7 @@ class OsFiles:
                 os.posix_fadvise(descriptor, offset, size, os.POSIX_FADV_DONTNEED)
 
     def sync(self, descriptor: int) -> None:
-        os.fdatasync(descriptor)
+        sync(descriptor)
 
     def rename(self, path: Path, target: Path) -> None:
         os.rename(path, target)
@@ -364,11 +363,14 @@ class OsFiles:
         os.rmdir(path)
 
 
-_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
+def _open_directory(path: Path) -> int:
+    require_posix()
+    return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
 
 def _open(path: Path, flags: int) -> int:
     """Open a regular file.  Raises NotAFile for anything else, without waiting for the other end of a pipe."""
+    require_posix()
     try:
         descriptor = os.open(path, flags | os.O_NONBLOCK | os.O_CLOEXEC, 0o600)
     except OSError as error:
@@ -379,15 +381,15 @@ def _open(path: Path, flags: int) -> int:
     if not stat.S_ISREG(mode):
         os.close(descriptor)
         raise NotAFile(path, mode)
-    # The flag was only for pipes.  On some file systems, io_uring would fail or wait because of it.
+    # The flag was only for pipes.
     os.set_blocking(descriptor, True)
     return descriptor
 
 
 def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, _DIRECTORY)
+    descriptor = _open_directory(path)
     try:
-        os.fsync(descriptor)
+        sync(descriptor, is_directory=True)
     except OSError as error:
         if error.errno in _NO_DIRECTORY_SYNC:
             raise NoDirectorySync from error
@@ -405,11 +407,10 @@ def aligned_copy(data: bytes | bytearray) -> memoryview:
     return copy
 
 
-def _lock(descriptor: int, kind: int, *, holder: Path) -> int:
+def _lock(descriptor: int, *, shared: bool, holder: Path) -> int:
     """Lock the open file, or close it and raise.  The file ``holder`` names the process that has the lock."""
     try:
-        # flock belongs to the descriptor, not to the process: it also excludes a second node in this process.
-        fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+        lock_nowait(descriptor, shared=shared)
     except BaseException as error:
         os.close(descriptor)
         if isinstance(error, BlockingIOError):

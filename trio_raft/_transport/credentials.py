@@ -25,6 +25,7 @@ from trio_raft._environment import Environment, Worker, date_of, unix_time
 from trio_raft._errors import ConfigurationError
 from trio_raft._event_hub import EventHub
 from trio_raft._events import CertificateExpires, CertificateNotLoaded, CertificateRenewed
+from trio_raft._platform import IS_POSIX
 from trio_raft._settings.mistakes import shown_text
 from trio_raft._settings.paths import plain_pem
 from trio_raft._transport.chain import CURVE, WARNINGS, Validity, chain_of, shake_hands
@@ -150,7 +151,7 @@ def _readable(settings: TLS, name: str) -> Iterator[Path]:
     """
     data, original = _read(settings, name), getattr(settings, name)
     plain = plain_pem(data)
-    if plain == data.replace(b"\r\n", b"\n"):
+    if not IS_POSIX or plain == data.replace(b"\r\n", b"\n"):
         yield original
         return
     reading, writing = os.pipe()

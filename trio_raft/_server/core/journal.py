@@ -57,7 +57,7 @@ class JournalStatistics:
     """Counts since the start of the node."""
 
     way: str = "thread"
-    """How short batches are written: through ``io_uring``, or in a ``thread``."""
+    """Always ``thread``."""
     batches: int = 0
     """Writes, each with one sync."""
     entries: int = 0
@@ -136,7 +136,7 @@ class Journal:
         """Must the store be marked as upgraded before this batch?  None once it is."""
         self.full: StorageFull | None = None
         """Set while the disk has no room for more log."""
-        self.statistics = JournalStatistics(way="thread" if environment.run_writes is None else "io_uring")
+        self.statistics = JournalStatistics()
 
     # ------------------------------------------------------------------------------------ the queue
 

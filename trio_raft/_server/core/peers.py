@@ -3,7 +3,6 @@
 Serving what they ask over their connections is in ``peer_service.py``.
 """
 
-import resource
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -15,6 +14,7 @@ from trio_raft._entry import LogIndex
 from trio_raft._errors import Contradiction, HandshakeRefused, ProtocolError
 from trio_raft._events import MemberContradicts, PeerRefused, Quarantined, TLSNotUsed, TLSUsed
 from trio_raft._messages import CLIENT, HelloReply, Incarnation, Purpose, ServerId
+from trio_raft._platform import open_file_limit
 from trio_raft._rules import divergence
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.rivals import give_way
@@ -154,9 +154,8 @@ class Strangers:
     """
 
     def __init__(self, limit: int) -> None:
-        files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         # The node stops if it cannot open the next file of its log.
-        self._limit = limit if files == resource.RLIM_INFINITY else max(min(limit, files // 4), 1)
+        self._limit = max(min(limit, open_file_limit() // 4), 1)
         self._hosts: dict[trio.CancelScope, str] = {}
         """Where each connection comes from; the oldest comes first."""
 

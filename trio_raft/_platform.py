@@ -1,0 +1,84 @@
+"""What differs between Linux, macOS and Windows.
+
+Nodes and the tools for their files run on Linux and macOS.  Clients and the simulator also run on Windows.
+
+House rule: no module needs, when it is imported, anything that one of these systems lacks.
+"""
+
+import os
+import sys
+import time
+
+from trio_raft._errors import ConfigurationError
+
+try:
+    import fcntl
+    import resource
+except ImportError:
+    fcntl = resource = None  # type: ignore[assignment]
+
+IS_POSIX = fcntl is not None
+
+CAN_START_WRITING = hasattr(os, "posix_fadvise")
+"""False where a write-back cannot be started without waiting for it."""
+CAN_ALLOCATE = hasattr(os, "posix_fallocate")
+"""False where the system cannot allocate space without writing."""
+CAN_WRITE_DURABLY = all(hasattr(os, name) for name in ("pwritev", "RWF_DSYNC", "O_DIRECT"))
+"""False where the system has no single call that writes and syncs."""
+
+_FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+"""macOS has it.  Its ``fsync`` leaves the data in the drive's cache, which a power cut loses."""
+
+_CLOCK_WITH_SLEEP: int | None = getattr(
+    time, "CLOCK_MONOTONIC_RAW" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None
+)
+
+
+def require_posix() -> None:
+    """Raise ConfigurationError on a system that cannot lock and sync a data directory."""
+    if not IS_POSIX:
+        raise ConfigurationError(
+            "",
+            "a node and the tools for its files need Linux or macOS. On Windows, run them in WSL or in a container; "
+            "clients and trio_raft.testing work without that",
+        )
+
+
+def sync(descriptor: int, *, is_directory: bool = False) -> None:
+    """Make a file's data and length, or a directory's names, durable.  Never falls back to a weaker sync."""
+    if fcntl is not None and _FULL_SYNC is not None:
+        fcntl.fcntl(descriptor, _FULL_SYNC)
+    elif is_directory:
+        os.fsync(descriptor)
+    else:
+        os.fdatasync(descriptor)
+
+
+def lock_nowait(descriptor: int, *, shared: bool) -> None:
+    """Lock an open file, or raise BlockingIOError."""
+    assert fcntl is not None
+    # flock belongs to the descriptor, not to the process: it also excludes a second node in this process.
+    fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+
+
+def set_direct_io(descriptor: int, *, enabled: bool) -> None:
+    """Bypass the page cache, or use it again.  Needs ``CAN_WRITE_DURABLY``."""
+    assert fcntl is not None
+    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
+    fcntl.fcntl(descriptor, fcntl.F_SETFL, flags | os.O_DIRECT if enabled else flags & ~os.O_DIRECT)
+
+
+def open_file_limit() -> int:
+    """How many descriptors this process may have."""
+    if resource is None:
+        return sys.maxsize
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return sys.maxsize if limit == resource.RLIM_INFINITY else limit
+
+
+def seconds_suspended() -> float:
+    """The time that Trio's clock has missed while the machine slept, plus a constant."""
+    if _CLOCK_WITH_SLEEP is None:
+        return 0.0
+    awake = time.perf_counter()  # Trio's clock.  Read first, so that a pause here counts too.
+    return time.clock_gettime(_CLOCK_WITH_SLEEP) - awake
