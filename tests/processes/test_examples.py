@@ -1,4 +1,4 @@
-"""The small examples and the README's first program run as their text says."""
+"""The small examples, the README's program and the tutorial run as their text says."""
 
 import re
 import shlex
@@ -22,6 +22,7 @@ from tests.processes.programs import (
     run_program,
     start_program,
 )
+from tests.support.manual import blocks, counter_of_three, section
 from tests.support.namespaces import hosts, inside
 from tests.support.ports import held_ports
 
@@ -87,37 +88,72 @@ async def test_counter_port_in_use(tmp_path: Path, port: int) -> None:
     assert ended.errors.count("\n") == 1
 
 
-async def test_readme_program_ends_on_signals(tmp_path: Path, port: int) -> None:
-    """Three nodes run the README's first program: they elect a leader, and Ctrl-C and SIGTERM end them cleanly."""
-    source = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), flags=re.DOTALL)[0]
-    for offset in range(3):
-        assert f":{7101 + offset}" in source
-        source = source.replace(f":{7101 + offset}", f":{port + offset}")
-    source = source.replace("data_directory=node_id", f"data_directory={str(tmp_path)!r} + '/' + node_id")
-    program = tmp_path / "counter.py"
-    program.write_text(source)
-    async with (
-        start_program(program, "n1") as first,
-        start_program(program, "n2") as second,
-        start_program(program, "n3") as third,
-    ):
-        for node in (first, second, third):
-            await node.wait_for_output("is the leader")
-        assert await first.end_with(signal.SIGINT) == 0
-        assert await second.end_with(signal.SIGTERM) == 0
-        assert await third.end_with(signal.SIGTERM) == 0
+def saved(source, directory, port):
+    """Save a program of the manual, with free ports in place of its own."""
+    program = directory / "counter.py"
+    program.write_text(re.sub(r":(710\d)", lambda found: f":{port + int(found[1]) - 7101}", source))
+    return program
 
 
-async def test_readme_commands_for_several_machines(tmp_path: Path) -> None:
-    """Five commands of the README lead to three counters over TLS, here in three network namespaces (A1)."""
-    section = (ROOT / "README.md").read_text().partition("## On several machines\n")[2].partition("\n## ")[0]
-    shown = [shlex.split(line, comments=True) for line in section.splitlines() if line.startswith("    ")]
+async def test_readme_program_continues(tmp_path, port):
+    """The README's program counts on at its second run."""
+    [source] = blocks("../README", "A first program")
+    command = [sys.executable, saved(source, tmp_path, port)]
+    for count in (1, 2):
+        ended = await trio.run_process(command, cwd=tmp_path, env=environment(), capture_stdout=True)
+        assert ended.stdout.decode() == f"the counter is {count}\n"
+
+
+async def test_tutorial_with_one_node(tmp_path, port):
+    """The node prints what the tutorial shows, ends cleanly at Ctrl-C, and counts on at its second run."""
+    program = saved(blocks("tutorial", "One node")[0], tmp_path, port)
+    for output in (*blocks("tutorial", "One node", "text"), "read: 2"):
+        async with start_program(program, "n1", directory=tmp_path) as node:
+            await node.wait_for_output(output)
+            assert await node.end_with(signal.SIGINT) == 0
+
+
+async def test_tutorial_with_three_nodes(tmp_path, port):
+    """Each node adds one, the restarted leader counts to four, and SIGTERM ends them cleanly."""
+    program = saved(counter_of_three(), tmp_path, port)
+    async with AsyncExitStack() as running:
+
+        async def start(name):
+            return await running.enter_async_context(start_program(program, name, directory=tmp_path))
+
+        nodes = {name: await start(name) for name in ("n1", "n2", "n3")}
+        for node in nodes.values():
+            await node.wait_for_output("read:")
+        [leader] = re.findall(r"(n\d) is the leader", nodes["n1"].output)
+        assert await nodes[leader].end_with(signal.SIGINT) == 0
+        nodes[leader] = await start(leader)
+        await nodes[leader].wait_for_output("read: 4")
+        for node in nodes.values():
+            assert await node.end_with(signal.SIGTERM) == 0
+
+
+async def test_manual_client_without_trio(tmp_path, port):
+    """The manual's SyncClient adds to the tutorial's counter."""
+    definitions, guard, run = blocks("tutorial", "One node")[0].partition("if __name__")
+    definitions = definitions.replace("Counter())", "PublicCounter())").replace("Config(", "Config(max_clients=1, ")
+    program = saved(definitions + blocks("clients", "Clients")[0] + guard + run, tmp_path, port)
+    async with start_program(program, "n1", directory=tmp_path) as node:
+        await node.wait_for_output("read: 1")
+        command = [sys.executable, "-c", "import counter; counter.use_counter_without_trio()"]
+        ended = await trio.run_process(command, cwd=tmp_path, env=environment(), capture_stdout=True)
+    assert ended.stdout == b"added 1: the counter is 2\n"
+
+
+async def test_tutorial_commands_for_several_machines(tmp_path: Path) -> None:
+    """Five commands of the tutorial lead to three counters over TLS, here in three network namespaces (A1)."""
+    text = section("tutorial", "On several machines")
+    shown = [shlex.split(line, comments=True) for line in text.splitlines() if line.startswith("    ")]
     install, certificates, *counters = shown
     assert (install, len(counters)) == (["pip", "install", ".[tls]"], 3)
-    assert certificates[:4] == ["python", "-m", "trio_raft", "certificates"]
+    assert certificates[:2] == ["trio-raft", "certificates"]
     with hosts("10.0.0.1", "10.0.0.2", "10.0.0.3") as names:
         await trio.run_process(
-            [sys.executable, *certificates[1:]], cwd=tmp_path, env=environment(), capture_stdout=True
+            [sys.executable, "-m", "trio_raft", *certificates[1:]], cwd=tmp_path, env=environment(), capture_stdout=True
         )
         async with AsyncExitStack() as running:
             nodes = [

@@ -1,4 +1,4 @@
-"""A cluster recovers from a command that stops every node, by the steps of docs/operations.md."""
+"""A cluster recovers from a command that stops every node, by the steps of docs/runbook.md."""
 
 import re
 import sys
@@ -15,7 +15,7 @@ from trio_raft import Config, Rejected, StateMachine, StateMachineError, open_no
 from trio_raft.testing import check_machine
 from trio_raft.testing._world.network import MemoryNetwork
 
-MANUAL = (Path(__file__).parents[2] / "docs" / "operations.md").read_text()
+MANUAL = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
 SECTION = MANUAL.partition("## A command that stops every server")[2].partition("\n## ")[0]
 MEMBERS = {name: f"{name}:1" for name in ("n1", "n2", "n3")}
 
@@ -33,7 +33,7 @@ def shown_class(*, corrected: bool) -> type[StateMachine[Split, int]]:
         code, removed = re.subn(r"\n *if .*\n *raise .*", "", code)
         assert removed == 1
     names: dict[str, Any] = {"trio_raft": trio_raft, "Split": Split, "__name__": __name__}
-    exec(compile(code, "operations.md", "exec"), names)
+    exec(compile(code, "runbook.md", "exec"), names)
     found: type[StateMachine[Split, int]] = names["Costs"]
     return found
 
@@ -79,9 +79,11 @@ async def test_steps_of_the_manual(tmp_path: Path) -> None:
     assert first != second
     assert entry == same
 
-    [command] = re.findall(r"^ +python -m (trio_raft .*) n1$", SECTION, flags=re.MULTILINE)
+    [command] = re.findall(r"^ +trio-raft (.*) n1$", SECTION, flags=re.MULTILINE)
     arguments = command.replace("2:2", f"{entry[0]}:{entry[0]}").split()
-    run = await trio.run_process([sys.executable, "-m", *arguments, str(tmp_path / "n1")], capture_stdout=True)
+    run = await trio.run_process(
+        [sys.executable, "-m", "trio_raft", *arguments, str(tmp_path / "n1")], capture_stdout=True
+    )
     assert "Split" in run.stdout.decode()
 
     corrected = shown_class(corrected=True)

@@ -1,13 +1,17 @@
-"""README, docs/operations.md and help(trio_raft) agree with the code: their programs run, their tables are complete."""
+"""The README, the manual and help(trio_raft) agree with the code: their programs run, their tables are complete."""
 
+import contextlib
 import re
+import runpy
 import signal
 import textwrap
+from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT, literal_eval
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -15,31 +19,46 @@ import trio.testing
 
 import trio_raft
 from tests.simulation.test_fixtures import run_pytest
-from trio_raft._config import Snapshots, Timeouts
-from trio_raft._errors import HandshakeRefused, ProtocolError, RaftError
+from tests.support.manual import DOCS, blocks, counter_of_three, section
+from trio_raft import events
 from trio_raft.testing._world.environment import test_environment
 from trio_raft.testing._world.network import MemoryNetwork
 
 ROOT = Path(__file__).parent.parent
-README = (ROOT / "README.md").read_text()
-OPERATIONS = (ROOT / "docs" / "operations.md").read_text()
 
 
-def test_timeouts_table_holds_every_timeout_with_its_default() -> None:
-    """The table of timeouts has a row for each setting, in order, with the default that is in force."""
-    assert _rows(_section("## Timeouts", OPERATIONS)) == list(attrs.asdict(Timeouts()).items())
+@pytest.mark.parametrize("settings", [trio_raft.Timeouts, trio_raft.Limits, trio_raft.Snapshots])
+def test_settings_have_their_defaults(settings):
+    """Each table has a row for each setting, with the default that is in force."""
+    rows = re.findall(r"^\| `(\w+)` \| (\S+) \|", section("settings", settings.__name__), flags=re.MULTILINE)
+    assert [name for name, _ in rows] == list(attrs.fields_dict(settings))
+    assert settings(**{name: text if text.endswith("B") else literal_eval(text) for name, text in rows}) == settings()
 
 
-def test_snapshots_table_holds_every_setting_with_its_default() -> None:
-    """The table of snapshots has a row for each setting, in order, with the default that is in force."""
-    assert _rows(_section("## Snapshots", OPERATIONS)) == list(attrs.asdict(Snapshots()).items())
+def test_no_setting_of_a_node_is_missing():
+    """The table names each field of Config and TLS that has no table of its own."""
+    names = set(attrs.fields_dict(trio_raft.Config)) - {"tls", "timeouts", "limits", "snapshots"}
+    assert _first_column("settings", "Node") == names | {f"tls.{name}" for name in attrs.fields_dict(trio_raft.TLS)}
+
+
+@pytest.mark.parametrize(
+    ("title", "module", "base"), [("Errors", trio_raft, trio_raft.RaftError), ("Events", events, events.Event)]
+)
+def test_no_error_or_event_is_missing(title, module, base):
+    """The tables name exactly the public errors and events."""
+    names = {name for name in module.__all__ if base in getattr(getattr(module, name), "__mro__", ())[1:]}
+    assert _first_column("errors-and-events", title) == names
+
+
+def _first_column(page, title):
+    cells = re.findall(r"^\|([^|]+)", section(page, title), flags=re.MULTILINE)
+    return set(re.findall(r"`([\w.]+)`", "".join(cells)))
 
 
 def test_saved_counter_comes_back() -> None:
-    """The two methods that the README shows save the counter of the first program, and restore it."""
-    first, saved = re.findall(r"```python\n(.*?)```", README, flags=re.DOTALL)[:2]
-    names: dict[str, Any] = {"__name__": "readme"}
-    exec(compile(first.partition("async def work")[0] + saved, "README.md", "exec"), names)
+    """The two methods that the manual shows save the counter, and restore it."""
+    names: dict[str, Any] = {"__name__": "manual"}
+    exec(counter_of_three() + blocks("state-machines", "Snapshots")[0], names)
     counter, other = names["SavedCounter"](), names["SavedCounter"]()
     counter.value = 42
     state = trio_raft.SavedState(trio_raft.LogIndex(1), trio_raft.Term(1), 1, iter(counter.snapshot()))
@@ -47,38 +66,11 @@ def test_saved_counter_comes_back() -> None:
     assert other.value == 42
 
 
-def _section(title: str, page: str = README) -> str:
-    begin = page.index(title + "\n")
-    return page[begin : page.index("\n## ", begin)]
-
-
-def _rows(section: str) -> list[tuple[str, float]]:
-    rows = re.findall(r"^\| `(\w+)` \| ([\d.]+) \|", section, flags=re.MULTILINE)
-    return [(name, float(value)) for name, value in rows]
-
-
-def test_errors_table_names_every_public_error() -> None:
-    """The table of errors names each error that a caller can meet."""
-    section = _section("## When something goes wrong")
-    # These two are between servers: a caller sees them only as events.  The simulation kit has errors of its own.
-    named = {error for error in _subclasses(RaftError) if error.__module__ == RaftError.__module__}
-    public = named - {ProtocolError, HandshakeRefused}
-    assert {error.__name__ for error in public if f"`{error.__name__}`" not in section} == set()
-
-
-def _subclasses(error: type[RaftError]) -> list[type[RaftError]]:
-    return [found for child in error.__subclasses__() for found in (child, *_subclasses(child))]
-
-
 async def test_first_program_runs(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Three nodes run the first program of the README as printed: the leader adds one, and a signal closes each."""
-    source = re.search(r"```python\n(.*?)```", README, flags=re.DOTALL)
-    assert source is not None
-    # The test of the README imports this program, so importing it must not start a node.
-    assert source[1].endswith('\nif __name__ == "__main__":\n    trio.run(main, sys.argv[1])\n')
-    main = cast(Callable[[str], Awaitable[None]], _run_in_memory(source[1], monkeypatch)["main"])
+    """Three nodes run the program of the tutorial as printed: each adds one, and a signal closes each."""
+    main = _run_in_memory(counter_of_three(), monkeypatch)["main"]
     send, receive = trio.open_memory_channel[int](3)
     monkeypatch.setattr(trio, "open_signal_receiver", lambda *_: receive.clone())
     with trio.fail_after(20):
@@ -102,7 +94,7 @@ async def test_transfer_example_runs(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The function that hands over runs as printed, on the first program's state machine (T1)."""
-    async with _shown_program("## Planned restarts", monkeypatch) as (names, nodes):
+    async with _shown_program("leadership", "Transfers", monkeypatch) as (names, nodes):
         prepare = cast(Callable[[object], Awaitable[None]], names["prepare_maintenance"])
         leader = await nodes[0].wait_leader()
         for node in nodes:
@@ -116,8 +108,8 @@ async def test_transfer_example_runs(
 async def test_job_example_runs(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The job that the README shows runs on one of three nodes, once a day."""
-    async with _shown_program("## Jobs that only one server runs", monkeypatch) as (names, nodes):
+    """The job that the manual shows runs on one of three nodes, once a day."""
+    async with _shown_program("leadership", "Leader-only jobs", monkeypatch) as (names, nodes):
         work = cast(Callable[[object], Awaitable[None]], names["work"])
         async with trio.open_nursery() as nursery:
             for node in nodes:
@@ -130,15 +122,15 @@ async def test_job_example_runs(
 async def test_client_example_runs(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The client that the README shows adds to the counter of three nodes, and asks for its value."""
-    async with _shown_program("## Programs outside the cluster", monkeypatch) as (names, _):
+    """The client that the manual shows adds to the counter of three nodes, and asks for its value."""
+    async with _shown_program("clients", "Clients", monkeypatch) as (names, _):
         await cast(Callable[[], Awaitable[None]], names["use_counter"])()
     assert capsys.readouterr().out == "added 1: the counter is 1\nasked: 1\n"
 
 
 async def test_key_example_runs(autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """The function with a key adds once, although it runs twice."""
-    async with _shown_program("## Repeat a command after your program restarts", monkeypatch) as (names, nodes):
+    async with _shown_program("clients", "Command keys", monkeypatch) as (names, nodes):
         await nodes[0].wait_leader()
         saved: dict[str, str] = {}
         for _ in range(2):
@@ -148,14 +140,61 @@ async def test_key_example_runs(autojump_clock: trio.testing.MockClock, monkeypa
         assert await nodes[0].read(lambda counter: counter.value) == 1
 
 
+async def test_session_example_runs(autojump_clock, monkeypatch):
+    """The function with a session adds on every member."""
+    async with _shown_program("clients", "Sessions", monkeypatch) as (names, nodes):
+        assert [await names["add_once"](node, 2) for node in nodes] == [2, 4, 6]
+
+
+async def test_events_example_runs(autojump_clock, monkeypatch, capsys):
+    """The watcher prints the first leader."""
+    async with _shown_program("errors-and-events", "Events", monkeypatch) as (names, nodes):
+        with trio.move_on_after(5):
+            await names["watch"](nodes[0])
+        assert capsys.readouterr().out.endswith(f"the leader is {nodes[0].leader}\n")
+
+
+async def test_join_example_runs(autojump_clock, monkeypatch):
+    """A server with the shown settings becomes a voter."""
+    async with (
+        _shown_program("membership", "Changing the members", monkeypatch) as (names, nodes),
+        trio_raft.open_node(names["config"], names["Counter"]()),
+    ):
+        await nodes[0].wait_leader()
+        await nodes[0].add_member("n4", "127.0.0.1:7104")
+        assert nodes[0].members["n4"].role == "voter"
+
+
+async def test_fragments_run(raft_cluster):
+    """The holder stops before its lease ends, a view follows the changes, and only the leader passes the guard."""
+    example = runpy.run_path(str(ROOT / "examples" / "leases.py"))
+    view, send_invoices = Mock(), AsyncMock()
+
+    async def run(page, title, **names):
+        [source] = blocks(page, title)
+        await eval(compile(source, page, "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT), example | names)
+
+    async with raft_cluster(example["Leases"]) as cluster:
+        leader = await cluster.wait_leader()
+        async with leader.session() as session:
+            await run("leases", "How long a lease is safe", session=session, use_printer=trio.sleep_forever)
+        for seconds, calls in [(0.1, ["apply"]), (3, ["apply", "expire"])]:
+            view.reset_mock()
+            with trio.move_on_after(seconds):
+                await run("state-machines", "Following changes", node=leader, index=0, view=view, contextlib=contextlib)
+            assert [name for name, *_ in view.method_calls] == calls
+        for node in cluster.nodes.values():
+            await run("upgrading", "From 9c4d34b", node=node, send_invoices=send_invoices)
+        send_invoices.assert_awaited_once()
+
+
 @asynccontextmanager
 async def _shown_program(
-    title: str, monkeypatch: pytest.MonkeyPatch
+    page: str, title: str, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[tuple[dict[str, object], list[trio_raft.Node[Any]]]]:
     """The names of the first program with the code of a section below it, and three nodes that run its machine."""
-    [shown] = re.findall(r"```python\n(.*?)```", _section(title), flags=re.DOTALL)
-    program = re.findall(r"```python\n(.*?)```", README, flags=re.DOTALL)[0]
-    names = _run_in_memory(f"{program}\n{shown}", monkeypatch)
+    [shown] = blocks(page, title)
+    names = _run_in_memory(counter_of_three() + shown, monkeypatch)
     machine = cast(Callable[[], trio_raft.StateMachine[object, int]], names.get("PublicCounter", names["Counter"]))
     members = cast(dict[str, str], names["MEMBERS"])
     async with AsyncExitStack() as stack:
@@ -204,23 +243,22 @@ def _run_in_memory(program: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, o
 
 
 def test_kit_example_passes(tmp_path: Path) -> None:
-    """The README's tests pass with the README's own first program, saved and run as the README says."""
-    programs = re.findall(r"```python\n(.*?)```", README, flags=re.DOTALL)
-    machine, shown = re.findall(r"```python\n(.*?)```", _section("## Test your own program"), flags=re.DOTALL)
-    (tmp_path / "counter.py").write_text(programs[0])
+    """The tutorial's tests pass, saved and run as it says."""
+    [machine] = blocks("tutorial", "Test the state machine")
+    shown, added = blocks("tutorial", "Test under faults")
+    (tmp_path / "counter.py").write_text(counter_of_three())
     (tmp_path / "test_machine.py").write_text(machine)
-    (tmp_path / "test_counter.py").write_text(shown)
+    (tmp_path / "test_counter.py").write_text(shown + added)
     code, output = run_pytest(tmp_path, "test_machine.py", "test_counter.py")
-    assert "2 passed" in output, output
+    assert "3 passed" in output, output
     assert "warning" not in output, output
     assert code == 0
     assert shown == (ROOT / "examples" / "test_counter.py").read_text()
-    assert machine in (ROOT / "docs" / "testing.md").read_text()
 
 
 def test_toml_example_is_a_configuration(tmp_path: Path) -> None:
-    """The settings file that the README shows can be read."""
-    shown = re.findall(r"```toml\n(.*?)```", README, flags=re.DOTALL)[0]
+    """The settings file that the manual shows can be read."""
+    shown = re.findall(r"```toml\n(.*?)```", (DOCS / "settings.md").read_text(), flags=re.DOTALL)[0]
     path = tmp_path / "n1.toml"
     path.write_text(shown)
     assert trio_raft.Config.from_toml(path).members["n2"] == "10.0.0.2:7101"  # type: ignore[index]

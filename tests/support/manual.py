@@ -1,0 +1,23 @@
+"""Reads the pages of the manual, so that tests run their examples as printed."""
+
+import re
+from pathlib import Path
+
+DOCS = Path(__file__).parents[2] / "docs"
+
+
+def section(page, title):
+    """The text under a second-level heading."""
+    _, rest = (DOCS / f"{page}.md").read_text(encoding="utf-8").split(f"\n## {title}\n")
+    return rest.partition("\n## ")[0]
+
+
+def blocks(page, title, language="python"):
+    """The code blocks of a section."""
+    return re.findall(rf"```{language}\n(.*?)```", section(page, title), flags=re.DOTALL)
+
+
+def counter_of_three():
+    """The tutorial's program, with the line that its second step changes."""
+    [program], [members] = blocks("tutorial", "One node"), blocks("tutorial", "Three nodes")
+    return re.sub(r"^MEMBERS = .*\n", members, program, flags=re.MULTILINE)
