@@ -1,7 +1,5 @@
 """Sphinx settings for the manual.  The build needs no network."""
 
-from pygments.lexers.special import TextLexer
-
 import trio_raft.events
 
 project = "trio_raft"
@@ -33,5 +31,3 @@ def skip_second_names(app, _what, name, member, _skip, _options):
 def setup(app):
     """Sphinx calls this."""
     app.connect("autodoc-skip-member", skip_second_names)
-    # Drawing a diagram would need a script from the network.
-    app.add_lexer("mermaid", TextLexer)
