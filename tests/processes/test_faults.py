@@ -105,7 +105,8 @@ def why_no_strace() -> str:
 
 async def durable_writes_of(directory: Path, writes: int) -> tuple[int, int]:
     """Make writes on a single node. Returns the number of journal batches, and of durable writes to its log."""
-    call = r"pwritev2\(\d+<[^>]*\.segment>.* RWF_DSYNC|fdatasync\(\d+<[^>]*\.segment>"
+    # Only the active segment: how far the next ones are prepared depends on how long the process lives.
+    call = r"pwritev2\(\d+<[^>]*01\.segment>.* RWF_DSYNC|fdatasync\(\d+<[^>]*01\.segment>"
     directory.mkdir()
     trace = directory / "trace"
     async with run_child_nodes(directory, size=1) as children:
