@@ -5,17 +5,23 @@ Nodes and the tools for their files run on Linux and macOS.  Clients and the sim
 House rule: no module needs, when it is imported, anything that one of these systems lacks.
 """
 
+import importlib
 import os
 import sys
 import time
+from typing import Any
 
 from trio_raft._errors import ConfigurationError
 
-try:
-    import fcntl
-    import resource
-except ImportError:
-    fcntl = resource = None  # type: ignore[assignment]
+
+def _import_if_present(name: str) -> Any:
+    try:
+        return importlib.import_module(name)
+    except ImportError:
+        return None
+
+
+fcntl, resource = _import_if_present("fcntl"), _import_if_present("resource")
 
 IS_POSIX = fcntl is not None
 
@@ -46,7 +52,7 @@ def require_posix() -> None:
 
 def sync(descriptor: int, *, is_directory: bool = False) -> None:
     """Make a file's data and length, or a directory's names, durable.  Never falls back to a weaker sync."""
-    if fcntl is not None and _FULL_SYNC is not None:
+    if _FULL_SYNC is not None:
         fcntl.fcntl(descriptor, _FULL_SYNC)
     elif is_directory:
         os.fsync(descriptor)
@@ -56,14 +62,12 @@ def sync(descriptor: int, *, is_directory: bool = False) -> None:
 
 def lock_nowait(descriptor: int, *, shared: bool) -> None:
     """Lock an open file, or raise BlockingIOError."""
-    assert fcntl is not None
     # flock belongs to the descriptor, not to the process: it also excludes a second node in this process.
     fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
 
 
 def set_direct_io(descriptor: int, *, enabled: bool) -> None:
     """Bypass the page cache, or use it again.  Needs ``CAN_WRITE_DURABLY``."""
-    assert fcntl is not None
     flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
     fcntl.fcntl(descriptor, fcntl.F_SETFL, flags | os.O_DIRECT if enabled else flags & ~os.O_DIRECT)
 
@@ -73,7 +77,7 @@ def open_file_limit() -> int:
     if resource is None:
         return sys.maxsize
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return sys.maxsize if limit == resource.RLIM_INFINITY else limit
+    return sys.maxsize if limit == resource.RLIM_INFINITY else int(limit)
 
 
 def seconds_suspended() -> float:
