@@ -35,7 +35,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
             *("_lost_indexes", "_settings", "_settings.*"),
             *("_values", "_values.*"),
         ),
-        *("_config", "abc", "_deprecated", "_events", "events", "_platform", "_event_hub"),
+        *("_config", "abc", "_deprecated", "events", "_platform", "_event_hub"),
     ),
     "calls": ("_calls", "_calls.*"),
     "rules": ("_rules", "_rules.*"),
@@ -108,7 +108,7 @@ RULES_MAY_IMPORT_FOREIGN = (
 
 # Time, randomness and blocking work are accessed only through these modules, so that a simulation can replace them.
 SEAM = (
-    *("_environment", "_platform", "_threads", "_storage.uring"),
+    *("_environment", "_platform", "_threads"),
     # Belongs to the TCP transport, which a simulation replaces.
     "_transport.names",
     # For programs without Trio, which no simulation runs.
@@ -142,10 +142,10 @@ ONLY_IN_THE_SEAM = (
     "asyncio",
 )
 
-# Only one module uses files, so that a simulated disk can replace it. The configuration and the certificates may be
-# read from real files, because no simulation needs them.
+# Only one module uses files, through _platform, so that a simulated disk can replace it. The configuration and the
+# certificates may be read from real files, because no simulation needs them.
 # check_machine copies the real files of a user's machine.
-FILES = ("_storage.files", "_storage.uring", "testing._checks.machine_files")
+FILES = ("_storage.files", "_platform", "testing._checks.machine_files")
 FILE_READERS = ("_config", "_transport.credentials")
 FILE_READS = ("builtins.open", "io.open", ".read_bytes", ".read_text")
 OS_FILE_FUNCTIONS = (

@@ -11,7 +11,7 @@ import datetime
 import enum
 import random
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from typing import Any, Protocol, TypeVar, TypeVarTuple
 
 import attrs
@@ -112,24 +112,11 @@ class RunBlocking(Protocol):
 
 @attrs.frozen
 class DurableWrite:
-    """One write to a file.  It has ended when its data is durable."""
+    """Deprecated: what ``LogStore.writes`` yields."""
 
     descriptor: int
     data: memoryview
-    """Whole sectors, in aligned memory that nobody changes any more."""
     offset: int
-
-
-class RunWrites(Protocol):
-    """Do writes one after the other, without a thread, while the event loop goes on."""
-
-    async def __call__(self, writes: Generator[DurableWrite, None, None]) -> None:
-        """Ask for the next write when the last one is durable.  Return after the last.
-
-        If a write fails, its OSError is thrown into ``writes``, which raises what the caller gets.  Cancelled: a write
-        may go on.  ``writes`` is closed only when it has ended.
-        """
-        ...
 
 
 class TrioClock:
@@ -170,8 +157,8 @@ class Environment:
     clock: Clock
     random: random.Random
     run_blocking: RunBlocking
-    run_writes: RunWrites | None = None
-    """An application's own way to do short writes to the log.  If None, ``run_blocking`` does them."""
+    run_writes: object = None
+    """Deprecated, and has no effect: ``run_blocking`` writes the log."""
     observe: Callable[[Any], None] = lambda _: None
     """Called with each new ``Server`` before it runs; a simulation attaches its invariant checks here."""
 

@@ -507,7 +507,7 @@ class RaftInternalError(RaftError):
 def show_public_names(package: str, names: Mapping[str, object]) -> None:
     """Let a package's classes show as programs import them: ``trio_raft.NotLeader``, without ``_errors``."""
     # Sphinx finds the docstrings of attributes only in the source of ``__module__``.
-    base = Exception if "sphinx.ext.autodoc" in sys.modules else object
+    base: type = Exception if "sphinx.ext.autodoc" in sys.modules else object
     for value in names.values():
         if isinstance(value, type) and issubclass(value, base) and value.__module__.startswith(f"{package}._"):
             value.__module__ = package

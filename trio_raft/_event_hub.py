@@ -21,8 +21,8 @@ import trio
 
 from trio_raft._environment import Clock
 from trio_raft._errors import one_line
-from trio_raft._events import Event, LoopBlocked, PeerRefused, ProblemsOmitted, TLSNotUsed, TLSUsed
 from trio_raft._messages import ServerId
+from trio_raft.events import Event, LoopBlocked, PeerRefused, ProblemsOmitted, TLSNotUsed, TLSUsed
 
 KEPT_FINDINGS = 16
 """Events of the start that are kept for the first reader; later ones are only logged.  The cut of an unfinished write

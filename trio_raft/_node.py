@@ -40,7 +40,6 @@ from trio_raft._entry import EntryKind, LogIndex, Term
 from trio_raft._environment import Environment, refuse_simulated_time
 from trio_raft._errors import ConfigurationError, RaftError, SessionExpired, StorageFull, leaves
 from trio_raft._event_hub import EventReceiver
-from trio_raft._events import LogWayChosen, LoopBlocked
 from trio_raft._messages import ServerId
 from trio_raft._server.core.command_check import CommandCheck
 from trio_raft._server.core.machine_thread import MachineThread
@@ -79,11 +78,11 @@ from trio_raft._storage.files import start_errors, storage_errors
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemorySnapshotStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
-from trio_raft._storage.uring import Ring
 from trio_raft._threads import WorkerThreads, end_thread_of, real_environment
 from trio_raft._transport.default import own_transport
 from trio_raft._transport.tls import TLSTransport
 from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
+from trio_raft.events import LogWayChosen, LoopBlocked
 
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -698,12 +697,11 @@ async def open_node(
         refuse_simulated_time()
     stores = _stores(config, log_store, snapshot_store, supported=has_snapshots)
     workers: WorkerThreads | None = None
-    ring, no_ring, is_claimed = None, "", False
+    is_claimed = False
     try:
         if environment is None:
             workers = _worker_threads(config, machine)
-            ring, no_ring = _open_ring(config)
-            environment = real_environment(workers, ring)
+            environment = real_environment(workers)
         machine_info = await ask_machine(machine, environment)
         claim_machine(machine, machine_info)
         is_claimed = True
@@ -713,7 +711,7 @@ async def open_node(
         server = await recover(config, stores, machine_info, transport, environment, may_begin_alone=may_begin_alone)
         history, notes = await recover_notes(server, stores, machine_info, has_expiry=has_expiry)
         if workers is not None:
-            server.events.publish_finding(LogWayChosen("io_uring" if ring else "thread", no_ring))
+            server.events.publish_finding(LogWayChosen("thread"))
         listeners = await listen(server)
     except BaseException:
         try:
@@ -723,7 +721,7 @@ async def open_node(
                 stores.close()
                 await tell_closed(machine, environment, within=config.timeouts.close_timeout)
         finally:
-            _close(workers, ring)
+            _close(workers)
         raise
     server.features.use(codec)
     if checks:
@@ -742,7 +740,7 @@ async def open_node(
             # Raised again below, Cancelled too, once every task of the node has ended.
             body_error = error
         interruption = await services.end()
-        _close(workers, ring)
+        _close(workers)
     leaving = _exception_to_raise(body_error, interruption, server.crash)
     try:
         await tell_closed(machine, environment, within=config.timeouts.close_timeout)
@@ -788,20 +786,9 @@ def _worker_threads(config: Config, machine: StateMachine[Any, Any]) -> WorkerTh
         return WorkerThreads(machine if machine.runs_in_thread else None)
 
 
-def _open_ring(config: Config) -> tuple[Ring | None, str]:
-    """A ring, or the reason why there is none."""
-    if not config.io_uring:
-        return None, "the setting io_uring is false"
-    try:
-        return Ring(), ""
-    except OSError as error:
-        return None, f"io_uring cannot be used here ({error.strerror})"
-
-
-def _close(*closeable: WorkerThreads | Ring | None) -> None:
-    for each in closeable:
-        if each is not None:
-            each.close()
+def _close(workers: WorkerThreads | None) -> None:
+    if workers is not None:
+        workers.close()
 
 
 def _stores(

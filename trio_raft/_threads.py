@@ -28,7 +28,7 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
-from trio_raft._environment import Environment, RunWrites, TrioClock, Worker, seeded_by_the_system
+from trio_raft._environment import Environment, TrioClock, Worker, seeded_by_the_system
 from trio_raft._forks import close_socket_in_children
 
 T = TypeVar("T")
@@ -269,6 +269,6 @@ class _WorkerThread:
                 self._wakeup_receiver.recv(64)
 
 
-def real_environment(workers: WorkerThreads, run_writes: RunWrites | None = None) -> Environment:
+def real_environment(workers: WorkerThreads) -> Environment:
     """Trio's clock, a generator seeded by the system, worker threads."""
-    return Environment(clock=TrioClock(), random=seeded_by_the_system(), run_blocking=workers, run_writes=run_writes)
+    return Environment(clock=TrioClock(), random=seeded_by_the_system(), run_blocking=workers)

@@ -380,11 +380,7 @@ class LogStore(abc.ABC, Generic[PlanT, ReadPlanT, UpkeepT]):
         """
 
     def writes(self, plan: PlanT) -> Generator[DurableWrite, None, None] | None:  # noqa: ARG002
-        """The same as ``execute``, as writes that an environment may do without a thread.
-
-        None if the store cannot do this, or if the plan is long: then ``execute`` is called.  ``RunWrites`` says how
-        errors and a cancellation arrive here.
-        """
+        """Deprecated: a node calls only ``execute``."""
         return None
 
     @abc.abstractmethod

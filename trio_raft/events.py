@@ -617,15 +617,15 @@ class TornTailCut(Event, subsystem="storage", level=logging.WARNING):
 
 @attrs.frozen
 class LogWayChosen(Event, subsystem="storage"):
-    """How this server writes its log until it ends."""
+    """How this server writes its log."""
 
     way: str
-    """``io_uring`` or ``thread``."""
+    """Always ``thread``."""
     reason: str = ""
-    """Why not through io_uring."""
+    """Always empty."""
 
     def __str__(self) -> str:
-        return "writes its log through io_uring" if not self.reason else f"writes its log in a thread: {self.reason}"
+        return "writes its log in a thread"
 
 
 @attrs.frozen

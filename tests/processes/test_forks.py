@@ -33,7 +33,7 @@ def free_ports(count):
 
 def job(before, answers):
     inherited = [name for name in open_files().values() if name not in before]
-    answers.send([name for name in inherited if name.startswith(("socket:", "anon_inode:[io_uring]", sys.argv[1]))])
+    answers.send([name for name in inherited if name.startswith(("socket:", sys.argv[1]))])
 
 async def main():
     before = set(open_files().values())

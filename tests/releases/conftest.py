@@ -20,7 +20,7 @@ def python_of(tmp_path_factory):
         if release is not None:
             directory = tmp_path_factory.mktemp(release)
             subprocess.run(["tar", "-x"], input=archive_of(release), cwd=directory, check=True)
-        # io_uring can cut a blocked write to a pipe short, and an unbuffered ``print`` then drops the rest.
+        # abc1bd2's io_uring can cut a blocked write to a pipe short; an unbuffered ``print`` then drops the rest.
         variables = {"PYTHONPATH": str(CHECKOUT), "PYTHONDONTWRITEBYTECODE": "", "PYTHONUNBUFFERED": ""}
         return {"cwd": directory, "env": os.environ | variables}
 

@@ -17,7 +17,6 @@ from trio_raft._config import Limits
 from trio_raft._configuration import Configuration
 from trio_raft._entry import LogIndex, Term, make_entry
 from trio_raft._errors import Rejected
-from trio_raft._events import Event, LeaderGone, PeerLostData, ReplicationRestarted
 from trio_raft._messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -37,6 +36,7 @@ from trio_raft._rules.progress import InFlight
 from trio_raft._rules.state import Role
 from trio_raft._server.core.server import Server
 from trio_raft.abc import Committed, LogPosition, SaveBootstrap, SaveVote, StateMachine
+from trio_raft.events import Event, LeaderGone, PeerLostData, ReplicationRestarted
 from trio_raft.testing import InvariantViolation
 from trio_raft.testing._checks.ground_truth import Leadership
 from trio_raft.testing._checks.invariants import Invariants, count_tasks

@@ -29,7 +29,6 @@ from trio_raft import Config, Limits, MemoryLogStore, MemorySnapshotStore, Node,
 from trio_raft._entry import EntryKind
 from trio_raft._environment import Environment
 from trio_raft._event_hub import EventReceiver
-from trio_raft._events import Event
 from trio_raft._messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -41,6 +40,7 @@ from trio_raft._messages import (
     SnapshotStatus,
 )
 from trio_raft.abc import Transport
+from trio_raft.events import Event
 from trio_raft.testing._world.environment import VirtualWorkers, test_environment
 from trio_raft.testing._world.network import MemoryNetwork
 from trio_raft.testing._world.watched_transport import WatchedTransport, Watcher

@@ -15,7 +15,6 @@ from trio_raft._configuration import Configuration
 from trio_raft._entry import Entry, EntryKind, LogIndex, Term, make_entry
 from trio_raft._environment import Environment
 from trio_raft._event_hub import EventReceiver
-from trio_raft._events import Event
 from trio_raft._messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -52,6 +51,7 @@ from trio_raft.abc import (
     SnapshotStore,
     StoreIdentity,
 )
+from trio_raft.events import Event
 from trio_raft.testing._world.environment import VirtualWorkers, test_environment
 from trio_raft.testing._world.network import MemoryNetwork
 

@@ -36,10 +36,10 @@ from trio_raft._errors import (
     StateMachineError,
     StorageError,
 )
-from trio_raft._events import LoopBlocked, StateRestored
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.apply import TURN_SECONDS, Applier, defines_snapshots
 from trio_raft.abc import Committed, StateMachine, StoredSnapshot
+from trio_raft.events import LoopBlocked, StateRestored
 from trio_raft.testing._world.environment import EPOCH
 
 

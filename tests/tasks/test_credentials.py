@@ -14,9 +14,9 @@ from tests.support.tls import Authority
 from trio_raft._config import TLS, Config
 from trio_raft._errors import ConfigurationError
 from trio_raft._event_hub import EventHub, EventReceiver
-from trio_raft._events import CertificateExpires, CertificateNotLoaded, CertificateRenewed
 from trio_raft._transport import credentials
 from trio_raft._transport.credentials import LOOK_SECONDS, CurrentCredentials, load_credentials
+from trio_raft.events import CertificateExpires, CertificateNotLoaded, CertificateRenewed
 from trio_raft.testing._world.environment import test_environment
 
 MEMBERS = {"n1": "127.0.0.1:7001", "n2": "127.0.0.1:7002"}

@@ -19,7 +19,8 @@ from trio_raft._event_hub import (
     REMEMBERED_REFUSALS,
     EventHub,
 )
-from trio_raft._events import (
+from trio_raft._messages import ServerId
+from trio_raft.events import (
     BadInput,
     ContactLost,
     DiskHasRoom,
@@ -33,7 +34,6 @@ from trio_raft._events import (
     TLSUsed,
     TornTailCut,
 )
-from trio_raft._messages import ServerId
 
 
 class SlowHandler(logging.Handler):

@@ -25,12 +25,12 @@ from tests.tasks.parts import (
 )
 from trio_raft._entry import Term
 from trio_raft._errors import HandshakeRefused
-from trio_raft._events import LeaderGone, RoleChanged
 from trio_raft._messages import AppendEntries, Heartbeat, HeartbeatReply, Incarnation, LogIndex, Purpose
 from trio_raft._rules.state import Role
 from trio_raft._server.core.server import NO_PROCESS, Server
 from trio_raft._transport.channel import Channel, ChannelBroken, accept
 from trio_raft._transport.handshake import Handshake
+from trio_raft.events import LeaderGone, RoleChanged
 from trio_raft.testing._world.environment import test_environment
 from trio_raft.testing._world.network import MemoryNetwork
 

@@ -76,7 +76,6 @@ def make_config(directory: Path) -> trio_raft.Config:
         members=nobody_dials,
         listen="127.0.0.1:0",
         data_directory=directory / "n1",
-        io_uring=False,  # So that the log is written through ``HangingFiles``.  For the ring, see test_uring.py.
         timeouts=quick,
     )
 

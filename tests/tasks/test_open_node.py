@@ -31,11 +31,11 @@ from trio_raft._errors import (
     StateMachineError,
     StorageError,
 )
-from trio_raft._events import Event, LogWayChosen, MembersDiffer, NodeStopped
 from trio_raft._messages import Incarnation
 from trio_raft._rules.state import Role
 from trio_raft._storage.memory import MemoryLogStore
 from trio_raft.abc import LogPosition, Recovered, SaveBootstrap, StoreIdentity
+from trio_raft.events import Event, LogWayChosen, MembersDiffer, NodeStopped
 from trio_raft.testing._world.environment import test_environment
 from trio_raft.testing._world.network import MemoryNetwork
 
@@ -343,19 +343,9 @@ async def test_open_node_address_in_use(tmp_path: Path) -> None:
             await node.wait_leader()
 
 
-@pytest.mark.parametrize(
-    ("io_uring", "reason"),
-    [(False, "the setting io_uring is false"), (True, "io_uring cannot be used here (Operation not permitted)")],
-)
-async def test_open_node_without_io_uring(
-    io_uring: bool, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Where the system or the settings forbid io_uring, a thread writes the log, and an event says why."""
-
-    def refuse() -> None:
-        raise os_error(errno.EPERM)
-
-    monkeypatch.setattr("trio_raft._node.Ring", refuse)
+@pytest.mark.parametrize("io_uring", [False, True])
+async def test_open_node_accepts_io_uring(io_uring: bool, tmp_path: Path) -> None:
+    """Whatever the setting says, a thread writes the log, and the event and the statistics say so."""
     config = trio_raft.Config(
         node_id="n1",
         cluster_id=CLUSTER,
@@ -368,7 +358,7 @@ async def test_open_node_without_io_uring(
         with node.events() as events:
             async for event in events:
                 if isinstance(event, LogWayChosen):
-                    assert event == LogWayChosen("thread", reason)
+                    assert event == LogWayChosen("thread")
                     break
         assert await node.propose(b"a") == 1
         assert node.statistics().journal.way == "thread"
@@ -415,26 +405,28 @@ async def test_open_node_cannot_listen(
     assert ("Stop the program" in str(caught.value)) == (error.errno == errno.EADDRINUSE)
 
 
-@pytest.mark.parametrize(
-    ("host", "advice"),
-    [
-        ("192.0.2.1", "No network interface of this machine has this address. Correct listen. "),
-        ("no..name", "is not a host name.* Correct listen"),
-    ],
-)
-async def test_open_node_invalid_address(host: str, advice: str, tmp_path: Path) -> None:
-    """The same with real sockets: a documentation address, and an invalid host name."""
+async def test_open_node_address_of_another_machine(tmp_path: Path) -> None:
+    """The same with a real socket, which cannot be bound to a documentation address."""
     config = trio_raft.Config(
         node_id="n1",
         cluster_id=CLUSTER,
         members={"n1": "n1:1", "n2": "n2:1"},
-        listen=f"{host}:7001",
+        listen="192.0.2.1:7001",
         data_directory=tmp_path / "n1",
         insecure=True,
     )
+    advice = "No network interface of this machine has this address. Correct listen. "
     with nothing_left(), pytest.raises(ConfigurationError, match=advice):
         async with open_node(config, Machine()):
             raise AssertionError("the body must not run")
+
+
+def test_invalid_host_is_refused_by_the_settings() -> None:
+    """A host name that cannot work is refused before a node opens."""
+    with pytest.raises(ConfigurationError, match=r"listen: must be host:port.*no\.\.name"):
+        trio_raft.Config(
+            node_id="n1", cluster_id=CLUSTER, members={"n1": "n1:1"}, listen="no..name:7001", data_directory="n1"
+        )
 
 
 async def test_open_node_more_members_than_stored(parts: NodeParts, autojump_clock: MockClock) -> None:

@@ -28,7 +28,6 @@ from trio_raft._config import Limits
 from trio_raft._configuration import Configuration, configuration_to_plain
 from trio_raft._entry import Entry, EntryKind, LogIndex, Term, make_entry
 from trio_raft._environment import Worker
-from trio_raft._events import BadInput, Event, MemberContradicts
 from trio_raft._messages import (
     CLIENT,
     AppendEntries,
@@ -49,6 +48,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.peer_service import QUEUED_REPLIES
 from trio_raft._transport.channel import Arriving, Channel, ChannelBroken
 from trio_raft._transport.codec import Frame, encode_frame
+from trio_raft.events import BadInput, Event, MemberContradicts
 from trio_raft.testing._world.network import MemoryNetwork
 
 DISK = 1.0

@@ -25,7 +25,6 @@ from tests.tasks.parts import (
 from trio_raft._config import Limits
 from trio_raft._entry import LogIndex, Term
 from trio_raft._errors import StorageError
-from trio_raft._events import ContactLost, ContactResumed, PeerLostData, ReplicationRestarted
 from trio_raft._messages import (
     AppendEntriesReply,
     Heartbeat,
@@ -41,6 +40,7 @@ from trio_raft._rules.state import Role
 from trio_raft._server.core.server import Server
 from trio_raft._server.replication.sending import replicate_to
 from trio_raft._transport.channel import Channel
+from trio_raft.events import ContactLost, ContactResumed, PeerLostData, ReplicationRestarted
 from trio_raft.testing._world.network import MemoryNetwork
 
 TWO = (N1, N2)

@@ -39,7 +39,6 @@ from trio_raft._errors import (
     StateMachineError,
     StorageFull,
 )
-from trio_raft._events import LeaderChanged, RoleChanged
 from trio_raft._messages import (
     AppendEntries,
     Heartbeat,
@@ -57,6 +56,7 @@ from trio_raft._server.services import Services
 from trio_raft._server.startup import Stores
 from trio_raft._storage.memory import MemorySnapshotStore
 from trio_raft.abc import Append, SaveBootstrap, SaveVote
+from trio_raft.events import LeaderChanged, RoleChanged
 from trio_raft.testing._world.environment import EPOCH
 
 PACKAGE = Path(__file__).parents[2] / "trio_raft"

@@ -30,7 +30,6 @@ from trio_raft._config import Snapshots
 from trio_raft._entry import Entry, LogIndex, LogPosition, Term
 from trio_raft._environment import Worker
 from trio_raft._errors import Contradiction, StorageError, StorageFull
-from trio_raft._events import SnapshotFailed, SnapshotInstalled, SnapshotReceiving
 from trio_raft._messages import InstallSnapshot, InstallSnapshotReply, Purpose, SnapshotStatus
 from trio_raft._rules.append_entries import BadRequest
 from trio_raft._rules.state import Role
@@ -41,6 +40,7 @@ from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.snapshots.receiving import CHUNKS_READ_AHEAD, SnapshotInstaller
 from trio_raft._transport.codec import Frame, FrameDecoder, UnknownFrame
 from trio_raft.abc import Append, SaveSnapshot
+from trio_raft.events import SnapshotFailed, SnapshotInstalled, SnapshotReceiving
 from trio_raft.testing._world.network import MemoryNetwork
 
 WANTED, FINISHING, INSTALLED, REFUSED = (

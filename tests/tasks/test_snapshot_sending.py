@@ -27,7 +27,6 @@ from trio_raft._config import Snapshots
 from trio_raft._entry import LogIndex, Term
 from trio_raft._environment import Worker
 from trio_raft._errors import SnapshotCorrupt, StorageError
-from trio_raft._events import SnapshotFailed, SnapshotSending
 from trio_raft._messages import (
     AppendEntriesReply,
     InstallSnapshot,
@@ -48,6 +47,7 @@ from trio_raft._server.snapshots.sending import release_snapshot
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.codec import Frame
 from trio_raft.abc import LogPosition, StoredSnapshot
+from trio_raft.events import SnapshotFailed, SnapshotSending
 from trio_raft.testing._world.network import MemoryNetwork
 
 WANTED, FINISHING, INSTALLED, REFUSED = (

@@ -16,13 +16,13 @@ from trio_raft._config import Snapshots
 from trio_raft._entry import LogIndex
 from trio_raft._environment import Worker
 from trio_raft._errors import RaftInternalError, SnapshotUnavailable, StorageError, StorageFull
-from trio_raft._events import LogShortened, LoopBlocked, SnapshotFailed, SnapshotTaken
 from trio_raft._rules.state import Role
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.apply import Applier
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.snapshots.taking import STEP_BYTES, SnapshotTaker
 from trio_raft.abc import StoredSnapshot
+from trio_raft.events import LogShortened, LoopBlocked, SnapshotFailed, SnapshotTaken
 
 NEVER = Snapshots(threshold_entries=0, threshold_bytes=0, trailing_entries=0)
 """No automatic snapshots."""

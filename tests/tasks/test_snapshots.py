@@ -6,10 +6,10 @@ from tests.tasks.parts import N1, N2, N3, commands, lead_term, make_config, make
 from tests.tasks.saving import SnapshotsUnderControl, opened_store, save
 from trio_raft._config import Snapshots
 from trio_raft._entry import LogIndex, Term
-from trio_raft._events import LogShortened, SnapshotInstalled
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_state import SnapshotTransfer
 from trio_raft.abc import Compact, SaveSnapshot
+from trio_raft.events import LogShortened, SnapshotInstalled
 
 SETTINGS = Snapshots(trailing_entries=3, pinned_entries=20)
 

@@ -11,7 +11,6 @@ from tests.tasks.saving import Saving, SnapshotsUnderControl, opened_store, save
 from trio_raft import MemoryLogStore, Snapshots, open_node
 from trio_raft._entry import EntryKind, LogIndex, Term, log_time, make_entry
 from trio_raft._errors import ConfigurationError, LogCorrupt, SnapshotCorrupt
-from trio_raft._events import SnapshotIgnored
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.startup import TAIL_MEMORY_BYTES, Stores, recover
@@ -26,6 +25,7 @@ from trio_raft.abc import (
     SnapshotsFound,
     StoreIdentity,
 )
+from trio_raft.events import SnapshotIgnored
 from trio_raft.testing._world.environment import test_environment
 from trio_raft.testing._world.network import MemoryNetwork
 

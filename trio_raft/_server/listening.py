@@ -23,10 +23,10 @@ import trio
 
 from trio_raft._config import split_address
 from trio_raft._errors import ConfigurationError
-from trio_raft._events import AddressesMissing, OnlyLoopback, OwnNameUnknown
 from trio_raft._server.core.server import Server
 from trio_raft._settings.names import canonical_host
 from trio_raft._transport.names import host_name
+from trio_raft.events import AddressesMissing, OnlyLoopback, OwnNameUnknown
 
 OWN_NAME_PATIENCE = 10.0
 """Seconds in which the node's own name must become known.  Platforms publish it a few seconds after the start."""

@@ -24,7 +24,6 @@ import attrs
 import trio
 
 from trio_raft._errors import Contradiction, HandshakeRefused, OtherProtocol, ProtocolError, leaves
-from trio_raft._events import BadInput, MemberContradicts, PeerRefused
 from trio_raft._messages import (
     CLIENT,
     BootstrapStatement,
@@ -48,6 +47,7 @@ from trio_raft._server.requests.leader_service import serve_calls
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._transport.channel import Arriving, Channel, ChannelBroken, accept, name_of
 from trio_raft._transport.codec import Frame
+from trio_raft.events import BadInput, MemberContradicts, PeerRefused
 
 
 class PeerService:

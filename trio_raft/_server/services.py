@@ -25,7 +25,6 @@ from trio_raft._errors import (
     combined_error,
 )
 from trio_raft._event_hub import EventHub
-from trio_raft._events import NodeStopped
 from trio_raft._rules.state import Role
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.quarantine import save_quarantine
@@ -43,6 +42,7 @@ from trio_raft._server.requests.forwarding import connect_to_leaders, finish_bef
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._server.startup import Stores
 from trio_raft._transport.channel import Channel
+from trio_raft.events import NodeStopped
 
 CLEAN_UP_TIMEOUT = 0.5
 """Seconds to remove unfinished snapshot files after a forced end.  Normally this takes a small part of it."""

@@ -23,7 +23,6 @@ from trio_raft._entry import NO_TIME, BadRecord, LogIndex, LogTime
 from trio_raft._environment import Environment, Worker, random_id
 from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
 from trio_raft._event_hub import EventHub
-from trio_raft._events import DataLost, MembersDiffer, SnapshotIgnored, TornTailCut
 from trio_raft._lost_indexes import PLACEHOLDERS, lost_around
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft._rules.bootstrap import Bootstrap, incarnation_in
@@ -50,6 +49,7 @@ from trio_raft.abc import (
     StoreIdentity,
     Transport,
 )
+from trio_raft.events import DataLost, MembersDiffer, SnapshotIgnored, TornTailCut
 
 TAIL_MEMORY_BYTES = 4 << 20
 """Bytes of the newest entries that a start loads into memory.  Loading more, up to ``limits.log_memory_bytes``, would

@@ -4,8 +4,7 @@ Each plan is one batch, with one durable write.  The event loop does little, and
 changes:
 
 * ``plan``, on the event loop, decides where the batch goes: its number, segment and offset.
-* ``execute``, in a thread, encodes it and writes it durably (``log_writer.py``).  ``writes`` does the same for a short
-  batch, without a thread.
+* ``execute``, in a thread, encodes it and writes it durably (``log_writer.py``).
 * ``done``, on the event loop, adds the entries' locations to the index (``log_index.py``).
 
 If a batch does not fit into the active segment, the plan *rotates*: the thread writes and syncs the header of the next
@@ -20,13 +19,12 @@ written again (S2).  A thread that uses a descriptor is inside ``with self._open
 
 import weakref
 from collections import deque
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import attrs
 
 from trio_raft._entry import Entry, LogIndex
-from trio_raft._environment import DurableWrite
 from trio_raft._errors import ConfigurationError, StorageError, StorageFull
 from trio_raft._settings.paths import as_path
 from trio_raft._storage.files import Files, OsFiles, start_errors, storage_errors
@@ -48,7 +46,7 @@ from trio_raft._storage.log_segments import (
     segment_path,
     upgrade_segment,
 )
-from trio_raft._storage.log_writer import ActiveSegment, PlannedItem, WritePlan, measure, writes_of
+from trio_raft._storage.log_writer import ActiveSegment, PlannedItem, WritePlan, measure, write_batch
 from trio_raft._storage.note_files import append_to_file, read_file, replace_file
 from trio_raft._storage.open_files import OpenFiles
 from trio_raft.abc import (
@@ -65,9 +63,6 @@ from trio_raft.abc import (
 
 SMOOTHING = 1 / 16
 """Weight of the newest batch in the average size of a batch."""
-
-SHORT_BATCH_BYTES = 256 << 10
-"""Encoding a longer batch would keep the event loop too long."""
 
 MARGIN_BYTES = 64 << 10
 """Bytes that a batch may have besides its entries: votes, bootstrap maps and the batch header."""
@@ -238,23 +233,12 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         return plan
 
     def execute(self, plan: WritePlan) -> None:
-        writes = self._writes(plan)
-        for write in writes:
-            try:
-                self._files.write_durably(write.descriptor, write.data, offset=write.offset)
-            except OSError as error:
-                writes.throw(error)
-
-    def writes(self, plan: WritePlan) -> Generator[DurableWrite, None, None] | None:
-        return self._writes(plan) if plan.size <= SHORT_BATCH_BYTES and not plan.upgrades else None
-
-    def _writes(self, plan: WritePlan) -> Generator[DurableWrite, None, None]:
         with self._open_files:
             self._refuse_after_failure("writing")
             try:
                 for number in plan.upgrades:
                     upgrade_segment(self._files, self._directory, number)
-                yield from writes_of(plan)
+                write_batch(plan, self._files)
             except BaseException as error:
                 self._failure = "writing", error
                 raise

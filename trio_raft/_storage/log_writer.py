@@ -1,20 +1,19 @@
 """Write one batch to the log.
 
 The event loop makes the plan: ``measure`` checks the items and adds up their sizes, and a ``WritePlan`` says where they
-go.  ``writes_of`` joins the records and computes checksums.  It uses nothing but the plan, because a thread may run it.
+go.  ``write_batch`` encodes and writes them.  It uses nothing but the plan, because a thread runs it.
 
 A plan with only ``Compact`` items writes nothing.
 
 House rule: one durable write.  A new segment needs one more, for its header.
 """
 
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 
 import attrs
 
 from trio_raft._entry import Entry, LogIndex, Term
-from trio_raft._environment import DurableWrite
-from trio_raft._storage.files import aligned_copy, storage_error
+from trio_raft._storage.files import Files, aligned_copy, storage_error
 from trio_raft._storage.log_format import (
     BATCH_HEADER_BYTES,
     SegmentHeader,
@@ -127,12 +126,8 @@ class _PlannedLog:
         return self._on_disk.term_at(index)
 
 
-def writes_of(plan: WritePlan) -> Generator[DurableWrite, None, None]:
-    """The writes of a plan.  Each must be durable before the next is asked for.
-
-    The caller throws the OSError of a write into this generator, which raises StorageError.  Then it is unknown what
-    the disk holds.
-    """
+def write_batch(plan: WritePlan, files: Files) -> None:
+    """Write a plan durably.  Raises StorageError; then it is unknown what the disk holds."""
     records, written = _lay_out(plan)
     if records:
         batch = encode_batch(records, number=plan.number, salt=plan.header.nonce)
@@ -141,8 +136,8 @@ def writes_of(plan: WritePlan) -> Generator[DurableWrite, None, None]:
         descriptor = plan.segment.descriptor
         try:
             if plan.first_batch:
-                yield DurableWrite(descriptor, aligned_copy(plan.first_batch), 0)
-            yield DurableWrite(descriptor, aligned_copy(batch), plan.offset)
+                files.write_durably(descriptor, aligned_copy(plan.first_batch), offset=0)
+            files.write_durably(descriptor, aligned_copy(batch), offset=plan.offset)
         except OSError as error:
             raise storage_error(plan.segment.path, "writing", error) from error
     plan.written = written

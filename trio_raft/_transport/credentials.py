@@ -24,13 +24,13 @@ from trio_raft._config import TLS, Config
 from trio_raft._environment import Environment, Worker, date_of, unix_time
 from trio_raft._errors import ConfigurationError
 from trio_raft._event_hub import EventHub
-from trio_raft._events import CertificateExpires, CertificateNotLoaded, CertificateRenewed
 from trio_raft._platform import IS_POSIX
 from trio_raft._settings.mistakes import shown_text
 from trio_raft._settings.paths import plain_pem
 from trio_raft._transport.chain import CURVE, WARNINGS, Validity, chain_of, shake_hands
 from trio_raft._transport.identity import certificate_names, why_not_proven
 from trio_raft._transport.reasons import reason
+from trio_raft.events import CertificateExpires, CertificateNotLoaded, CertificateRenewed
 
 LOOK_SECONDS = 5.0
 """Seconds between two looks at the files.  A renewed certificate is in use after two to three of them."""

@@ -33,7 +33,6 @@ from trio_raft._entry import Entry, LogIndex, Term
 from trio_raft._environment import Environment, Worker, sleep_until_due
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._event_hub import EventHub
-from trio_raft._events import DiskFull, DiskHasRoom, DiskRecovered, DiskStalled
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft.abc import (
     Append,
@@ -45,6 +44,7 @@ from trio_raft.abc import (
     SaveSnapshot,
     SaveVote,
 )
+from trio_raft.events import DiskFull, DiskHasRoom, DiskRecovered, DiskStalled
 
 T = TypeVar("T")
 
@@ -293,13 +293,8 @@ class Journal:
         while (plan := self._store.plan(batch)) is None:
             self._upkeep_lot.unpark_all()
             await self._space_lot.park()
-        run_writes = self._environment.run_writes
-        writes = None if run_writes is None else self._store.writes(plan)
         try:
-            if run_writes is None or writes is None:
-                await self._environment.run_blocking(Worker.JOURNAL, self._store.execute, plan)
-            else:
-                await run_writes(writes)
+            await self._environment.run_blocking(Worker.JOURNAL, self._store.execute, plan)
         except OSError as error:
             raise _storage_error("writing", error) from error
         self._store.done(plan)

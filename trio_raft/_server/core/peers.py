@@ -12,7 +12,6 @@ import trio
 
 from trio_raft._entry import LogIndex
 from trio_raft._errors import Contradiction, HandshakeRefused, ProtocolError
-from trio_raft._events import MemberContradicts, PeerRefused, Quarantined, TLSNotUsed, TLSUsed
 from trio_raft._messages import CLIENT, HelloReply, Incarnation, Purpose, ServerId
 from trio_raft._platform import open_file_limit
 from trio_raft._rules import divergence
@@ -21,6 +20,7 @@ from trio_raft._server.core.rivals import give_way
 from trio_raft._server.core.server import Server
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, dial
 from trio_raft._transport.handshake import Handshake
+from trio_raft.events import MemberContradicts, PeerRefused, Quarantined, TLSNotUsed, TLSUsed
 
 CONNECTIONS_PER_PURPOSE = 2
 """Open connections that one peer may have for one purpose.  It uses one; the other may be its predecessor that is just

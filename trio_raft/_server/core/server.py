@@ -44,19 +44,6 @@ from trio_raft._errors import (
     error_text,
 )
 from trio_raft._event_hub import EventHub
-from trio_raft._events import (
-    BootstrapDone,
-    CannotReturn,
-    ConfigurationChanged,
-    DataLost,
-    DataRegained,
-    LeaderChanged,
-    LeaderGone,
-    LoopBlocked,
-    OnlyLoopback,
-    Quarantined,
-    RoleChanged,
-)
 from trio_raft._messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -91,6 +78,19 @@ from trio_raft._server.core.reply_queue import ReplyQueue
 from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._transport.handshake import Handshake
 from trio_raft.abc import SaveVote, StoredSnapshot, Transport
+from trio_raft.events import (
+    BootstrapDone,
+    CannotReturn,
+    ConfigurationChanged,
+    DataLost,
+    DataRegained,
+    LeaderChanged,
+    LeaderGone,
+    LoopBlocked,
+    OnlyLoopback,
+    Quarantined,
+    RoleChanged,
+)
 
 _COMMAND = EntryKind.COMMAND  # Used once per command, and looking up a member of an enum is slow.
 

@@ -32,7 +32,6 @@ from trio_raft._entry import LogIndex
 from trio_raft._environment import Worker
 from trio_raft._errors import RaftError, RaftInternalError
 from trio_raft._event_hub import EventHub
-from trio_raft._events import LogShortened, SnapshotFailed, SnapshotInstalled, SnapshotTaken
 from trio_raft._messages import ServerId
 from trio_raft._rules import install_snapshot
 from trio_raft._rules.state import State
@@ -40,6 +39,7 @@ from trio_raft._rules.tail import FREED_AT_ONCE
 from trio_raft._server.core.journal import Journal
 from trio_raft._server.core.snapshot_io import SnapshotIO, failure_reason
 from trio_raft.abc import StoredSnapshot
+from trio_raft.events import LogShortened, SnapshotFailed, SnapshotInstalled, SnapshotTaken
 
 PROGRESS_INTERVAL = 1.0
 """Seconds between two progress events about one transfer."""

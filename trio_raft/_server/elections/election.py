@@ -25,7 +25,6 @@ import trio
 from trio_raft._entry import Term
 from trio_raft._environment import draw_interval, sleep_until_due
 from trio_raft._errors import HandshakeRefused, ProtocolError
-from trio_raft._events import NoMajority
 from trio_raft._messages import Purpose, RequestVoteReply, ServerId
 from trio_raft._rules import request_vote
 from trio_raft._rules.request_vote import Tally
@@ -34,6 +33,7 @@ from trio_raft._server.core.peers import connected
 from trio_raft._server.core.server import Server
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import ChannelBroken
+from trio_raft.events import NoMajority
 
 PATIENCE = 3
 """Heartbeat timeouts for which a server that cannot serve lets others go first.  Enough for two elections."""

@@ -31,7 +31,6 @@ import trio
 from trio_raft._entry import Term
 from trio_raft._environment import Clock
 from trio_raft._errors import NoLeader, ProtocolError, TransferFailed
-from trio_raft._events import TransferAbandoned
 from trio_raft._messages import Purpose, ServerId, TimeoutNow, TimeoutNowReply
 from trio_raft._rules.state import Role
 from trio_raft._server.core.follower_progress import Follower
@@ -41,6 +40,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import why_no_leader
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import Channel, ChannelBroken
+from trio_raft.events import TransferAbandoned
 
 CLOSING_SHARE = 0.25
 """A leader that closes tries to hand over for this share of ``close_timeout``.  On a local network, a few milliseconds

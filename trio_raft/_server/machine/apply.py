@@ -51,7 +51,6 @@ from trio_raft._errors import (
     StorageError,
     StorageFull,
 )
-from trio_raft._events import StateRestored
 from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.expiry import Expiry
@@ -60,6 +59,7 @@ from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import defines_both, problem_of
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft.abc import Committed, SavedState, SnapshotStore, StateMachine, StoredSnapshot
+from trio_raft.events import StateRestored
 
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")

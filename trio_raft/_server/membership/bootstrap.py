@@ -13,13 +13,13 @@ import trio
 
 from trio_raft._environment import draw_interval
 from trio_raft._errors import HandshakeRefused, ProtocolError
-from trio_raft._events import BootstrapWaiting, DirectoryReplaced
 from trio_raft._messages import BootstrapReply, BootstrapStatement, Incarnation, Purpose, ServerId
 from trio_raft._server.core.peers import connected
 from trio_raft._server.core.rivals import look_for_rival
 from trio_raft._server.core.server import Server
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import Channel, ChannelBroken
+from trio_raft.events import BootstrapWaiting, DirectoryReplaced
 
 LISTENING_INTERVALS = 2.5
 """Heartbeat intervals for which a founder listens.  Leaders and candidates dial a missing member every two."""

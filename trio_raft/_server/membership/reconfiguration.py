@@ -30,7 +30,6 @@ from trio_raft._errors import (
     Removed,
     StorageFull,
 )
-from trio_raft._events import CatchingUp, MemberAwaited
 from trio_raft._messages import Incarnation, LogIndex, Purpose, ServerId
 from trio_raft._rules import membership
 from trio_raft._server.core.leadership import Leadership
@@ -40,6 +39,7 @@ from trio_raft._server.replication.sending import replicate_to, start_followers
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import ChannelBroken, dial
 from trio_raft._transport.handshake import FEATURES
+from trio_raft.events import CatchingUp, MemberAwaited
 
 REMOVAL_NOTICE_TIMEOUTS = 2
 """Heartbeat timeouts, at most, in which a leader tells a removed server that it is no member any more."""

@@ -41,7 +41,6 @@ from trio_raft._errors import (
     error_text,
     leaves,
 )
-from trio_raft._events import BadInput
 from trio_raft._messages import (
     CommandsReply,
     Feature,
@@ -61,6 +60,7 @@ from trio_raft._server.reads.read_index import confirm_applied, confirm_leadersh
 from trio_raft._server.requests.leader_service import carry_out
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import Channel, ChannelBroken, unanswered
+from trio_raft.events import BadInput
 
 T = TypeVar("T")
 

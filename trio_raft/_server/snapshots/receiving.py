@@ -24,7 +24,6 @@ import trio
 from trio_raft._entry import LogIndex, LogPosition, Term
 from trio_raft._environment import Worker
 from trio_raft._errors import ProtocolError, RaftError, RaftInternalError
-from trio_raft._events import SnapshotFailed, SnapshotReceiving
 from trio_raft._messages import InstallSnapshot, InstallSnapshotReply, SnapshotStatus
 from trio_raft._rules import install_snapshot
 from trio_raft._rules.state import Role
@@ -35,6 +34,7 @@ from trio_raft._server.core.snapshot_state import SnapshotTransfer
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.codec import Frame
 from trio_raft.abc import SnapshotReceiver
+from trio_raft.events import SnapshotFailed, SnapshotReceiving
 
 CHUNKS_READ_AHEAD = 1
 """Chunks that are read from the connection while one is written.  Both take about the same time."""

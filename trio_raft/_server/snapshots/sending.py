@@ -24,7 +24,6 @@ import attrs
 from trio_raft._config import Snapshots
 from trio_raft._environment import Worker, random_id
 from trio_raft._errors import SnapshotCorrupt, StorageError
-from trio_raft._events import SnapshotFailed, SnapshotSending
 from trio_raft._messages import InstallSnapshot, InstallSnapshotReply, Purpose, SnapshotStatus
 from trio_raft._rules import install_snapshot
 from trio_raft._rules.progress import NEVER
@@ -35,6 +34,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_state import SnapshotTransfer
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft.abc import SnapshotReader
+from trio_raft.events import SnapshotFailed, SnapshotSending
 
 MOST_CHUNKS_PER_SECOND = 512
 """If ``bytes_per_second`` is set, chunks are so small that this many are sent in a second.

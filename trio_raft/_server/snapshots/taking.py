@@ -28,7 +28,6 @@ import trio
 from trio_raft._calls.session_table import encode_sessions
 from trio_raft._environment import Worker
 from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable, error_text
-from trio_raft._events import SnapshotFailed
 from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import failure_reason
@@ -41,6 +40,7 @@ from trio_raft.abc import (
     StateMachine,
     StoredSnapshot,
 )
+from trio_raft.events import SnapshotFailed
 
 STEP_BYTES = 1 << 20
 """Bytes of state that are written in one step.  Between steps, the worker thread does other work that waits."""

@@ -18,9 +18,9 @@ import attrs
 
 from trio_raft._calls.tickets import Ticket
 from trio_raft._configuration import Configuration
-from trio_raft._events import Event, LeaderGone, MemberContradicts, PeerLostData, ReplicationRestarted
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft._server.core.server import Server
+from trio_raft.events import Event, LeaderGone, MemberContradicts, PeerLostData, ReplicationRestarted
 from trio_raft.testing._checks.durable_state import DurableState
 from trio_raft.testing._checks.ground_truth import CapturedState, GroundTruth, Identity, Slot
 from trio_raft.testing._checks.majorities import majority_value

@@ -14,10 +14,10 @@ from typing import Any
 from trio_raft._config import MAX_SEGMENT_HEADER_BYTES
 from trio_raft._environment import Clock
 from trio_raft._errors import LogCorrupt, Removed, SnapshotCorrupt, StorageError, StorageFull, error_text
-from trio_raft._events import Event, LeaderGone, MemberContradicts, SnapshotIgnored
 from trio_raft._messages import Message
 from trio_raft._server.core.server import Server
 from trio_raft._storage.snapshot_format import MAX_META_BYTES, PIECE_BYTES
+from trio_raft.events import Event, LeaderGone, MemberContradicts, SnapshotIgnored
 from trio_raft.testing._checks.durable_state import DurableLog
 from trio_raft.testing._checks.invariants import Invariants
 from trio_raft.testing._checks.state_comparison import MakeMachine

@@ -14,8 +14,8 @@ from typing import Any, cast
 
 import attrs
 
-from trio_raft._events import SnapshotIgnored
 from trio_raft.abc import LogPosition, SavedState, StateMachine, StoredSnapshot
+from trio_raft.events import SnapshotIgnored
 from trio_raft.testing._checks.ground_truth import CapturedState, Slot
 from trio_raft.testing._checks.observed_server import ObservedLife
 from trio_raft.testing._checks.violations import TEST_ALONE

@@ -23,6 +23,7 @@ from trio_raft._errors import (
     StorageFull,
 )
 from trio_raft._node import Node
+from trio_raft._server.core.server import Server
 from trio_raft.testing._faults.disks import wiped_disk
 from trio_raft.testing._faults.nemesis import FaultFunction, Nemesis
 
@@ -150,9 +151,13 @@ async def missed_readmission(nemesis: Nemesis) -> None:
                 nemesis.record("missed readmission", returning.node_id)
                 others = [link for link in nemesis.links_of(leader) if returning.node_id not in link]
                 nursery.start_soon(nemesis.cut_links, others, seconds)
-                while not returning.ready:
-                    await returning.change_lot.park()
+                await _until_ready(returning)
                 nursery.start_soon(nemesis.cut_links, nemesis.links_of(leader), seconds)
+
+
+async def _until_ready(server: Server) -> None:
+    while not server.ready:
+        await server.change_lot.park()
 
 
 async def demote_voter(nemesis: Nemesis) -> None:

@@ -11,7 +11,10 @@ from contextlib import contextmanager
 from typing import Any
 
 from trio_raft._entry import Entry
-from trio_raft._events import (
+from trio_raft._messages import Hello, InstallSnapshot, Message
+from trio_raft._server.core.server import Server
+from trio_raft._storage.log_segments import Removal
+from trio_raft.events import (
     BadInput,
     BootstrapDone,
     ContactLost,
@@ -34,9 +37,6 @@ from trio_raft._events import (
     StateRestored,
     TornTailCut,
 )
-from trio_raft._messages import Hello, InstallSnapshot, Message
-from trio_raft._server.core.server import Server
-from trio_raft._storage.log_segments import Removal
 from trio_raft.testing._cluster import Cluster
 from trio_raft.testing._world.member import Life
 

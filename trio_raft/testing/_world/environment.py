@@ -18,6 +18,7 @@ import random
 import time
 import weakref
 from collections.abc import Callable, Generator
+from functools import partial
 from typing import TypeVar, TypeVarTuple
 
 import trio
@@ -315,15 +316,11 @@ class SimulatedWorkers:
             turn.release()
 
     async def run_writes(self, writes: Generator[DurableWrite, None, None]) -> None:
-        """``RunWrites`` on the same disk, with the same latency, stalls and faults."""
+        """Deprecated: a node does not call this."""
         for write in writes:
-            try:
-                await self(Worker.JOURNAL, self._write, write)
-            except OSError as error:
-                writes.throw(error)
-
-    def _write(self, write: DurableWrite) -> None:
-        self.disk.write_durably(write.descriptor, write.data, offset=write.offset)
+            await self(
+                Worker.JOURNAL, partial(self.disk.write_durably, write.descriptor, write.data, offset=write.offset)
+            )
 
     def _draw_latency(self) -> float:
         seconds = self.latency.draw(self._random)

@@ -125,11 +125,7 @@ class Member(Generic[MachineT]):
     def environment(self, observe: Callable[[Server], None]) -> Environment:
         """The clock, the generator and the workers of the next life."""
         draws = divide(self.settings.seed, "node", self.id, self.lives)
-        # Both ways to write the log take part in every cluster.
-        run_writes = self.workers.run_writes if self.lives % 2 == 0 else None
-        return Environment(
-            clock=self.clock, random=draws, run_blocking=self.workers, run_writes=run_writes, observe=observe
-        )
+        return Environment(clock=self.clock, random=draws, run_blocking=self.workers, observe=observe)
 
     def store(self, disk: SimDisk | None = None) -> FileLogStore:
         """The log store on this member's disk, or on a copy of the disk; not opened yet."""
