@@ -10,7 +10,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
 from fractions import Fraction
 from pathlib import Path, PurePath
-from typing import Self
+from typing import NamedTuple, Self
 
 import pydantic
 import pytest
@@ -115,3 +115,42 @@ def test_pydantic_types():
 
     hook = Hook(colors=[Color.RED], at="2020-01-01T00:00:00Z", url="http://localhost", key="k")
     assert round_trip(hook) == hook
+
+
+@pytest.mark.parametrize(("base", "fill"), [(dict, dict.update), (list, list.extend), (set, set.update)])
+@pytest.mark.parametrize("is_attribute", [False, True])
+def test_record_that_is_also_a_collection(base, fill, is_attribute, monkeypatch):
+    """Its content arrives if the constructor makes it, and is refused if not (W5)."""
+
+    @dataclass
+    class Tags(base):
+        name: str
+
+        def __post_init__(self):
+            fill(self, {self.name: 1})
+
+    @dataclass
+    class Tagged:
+        def __post_init__(self):
+            self.tags = Tags("a")
+
+    Tags.__qualname__ = "Tags"
+    monkeypatch.setitem(globals(), "Tags", Tags)
+    command, tags_of = (Tagged(), lambda each: each.tags) if is_attribute else (Tags("a"), lambda each: each)
+    assert list(tags_of(round_trip(command))) == ["a"]
+    fill(tags_of(command), {"b": 2})
+    with pytest.raises(TypeError, match="the constructor does not make the same value again"):
+        round_trip(command)
+
+
+def test_named_tuple_with_another_attribute():
+    """It is refused, because only the fields would arrive (W5)."""
+
+    class Point(NamedTuple("Fields", [("x", int)])):
+        pass
+
+    point = Point(1)
+    assert round_trip(point) == point
+    point.label = "a"
+    with pytest.raises(TypeError, match="'label' must be one of its fields"):
+        round_trip(point)

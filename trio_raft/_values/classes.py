@@ -134,15 +134,23 @@ def only_stores(kind: Any) -> bool:
     )
 
 
+@functools.lru_cache(1024)
+def content_base(kind: Any) -> Any:
+    """The built-in base of an attrs class or dataclass, such as ``dict``, whose content is no attribute; or None."""
+    bases = [base for base in kind.__mro__[:-1] if type(base.__dict__.get("__eq__")) is types.WrapperDescriptorType]
+    return bases[0] if bases and not is_named_tuple(kind) else None
+
+
 def state_of(record: Any) -> dict[str, Any]:
     """All attributes of a record, except for caches."""
-    kind = type_of(record)
-    if is_named_tuple(kind):
-        return dict(zip(kind._fields, record, strict=True))
-    state = fields_of(record)
+    kind, state = type_of(record), fields_of(record)
     for name in _caches(kind):
         state.pop(name, None)
-    return state
+    if not is_named_tuple(kind):
+        return state
+    if state:
+        raise TypeError(f"{kind.__name__} is a named tuple, so {min(state)!r} must be one of its fields")
+    return dict(zip(kind._fields, record, strict=True))
 
 
 @functools.lru_cache(1024)
@@ -194,7 +202,8 @@ def are_alike(one: Any, other: Any, seen: set[tuple[int, int]] | None = None) ->
         if (pair := (id(one), id(other))) in seen:  # An attribute may refer back to its owner.
             return True
         seen.add(pair)
-        return alike(state_of(one), state_of(other))
+        base = content_base(type_of(one))
+        return (base is None or base.__eq__(one, other) is True) and alike(state_of(one), state_of(other))
     # NaN is not equal to itself.
     return repr(one) == repr(other) or bool(one == other)
 

@@ -13,7 +13,7 @@ import attrs
 from cattrs.gen import make_dict_structure_fn_from_attrs, override  # pyright: ignore[reportUnknownVariableType]
 
 from trio_raft._strict import Structure, require
-from trio_raft._values.classes import Field, are_alike, restorer, state_of
+from trio_raft._values.classes import Field, are_alike, content_base, restorer, state_of
 from trio_raft._values.defaults import varying_defaults
 from trio_raft._values.plain import CONVERTER, UPGRADE, Budget, Encode, Exhausted, OtherCode, Shape
 from trio_raft._values.untyped import attribute_shape
@@ -89,7 +89,8 @@ def exact_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
         for name, each in base.__dict__.items()
         if type(each) is types.MemberDescriptorType
     }
-    may_have_others = kind.__dictoffset__ or slots ^ given
+    content = content_base(kind)
+    may_have_others = kind.__dictoffset__ or slots ^ given or content
     hides_fields = any(hasattr(base.__dict__.get(name), "__set__") for base in kind.__mro__ for name in given - slots)
 
     def encode(value: Any, budget: Budget) -> Any:
@@ -101,6 +102,9 @@ def exact_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
             hidden = sorted(given & state.keys()) if hides_fields else []
             if rebuilt := [name for name in hidden if state[name] is not getattr(value, name)]:
                 budget.needs_constructor = f"{kind.__name__} has a descriptor that changes the value of a field"
+            if content:
+                budget.needs_constructor = f"{kind.__name__} is also a {content.__name__}, whose content is not sent"
+                rebuilt.append("")
             for name in sorted(state.keys() - given):
                 budget.spend(len(name), 3)
                 try:
@@ -158,7 +162,15 @@ def _exact_structure(kind: Any, fields: list[Field], parts: Parts) -> Structure:
 def named_tuple_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
     """A named tuple.  Its fields are stored by name, so that it can change like any other class."""
     read, restore = _reader(kind, fields, parts), restorer(kind)
-    return Shape(_fields_encoder(kind, fields, parts, steps=3), lambda value, _: restore(read(value)))
+    encode_fields = _fields_encoder(kind, fields, parts, steps=3)
+
+    def encode(value: Any, budget: Budget) -> Any:
+        plain = encode_fields(value, budget)
+        budget.steps -= 3
+        state_of(value)  # Raises for attributes that would be lost.
+        return plain
+
+    return Shape(encode if kind.__dictoffset__ else encode_fields, lambda value, _: restore(read(value)))
 
 
 def model_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:

@@ -15,7 +15,7 @@ from typing import Any
 import msgpack
 
 from trio_raft._strict import Structure, require
-from trio_raft._values.classes import class_name, is_record, restorer, state_of, type_of
+from trio_raft._values.classes import class_name, content_base, is_record, restorer, state_of, type_of
 from trio_raft._values.library import LIBRARY
 from trio_raft._values.plain import JSON_DEPTH, PRIMITIVES, SCALARS, Budget, Encode, Shape
 
@@ -71,7 +71,9 @@ def _encoder(find: Find) -> Encode:
             budget.spend(len(value), 2 * len(value) + 4)
             items = [encode(item, budget, depth + 1) for item in (value.items() if kind is dict else value)]
             return [kind.__name__, sorted(items, key=msgpack.Packer().pack) if kind in (set, frozenset) else items]
-        if (isinstance(value, enum.Enum) or is_record(kind)) and find(*class_name(kind)) is kind:
+        if (isinstance(value, enum.Enum) or (is_record(kind) and not content_base(kind))) and find(
+            *class_name(kind)
+        ) is kind:
             budget.spend(0, 30)
             if isinstance(value, enum.Enum) and type(value).__members__.get(value._name_) is value:
                 return [":".join(class_name(kind)), {"name": value._name_}]  # Its value may be anything.
