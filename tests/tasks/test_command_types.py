@@ -9,6 +9,7 @@ import random
 import re
 import time
 import uuid
+from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final, Literal, NotRequired, Optional, TypedDict, TypeVar
 
@@ -270,6 +271,21 @@ def test_result_that_travelled_as_json(kind, result):
     codec = OutcomeCodec(kind)
     assert (codec.problem, codec.encode(result)) == ("", b"\0" + msgpack.packb(result))
     assert codec.decode(codec.encode(result)) == result
+
+
+@pytest.mark.parametrize(
+    ("kind", "result"), [(list[str] | datetime.date, ["date", "2030-01-01"]), (Sequence[Any], ["tuple", [1]])]
+)
+def test_result_that_looks_like_a_member_of_a_union(kind, result):
+    """A list whose first item is the name of a class stays that list."""
+    codec = OutcomeCodec(kind)
+    assert codec.decode(codec.encode(result)) == result
+
+
+def test_result_from_before_its_type_grew():
+    """A session's stored result is still read after the union got a type that earlier versions do not know."""
+    stored = OutcomeCodec(list[str] | None).encode(["a"])
+    assert OutcomeCodec(list[str] | datetime.date | None).decode(stored) == ["a"]
 
 
 def test_result_for_earlier_versions():

@@ -115,10 +115,16 @@ class OutcomeCodec(Generic[ResultT]):
         """Return the result, or raise the Rejected.  Raises TypeError if the result has not the declared type."""
         kind, data = outcome[:1], outcome[1:]
         if kind == _RESULT:
+            may_be_json = self._codec.is_extended and not data.startswith(EXACT)
+            if may_be_json:
+                # First, because a list such as ["date", "2030-01-01"] also reads as a member of a union.
+                with suppress(TypeError, ValueError):
+                    self._codec.encode(result := _JSON.decode(data))
+                    return cast("ResultT", result)
             try:
                 return self._codec.decode(data)
             except ValueError as error:
-                if self._codec.is_extended and not data.startswith(EXACT):
+                if may_be_json:
                     with suppress(ValueError):
                         return cast("ResultT", _JSON.decode(data))
                 raise TypeError(f"{self.subject} cannot be read here: {error}") from error
