@@ -3,6 +3,7 @@
 from contextlib import contextmanager
 from dataclasses import FrozenInstanceError, dataclass
 
+import pydantic
 import pytest
 
 from trio_raft import Rejected
@@ -56,3 +57,29 @@ def test_built_in_fields(error):
     """The fields of a built-in base class arrive."""
     for copy in (twin_of(error), decode_rejection(encode_rejection(error))):
         assert (repr(copy), str(copy), copy.filename) == (repr(error), str(error), error.filename)
+
+
+class Invalid(Rejected, ExceptionGroup):
+    pass
+
+
+@pytest.mark.parametrize(
+    "value", [pydantic.HttpUrl("https://example.com"), pydantic.SecretStr("a"), KeyError("a"), Locked("f")]
+)
+def test_field_of_a_library_or_an_error(value):
+    """It keeps its class and does not become text."""
+    error = Rejected("no")
+    error.value = value
+    back = decode_rejection(encode_rejection(error)).value
+    assert (type(back), repr(back), str(back)) == (type(value), repr(value), str(value))
+    assert isinstance(value, Exception) or back == value
+
+
+def test_group_of_rejections():
+    """It arrives with its errors; if they cannot travel, it is still a Rejected."""
+    error = Invalid("two problems", [Denied("no"), ValueError("a")])
+    back = decode_rejection(encode_rejection(error))
+    assert (type(back), repr(back.exceptions)) == (Invalid, repr(error.exceptions))
+    back = decode_rejection(encode_rejection(Invalid("a problem", [ValueError(object())])))
+    assert type(back) is Rejected
+    assert "a problem" in str(back)

@@ -55,7 +55,7 @@ def decode_rejection(data: bytes) -> Rejected:
     module, name, args, fields = _JSON.decode(data)
     if name or "whole" not in fields:
         kind = find_class(module, name, Rejected)
-        return Rejected(*args) if kind is None else made_from(kind, args, fields)
+        return Rejected(*args) if kind is None else _made(kind, args, fields, args)
     whole: Any = msgpack.unpackb(base64.b64decode(fields["whole"]))
     module, name, names, packed = whole
     if (kind := find_class(module, name, Rejected)) is None:
@@ -67,5 +67,11 @@ def decode_rejection(data: bytes) -> Rejected:
         except Exception:
             values.append(one_line(str(plain)))
     count = len(values) - len(names)
-    error: Rejected = made_from(kind, values[:count], dict(zip(names, values[count:], strict=True)))
-    return error
+    return _made(kind, values[:count], dict(zip(names, values[count:], strict=True)), args)
+
+
+def _made(kind: type[Rejected], args: list[Any], fields: dict[str, Any], texts: list[Any]) -> Rejected:
+    try:
+        return made_from(kind, args, fields)
+    except (TypeError, ValueError):
+        return Rejected(*texts)  # An ExceptionGroup cannot be made of errors that have become text.

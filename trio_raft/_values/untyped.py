@@ -14,9 +14,10 @@ from typing import Any
 
 import msgpack
 
+from trio_raft._errors import Rejected, fields_of, made_from
 from trio_raft._strict import Structure, require
 from trio_raft._values.classes import class_name, content_base, is_record, restorer, state_of, type_of
-from trio_raft._values.library import LIBRARY
+from trio_raft._values.library import LIBRARY, library_shape
 from trio_raft._values.plain import JSON_DEPTH, PRIMITIVES, SCALARS, Budget, Encode, Shape
 
 _COLLECTIONS: dict[str, Any] = {"list": list, "tuple": tuple, "set": set, "frozenset": frozenset, "dict": dict}
@@ -48,7 +49,7 @@ Find = Callable[[str, str], Any]
 
 
 def untyped_shape(find: Find) -> Shape:
-    """``find`` returns the enum or record class for a module and a name; None if that is not permitted."""
+    """``find`` returns the class for a module and a name; None if that is not permitted."""
     return Shape(_encoder(find), _decoder(find))
 
 
@@ -71,17 +72,35 @@ def _encoder(find: Find) -> Encode:
             budget.spend(len(value), 2 * len(value) + 4)
             items = [encode(item, budget, depth + 1) for item in (value.items() if kind is dict else value)]
             return [kind.__name__, sorted(items, key=msgpack.Packer().pack) if kind in (set, frozenset) else items]
-        if (isinstance(value, enum.Enum) or (is_record(kind) and not content_base(kind))) and find(
-            *class_name(kind)
-        ) is kind:
+        if _is_named(kind) and find(*class_name(kind)) is kind:
             budget.spend(0, 30)
-            if isinstance(value, enum.Enum) and type(value).__members__.get(value._name_) is value:
-                return [":".join(class_name(kind)), {"name": value._name_}]  # Its value may be anything.
-            state = value.value if isinstance(value, enum.Enum) else state_of(value)
-            return [":".join(class_name(kind)), encode(state, budget, depth + 1)]
+            return [":".join(class_name(kind)), _content_of(value, budget, depth + 1, encode)]
         raise TypeError(f"{kind.__name__} cannot be encoded without a declared type")
 
     return encode
+
+
+def _content_of(value: Any, budget: Budget, depth: int, encode: Callable[[Any, Budget, int], Any]) -> Any:
+    kind = type_of(value)
+    if shape := library_shape(kind):
+        return shape.encode(value, budget)
+    if _is_error(kind):
+        return encode((value.args, fields_of(value)), budget, depth)
+    if not isinstance(value, enum.Enum):
+        return encode(state_of(value), budget, depth)
+    if kind.__members__.get(value._name_) is value:
+        return {"name": value._name_}  # Its value may be anything.
+    return encode(value.value, budget, depth)
+
+
+def _is_error(kind: type) -> bool:
+    return issubclass(kind, Rejected) or (issubclass(kind, Exception) and kind.__module__ == "builtins")
+
+
+def _is_named(kind: Any) -> bool:
+    """Is a value of this class stored with the module and name of the class?"""
+    is_whole_record = is_record(kind) and not content_base(kind)
+    return is_whole_record or issubclass(kind, enum.Enum) or _is_error(kind) or library_shape(kind) is not None
 
 
 def _decoder(find: Find) -> Structure:
@@ -102,12 +121,18 @@ def _decoder(find: Find) -> Structure:
             require(content, list)
             return _COLLECTIONS[name]([structure(item, None, depth + 1) for item in content])
         kind: Any = find(*name.split(":", 1))
-        make: Any = kind if isinstance(kind, enum.EnumType) else restorer(kind) if is_record(kind) else None
-        if make is None:
+        if not (isinstance(kind, type) and _is_named(kind)):
             raise ValueError(f"the class {name!r} is not known here")
-        if content.__class__ is dict and isinstance(kind, enum.EnumType):
-            return make[content["name"]]
-        return make(structure(content, None, depth + 1))
+        return instance_of(kind, content, depth + 1)
+
+    def instance_of(kind: Any, content: Any, depth: int) -> Any:
+        if shape := library_shape(kind):
+            return shape.structure(content, None)
+        if _is_error(kind):
+            return made_from(kind, *structure(content, None, depth))
+        if not issubclass(type_of(kind), enum.EnumType):
+            return restorer(kind)(structure(content, None, depth))
+        return kind[content["name"]] if content.__class__ is dict else kind(structure(content, None, depth))
 
     return structure
 
