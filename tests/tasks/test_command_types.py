@@ -11,13 +11,14 @@ import time
 import uuid
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import Any, Final, Literal, NotRequired, Optional, TypedDict, TypeVar
+from typing import Any, AnyStr, Final, Generic, Literal, NotRequired, Optional, TypedDict, TypeVar
 
 import attrs
 import msgpack
 import pydantic
 import pytest
 import trio
+import typing_extensions
 
 from tests.support.generated_types import Colour, Rights, Tree, draw_record
 from trio_raft import Rejected, StateMachine, Timeouts
@@ -245,6 +246,19 @@ def test_union_of_typed_dicts():
         assert round_trip(value, Get | Drop) == value
     with pytest.raises(ValueError, match=r"Drop\.op"):
         round_trip({"op": "put"}, Get | Drop)
+
+
+@pytest.mark.parametrize(
+    ("variable", "value"), [(AnyStr, b"a"), (AnyStr, "a"), (typing_extensions.TypeVar("D", default=bytes), b"a")]
+)
+def test_generic_class_without_arguments(variable, value):
+    """A type variable then stands for its default, or for any of its constraints."""
+
+    @dataclasses.dataclass
+    class Put(Generic[variable]):
+        value: variable
+
+    assert round_trip(Put(value)) == Put(value)
 
 
 def test_generic_machine_with_local_classes():

@@ -54,7 +54,12 @@ class Hint(NamedTuple):
 
     def bound(self) -> "Hint":
         """What this type variable stands for."""
-        return dict(self.variables).get(self.kind) or self._replace(kind=self.kind.__bound__ or Any)
+        variable = self.kind
+        if getattr(variable, "has_default", bool)():
+            otherwise = variable.__default__
+        else:
+            otherwise = cast("Any", Union)[variable.__constraints__ or variable.__bound__ or Any]
+        return dict(self.variables).get(self.kind) or self._replace(kind=otherwise)
 
     def field(self, name: str, kind: Any) -> "Hint":
         """The annotation of a field of this class, placed in the base class that declares it."""
