@@ -5,6 +5,7 @@ import enum
 import ipaddress
 import re
 import threading
+import tracemalloc
 import uuid
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
@@ -154,3 +155,17 @@ def test_named_tuple_with_another_attribute():
     point.label = "a"
     with pytest.raises(TypeError, match="'label' must be one of its fields"):
         round_trip(point)
+
+
+@pytest.mark.parametrize("make", [deque, Counter, OrderedDict.fromkeys])
+def test_oversized_attribute_is_not_copied(make):
+    """Copying millions of items would block the event loop before the command is refused (K1)."""
+    codec, job = CommandCodec(Job), Job(is_guarded=False)
+    job.value = make(range(100_000))
+    tracemalloc.start()
+    try:
+        with pytest.raises(Exhausted):
+            codec.encode_within(job, Budget(steps=1000))
+        assert tracemalloc.get_traced_memory()[1] < 100_000
+    finally:
+        tracemalloc.stop()

@@ -67,6 +67,7 @@ def _encoder(find: Find) -> Encode:
         if kind in _SHAPES:
             return [kind.__name__, _SHAPES[kind].encode(value, budget)]
         if kind in _COMPOSED:
+            budget.spend(0, len(value) if issubclass(kind, deque | dict) else 0)  # Taking it apart copies it.
             return [kind.__name__, encode(_COMPOSED[kind][0](value), budget, depth + 1)]
         if kind in _COLLECTIONS.values():
             budget.spend(len(value), 2 * len(value) + 4)
