@@ -259,3 +259,21 @@ async def test_wait_that_has_begun_learns_of_a_refusal(autojump_clock):
         await cluster.start("n2", "n3")
         with pytest.raises(IncarnationRefused):
             await cluster.node("n3").wait_leader()
+
+
+async def test_founder_does_not_dial_itself(autojump_clock, monkeypatch):
+    """Its own address in ``join`` is no rival, however it is spelled (O3)."""
+    dialled = []
+
+    async def look_at(_server, address):
+        dialled.append(address)
+
+    monkeypatch.setattr("trio_raft._server.core.rivals._look_at", look_at)
+    async with running_cluster(1, start=False) as cluster:
+        usual = cluster.config
+        await cluster.start()
+        await cluster.elected()
+        cluster.config = lambda name, members: attrs.evolve(usual(name, members), join=["N1:1", "n2:1"])
+        await cluster.restart("n1")
+        await cluster.until(lambda: dialled)
+        assert set(dialled) == {"n2:1"}

@@ -208,6 +208,8 @@ async def test_ids_and_addresses_that_cannot_work():
                 await leader.add_member(member, address)
             with pytest.raises(trio_raft.MembershipRefused, match=r"^the (id|address) of"):
                 await leader.change_members({"n3": "n3:1", member: address})
+        with pytest.raises(trio_raft.MembershipRefused, match="the same address"):
+            await leader.change_members({"n2": "host:1", "n3": "HOST:1"})
 
 
 async def test_change_members_is_exact_despite_spares():

@@ -12,6 +12,7 @@ A lone founder, which is what a repeated ``init`` makes, needs no leader's word.
 
 import trio
 
+from trio_raft._config import same_address
 from trio_raft._errors import HandshakeRefused, ProtocolError, shown_id
 from trio_raft._messages import CLIENT, Hello, Purpose, ServerId
 from trio_raft._server.core.server import Server
@@ -57,7 +58,7 @@ async def look_for_rival(server: Server) -> None:
     """Give way if a server in ``join`` belongs to another cluster of this name.  Takes up to ``dial_timeout``."""
     async with trio.open_nursery() as nursery:
         for address in server.config.join:
-            if address != server.config.own_address:
+            if not same_address(address, server.config.own_address):
                 nursery.start_soon(_look_at, server, address)
 
 

@@ -19,6 +19,7 @@ from functools import partial
 import attrs
 import trio
 
+from trio_raft._config import canonical_address
 from trio_raft._configuration import Configuration
 from trio_raft._errors import (
     ConfigurationChangeInProgress,
@@ -235,7 +236,7 @@ async def replace_member(
 
 async def change_members(server: Server, voters: Mapping[ServerId, str], *, expected: LogIndex | None) -> None:
     """See ``Node.change_members``."""
-    if len(set(voters.values())) != len(voters):
+    if len({*map(canonical_address, voters.values())}) != len(voters):
         raise MembershipRefused(f"two members have the same address: {', '.join(sorted(voters.values()))}")
     for member in sorted({*voters} - {*server.state.configuration.members}):
         membership.check_newcomer(member, voters[member])  # Before the wait for any of them.
