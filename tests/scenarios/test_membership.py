@@ -100,7 +100,7 @@ async def test_founder_that_joins_only_itself(autojump_clock: object) -> None:
         settings = cluster.config
 
         def only_itself(name: str, members: Iterable[str] | None = None) -> trio_raft.Config:
-            return attrs.evolve(settings(name, members), join=[cluster.address(name)] if name == "n1" else ["n1:1"])
+            return attrs.evolve(settings(name, members), join=["N1:1"] if name == "n1" else ["n1:1"])
 
         await cluster.start("n1", members=["n1"])
         await cluster.elected()

@@ -30,7 +30,7 @@ import trio
 from trio_raft._calls.command_encoder import QUICK_BYTES
 from trio_raft._calls.session_table import Sessions
 from trio_raft._calls.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommand
-from trio_raft._config import Config
+from trio_raft._config import Config, same_address
 from trio_raft._configuration import Configuration, encode_configuration
 from trio_raft._entry import Entry, EntryKind, LogIndex, LogPosition, Term, make_entry, seconds_of
 from trio_raft._environment import Environment
@@ -930,7 +930,7 @@ class Server:
     def _outgrown_by(self, configuration: Configuration) -> tuple[ServerId, ...]:
         named = {self.node_id, *self.config.members}
         others = tuple(member for member in configuration.members if member not in named)
-        can_ask = any(address != self.config.own_address for address in self.config.join)
+        can_ask = any(not same_address(address, self.config.own_address) for address in self.config.join)
         return others if not can_ask and (len(named) == 1 or configuration.is_quorum(others)) else ()
 
     @trio.lowlevel.enable_ki_protection
