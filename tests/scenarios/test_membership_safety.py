@@ -212,6 +212,33 @@ async def test_ids_and_addresses_that_cannot_work():
             await leader.change_members({"n2": "host:1", "n3": "HOST:1"})
 
 
+async def test_own_wildcard_reaches_no_peer():
+    """Founders that name a wildcard as their own address keep the addresses at which the others dial them (M6)."""
+    async with running_cluster(4, start=False) as cluster:
+        usual = cluster.config
+
+        def with_wildcard(name, members):
+            config = usual(name, members)
+            own = {"address": "", "listen": config.address, "members": {**config.members, name: "0.0.0.0:1"}}
+            return config if config.join else attrs.evolve(config, **own)
+
+        cluster.config = with_wildcard
+        leader = await start_three(cluster)
+        await join(cluster, "n4")
+        await leader.add_member("n4", "n4:1")
+        wiped = cluster.others(leader)[0]
+        await cluster.crash(wiped)
+        cluster.servers[wiped].store = MemoryLogStore()
+        await cluster.start(wiped, members=THREE)
+        await wait_until(cluster, lambda: voters(cluster.node(wiped)) == cluster.ids)
+        await cluster.crash("n4")
+        await join(cluster, "n4")
+        await cluster.converged()
+        await leader.transfer_leadership("n4")
+        await cluster.write(await cluster.converged(), b"a")
+        assert [each.address for each in cluster.node("n4").members.values()] == ["n1:1", "n2:1", "n3:1", "n4:1"]
+
+
 async def test_change_members_is_exact_despite_spares():
     """An operator who names all voters gets no more than these (M4)."""
     async with running_cluster(5, start=False) as cluster:

@@ -80,6 +80,12 @@ def split_address(key: str, address: str) -> tuple[str, int]:
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
+def is_wildcard(address: str) -> bool:
+    """Does this ``host:port`` only say where a server listens?  Accepts any text."""
+    host = address.rpartition(":")[0].removeprefix("[").removesuffix("]")
+    return bool(host) and _is_wildcard(host)
+
+
 def same_address(one: str, other: str) -> bool:
     """Are these two spellings of one ``host:port``?"""
     return one == other or canonical_address(one) == canonical_address(other)

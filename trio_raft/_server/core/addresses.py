@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 
 from trio_raft._config import same_address
 from trio_raft._messages import ServerId
+from trio_raft._settings.names import is_wildcard
 
 ADDRESSES_PER_SERVER = 4
 """Addresses of one server that are tried in turn.  If there are more, the least recent is forgotten."""
@@ -34,9 +35,10 @@ class AddressBook:
             self.learn_all(addresses)
 
     def learn_all(self, addresses: Mapping[ServerId, str]) -> None:
-        """These servers may have these addresses."""
+        """These servers may have these addresses.  A founder may name a wildcard as its own, which is none."""
         for server, address in addresses.items():
-            self._learn(server, address)
+            if not is_wildcard(address):
+                self._learn(server, address)
 
     def learn_told(self, addresses: Mapping[ServerId, str]) -> None:
         """A member said where all members are."""
@@ -54,7 +56,7 @@ class AddressBook:
         ``is_member``: it has the data directory of the member with this id.  Otherwise it may be another server that
         was started with this id, so its address proves nothing about the member.
         """
-        if not address or (server not in self._known and len(self._known) >= STRANGERS):
+        if not address or is_wildcard(address) or (server not in self._known and len(self._known) >= STRANGERS):
             return
         self._learn(server, address)
         self._announced[server] = address if is_member else ""

@@ -27,6 +27,7 @@ from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._server.membership.change_guard import append_change, require_members_follow, require_reads_log
+from trio_raft._settings.names import is_wildcard
 from trio_raft._transport.channel import Channel, expect
 from trio_raft._transport.handshake import FEATURES
 
@@ -77,6 +78,7 @@ def admit(
         if configuration.names(peer, incarnation):
             # An address that is missing in the configuration is only known from the settings, which may be old.
             has_moved = not same_address(server.state.configuration.addresses.get(peer, address), address)
+            has_moved = has_moved and not is_wildcard(address)
             changed = membership.move(configuration, peer, address) if has_moved else configuration
         else:
             membership.check_newcomer(peer, address)
@@ -107,8 +109,9 @@ async def _readmit(server: Server, leadership: Leadership, channel: Channel, req
         problem = _why_not_readmitted(server, leadership, peer)
         if problem := problem or _why_later(server, leadership.followers[peer], incarnation, request):
             raise MembershipRefused(problem)
-        configuration = _make_way(server, leadership, configuration, peer, request.address)
-        return membership.readmit(configuration, peer, incarnation, request.address)
+        address = configuration.addresses.get(peer, "") if is_wildcard(request.address) else request.address
+        configuration = _make_way(server, leadership, configuration, peer, address)
+        return membership.readmit(configuration, peer, incarnation, address)
 
     try:
         leadership.step_index = await append_change(server, leadership, plan)

@@ -28,6 +28,7 @@ from trio_raft._server.core.peers import connected
 from trio_raft._server.core.rivals import dial_to_join
 from trio_raft._server.core.server import Server
 from trio_raft._server.membership.admission import admit
+from trio_raft._settings.names import is_wildcard
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft.events import WaitsForAdmission
 
@@ -60,7 +61,7 @@ async def keep_membership(server: Server) -> None:
         if _is_named(server):
             server.bootstrap.admission_problem = ""
             knows_addresses = _knows_addresses(server)
-            if not (knows_addresses or server.is_sticky()):
+            if not (knows_addresses or (server.is_sticky() and _knows_leader(server))):
                 # Without them it could ask nobody for a vote.
                 await _ask_leader(server)
             is_settled = knows_addresses and _reaches_voters(server)
@@ -85,7 +86,8 @@ def _is_named(server: Server) -> bool:
     configuration, own, bootstrap = server.committed_configuration, server.node_id, server.bootstrap
     if bootstrap.witnesses or not configuration.names(own, server.state.incarnation):
         return False
-    return same_address(configuration.addresses.get(own, server.config.own_address), server.config.own_address)
+    address = server.config.own_address
+    return is_wildcard(address) or same_address(configuration.addresses.get(own, address), address)
 
 
 def _reaches_voters(server: Server) -> bool:
@@ -101,6 +103,12 @@ def _knows_addresses(server: Server) -> bool:
     """Does this server know where all members are?  The first configuration does not say, nor does ``join``."""
     members = server.state.configuration.members
     return all(member == server.node_id or server.addresses.of(member) for member in members)
+
+
+def _knows_leader(server: Server) -> bool:
+    """A leader that names a wildcard as its own address cannot tell where it is."""
+    leader = server.state.leader
+    return leader is None or leader == server.node_id or server.addresses.of(leader) is not None
 
 
 async def _ask_whether_removed(server: Server) -> None:
