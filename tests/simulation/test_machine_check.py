@@ -220,3 +220,48 @@ def test_check_that_changes_the_state():
 
     with pytest.raises(MachineCheckFailed, match=r"command 2 of 2, 9: check\(\) changes the state"):
         check_machine(Tidy, [9, 9])
+
+
+DATED_PROGRAM = """
+from __future__ import annotations
+import datetime
+from dataclasses import dataclass
+from datetime import date
+import trio_raft
+from trio_raft.testing import check_machine
+
+@dataclass
+class Book:
+    at: datetime.datetime
+    day: date
+
+@dataclass
+class Booking:
+    at: datetime.datetime
+
+@dataclass
+class Taken(trio_raft.Rejected):
+    since: datetime.datetime
+
+class Diary(trio_raft.StateMachine[Book, Booking]):
+    def __init__(self):
+        self.booked = []
+
+    def apply(self, entry):
+        if entry.command.at in self.booked:
+            raise Taken(entry.command.at)
+        self.booked.append(entry.command.at)
+        return Booking(entry.command.at)
+
+check_machine(Diary, [Book(datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC), date(2030, 1, 1))] * 2)
+"""
+
+
+def test_postponed_annotations_with_dates(tmp_path: Path) -> None:
+    """Annotations that are resolved late mean the real classes, although the check replaces the clocks."""
+    program = tmp_path / "program.py"
+    program.write_text(DATED_PROGRAM)
+    ended = subprocess.run(
+        [sys.executable, program], capture_output=True, text=True, timeout=60, check=True, env={"PYTHONPATH": str(ROOT)}
+    )
+    assert ended.stderr == ""

@@ -393,7 +393,8 @@ class _Check:
 
 def report_commands(make_machine: MakeMachine, encoded: Iterable[bytes]) -> Iterator[Report]:
     """Apply the commands to one machine, and report each result and state.  Called in the other processes."""
-    with replaced_clocks(), closing(Replicas(make_machine)) as replicas:
+    # The codec first: annotations in quotes must find the real classes of ``datetime``.
+    with closing(Replicas(make_machine)) as replicas, replaced_clocks():
         replica = replicas.new()
         with_snapshot = replicas.equality_decides and defines_snapshots(replica.machine)
         for number, data in enumerate(encoded, start=1):
