@@ -164,9 +164,10 @@ class Timeouts:
         ):
             low, high = getattr(self, smaller), getattr(self, larger)
             if low > high:
-                raise ConfigurationError(
-                    f"timeouts.{smaller}", f"must be at most timeouts.{larger}, which is {high} s, not {low} s"
-                )
+                problem = f"must be at most timeouts.{larger}, which is {high} s, not {low} s"
+                mistakes.append(ConfigurationError(f"timeouts.{smaller}", f"{problem}. Raise timeouts.{larger} too"))
+        if mistakes:
+            raise combined(mistakes)
         if 10 * self.leader_lease_timeout < 3 * self.heartbeat_timeout:
             # Heartbeats may be two intervals apart; a leader would keep deposing itself.
             raise ConfigurationError(
@@ -278,19 +279,18 @@ class Limits:
             raise ConfigurationError(
                 "limits.max_batch_entries", f"must be at most {MOST_ENTRIES}, not {self.max_batch_entries}"
             )
-        if self.largest_batch > self.max_frame_body:
-            raise ConfigurationError(
-                "limits.max_frame_body",
-                f"must be at least {self.largest_batch} bytes, the largest batch that limits.max_command_bytes and "
-                f"limits.max_batch_bytes allow, not {self.max_frame_body}",
+        # A larger frame needs a larger segment, so the segment is judged by the frame that is needed.
+        frame = max(self.largest_batch, self.max_frame_body)
+        segment = self.largest_journal_batch - self.max_frame_body + frame + MAX_SEGMENT_HEADER_BYTES
+        if mistakes := [
+            ConfigurationError(f"limits.{name}", f"must be at least {needed} bytes, the largest {why} allow, not {has}")
+            for name, needed, why in (
+                ("max_frame_body", frame, "batch that limits.max_command_bytes and limits.max_batch_bytes"),
+                ("segment_bytes", segment, "write that limits.journal_batch_bytes and limits.max_frame_body"),
             )
-        needed = self.largest_journal_batch + MAX_SEGMENT_HEADER_BYTES
-        if needed > self.segment_bytes:
-            raise ConfigurationError(
-                "limits.segment_bytes",
-                f"must be at least {needed} bytes, the largest write that limits.journal_batch_bytes and "
-                f"limits.max_frame_body allow, not {self.segment_bytes}",
-            )
+            if (has := getattr(self, name)) < needed
+        ]:
+            raise combined(mistakes)
 
     @property
     def largest_batch(self) -> int:

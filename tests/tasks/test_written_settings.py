@@ -1,6 +1,7 @@
 """Settings and certificates as people write, save and paste them."""
 
 import base64
+import re
 from pathlib import Path
 
 import attrs
@@ -153,3 +154,26 @@ async def test_chain_expires(autojump_clock, tmp_path, ending):
         assert f"CA '{ending}' in {tmp_path}" in str(events.receive_nowait())
         with pytest.raises(trio.WouldBlock):
             events.receive_nowait()
+
+
+@pytest.mark.parametrize(
+    ("written", "advice"),
+    [
+        ({"timeouts": {"heartbeat_timeout": "2s"}}, "Raise timeouts.election_timeout too"),
+        ({"heartbeat_timeout": "2s"}, "put it into the table [timeouts]"),
+        ({"max_command_bytes": 1}, "put it into the table [limits]"),
+    ],
+)
+def test_error_names_the_next_step(written, advice):
+    """An error says what to change."""
+    with pytest.raises(ConfigurationError, match=re.escape(advice)):
+        config(**written)
+
+
+def test_one_error_names_every_limit_to_raise():
+    """The values that the error asks for are accepted together."""
+    with pytest.raises(ConfigurationError) as caught:
+        Limits(max_command_bytes="32MiB")
+    asked = re.findall(r"limits\.(\w+): must be at least (\d+)", str(caught.value))
+    assert [name for name, _ in asked] == ["max_frame_body", "segment_bytes"]
+    Limits(max_command_bytes="32MiB", **{name: int(size) for name, size in asked})

@@ -309,7 +309,8 @@ async def _check_applied(
             "data_directory",
             f"the state machine has applied entry {applied}, but the log in {config.data_directory} ends at "
             f"{last}: they belong to different servers, or one of them is an older copy. Use the state "
-            f"and the data directory of the same server and the same time",
+            f"and the data directory of the same server and the same time. Or empty the storage of the state "
+            f"machine, and the node builds the state again from what the cluster has; keep a copy if that may be less",
         )
 
 

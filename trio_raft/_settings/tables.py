@@ -47,7 +47,10 @@ def _settings_in(field: "attrs.Attribute[Any]") -> type | None:
     return next((kind for kind in (field.type, *get_args(field.type)) if kind is not None and attrs.has(kind)), None)
 
 
-def _no_such_key(name: str, known: Mapping[str, object]) -> str:
+def _no_such_key(name: str, known: "Mapping[str, attrs.Attribute[Any]]") -> str:
+    for table, field in known.items():
+        if (inner := _settings_in(field)) is not None and name in attrs.fields_dict(inner):
+            return f"no such key here; put it into the table [{table}]"
     near = difflib.get_close_matches(name, known, n=1)
     return f"no such key; did you mean {near[0]}?" if near else f"no such key; the keys are {', '.join(known)}"
 
