@@ -212,6 +212,18 @@ async def test_ids_and_addresses_that_cannot_work():
             await leader.change_members({"n2": "host:1", "n3": "HOST:1"})
 
 
+async def test_adding_a_member_again_checks_the_address():
+    """An address that cannot work is refused for a member, too; another good one changes nothing (M6)."""
+    async with running_cluster(1) as cluster:
+        leader = await cluster.elected()
+        for address in ("0.0.0.0:1", "a:1,b:1", "n1:0", "n1"):
+            with pytest.raises(trio_raft.MembershipRefused, match=r"^the address of n1"):
+                await leader.add_member("n1", address)
+        before = dict(leader.members)
+        await leader.add_member("n1", "elsewhere:1")
+        assert leader.members == before
+
+
 async def test_own_wildcard_reaches_no_peer():
     """Founders that name a wildcard as their own address keep the addresses at which the others dial them (M6)."""
     async with running_cluster(4, start=False) as cluster:

@@ -188,6 +188,9 @@ async def end_if_removed(server: Server) -> None:
 async def add_member(server: Server, member: ServerId, address: str, *, voter: bool, expected: LogIndex | None) -> None:
     """See ``Node.add_member``."""
     met = await _meet(server, member, address)
+    # Also for a member.  Its recorded address passes, which may be the wildcard of a founder.
+    if address != server.state.configuration.addresses.get(member):
+        membership.check_newcomer(member, address)
 
     def plan(configuration: Configuration) -> Configuration:
         admitted = membership.admit(met.make_way(server, configuration), member, met.incarnation, address, voter=voter)
