@@ -25,7 +25,7 @@ from trio_raft._messages import CLIENT
 from trio_raft._settings.mistakes import is_key, shown
 from trio_raft._settings.names import check_address, check_id
 from trio_raft._tools import commands
-from trio_raft._tools.console import say, say_json
+from trio_raft._tools.console import program, say, say_json
 from trio_raft._tools.directories import absolute
 from trio_raft._tools.plain import error_line
 from trio_raft._tools.rebuild import LOSS
@@ -75,7 +75,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="trio-raft" if Path(sys.argv[0]).stem == "trio-raft" else "python -m trio_raft",
+        prog=program(),
         description="Begin a cluster, inspect a data directory, and recover a cluster that lost its majority.",
         epilog=EXIT_STATUSES,
     )

@@ -282,6 +282,18 @@ def test_recover_writes_when_the_loss_is_accepted(directory: Path, tmp_path: Pat
 # ------------------------------------------------------------------------------------ init
 
 
+@pytest.mark.parametrize(
+    ("script", "command"), [("bin/trio-raft", "trio-raft"), ("__main__.py", "python -m trio_raft")]
+)
+def test_advice_names_the_invoked_command(
+    script: str, command: str, tmp_path: Path, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The next command is spelled as the user spelled this one."""
+    monkeypatch.setattr(sys, "argv", [script])
+    out, _ = run_text(capsys, "init", tmp_path / "n1", "--node-id", "n1", "--cluster-id", "new")
+    assert f"see {command} certificates" in out
+
+
 def test_init_prints_settings_that_never_begin_a_second_cluster(tmp_path: Path, capsys: Captured) -> None:
     """``init`` creates the directory once, and its settings contain ``join`` (O1)."""
     arguments = ("init", tmp_path / "n1", "--node-id", "n1", "--cluster-id", "new")

@@ -6,11 +6,17 @@ House rule: progress is shown only on a terminal, and is erased when the work is
 import json
 import sys
 from collections.abc import Mapping
+from pathlib import Path
 from typing import TextIO
 
 from trio_raft._tools.plain import plain
 
 BAR_WIDTH = 24
+
+
+def program() -> str:
+    """The command with which the user started these tools."""
+    return "trio-raft" if Path(sys.argv[0]).stem == "trio-raft" else "python -m trio_raft"
 
 
 def say(line: str, *, stream: TextIO | None = None) -> None:

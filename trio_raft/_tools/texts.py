@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from trio_raft._entry import Entry
 from trio_raft._messages import CLIENT, Incarnation, ServerId
+from trio_raft._tools.console import program
 from trio_raft._tools.log import LogReport, SegmentReport
 from trio_raft._tools.plain import error_line
 from trio_raft._tools.rebuild import LOSS, NewCluster
@@ -212,7 +213,7 @@ def settings_lines(created: NewCluster) -> Iterator[str]:
     yield f"  address = {_toml_string(address)}"
     yield f"  join = [{_toml_string(address)}]    # add the addresses of the servers that will join"
     yield "If it loses its data after others have joined, start it with an empty directory. Do not repeat this command."
-    yield "If other machines shall reach it, it also needs a certificate: see python -m trio_raft certificates --help"
+    yield f"If other machines shall reach it, it also needs a certificate: see {program()} certificates --help"
 
 
 # ------------------------------------------------------------------------------------ certificates
