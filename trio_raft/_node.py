@@ -13,7 +13,7 @@ Reading order: ``Node`` (state, writes, reads, leadership, snapshots, waits), ``
 """
 
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar, cast, overload
@@ -59,7 +59,6 @@ from trio_raft._server.machine.lifetime import (
     release_machine,
     tell_closed,
 )
-from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.membership.reconfiguration import Member, members_of
 from trio_raft._server.reads.lease import is_current, may_read
 from trio_raft._server.requests.client_service import ClientService
@@ -71,7 +70,7 @@ from trio_raft._server.requests.forwarding import (
     verify_leader,
     wait_until_current,
 )
-from trio_raft._server.services import Services
+from trio_raft._server.services import ExtraTask, Services
 from trio_raft._server.snapshots.taking import SnapshotTaker
 from trio_raft._server.startup import Stores, recover, recover_notes
 from trio_raft._storage.files import start_errors, storage_errors
@@ -79,6 +78,7 @@ from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemorySnapshotStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft._threads import WorkerThreads, end_thread_of, real_environment
+from trio_raft._transport.channel import Channel
 from trio_raft._transport.default import own_transport
 from trio_raft._transport.tls import TLSTransport
 from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
@@ -708,7 +708,16 @@ async def open_node(
         # Others cannot reach a loopback address, so a cluster there cannot have grown.
         may_begin_alone = transport is not None or is_loopback(config.own_address)
         transport = transport or await own_transport(config, environment)
-        server = await recover(config, stores, machine_info, transport, environment, may_begin_alone=may_begin_alone)
+        server = await recover(
+            config,
+            stores,
+            machine_info,
+            transport,
+            environment,
+            may_begin_alone=may_begin_alone,
+            command_check=CommandCheck(machine, codec.decode) if checks else None,
+            machine_thread=MachineThread(environment.run_blocking) if machine.runs_in_thread else None,
+        )
         history, notes = await recover_notes(server, stores, machine_info, has_expiry=has_expiry)
         if workers is not None:
             server.events.publish_finding(LogWayChosen("thread"))
@@ -724,11 +733,23 @@ async def open_node(
             _close(workers)
         raise
     server.features.use(codec)
-    if checks:
-        server.command_check = CommandCheck(machine, codec.decode)
-    node, services = _assemble(server, stores, listeners, machine, codec, history=history, notes=notes)
-    if codecs is not None:
-        services.serve_client = ClientService(server, codecs, node.read).serve
+    snapshot_taker = SnapshotTaker(server, machine, history=history, is_stored=notes is not None)
+    extra_tasks: list[ExtraTask] = []
+    if isinstance(transport, TLSTransport):
+        extra_tasks.append(("certificates", partial(transport.credentials.keep_current, environment, server.events)))
+    services = Services(
+        server,
+        stores,
+        listeners,
+        apply=Applier(server, machine, codec, history=history, notes=notes).run,
+        take_snapshots=snapshot_taker.run,
+        # A service that needs the node is looked up late: no task runs before both exist.
+        serve_client=lambda channel: serve_client(channel),  # noqa: PLW0108
+        machine_writes_notes=machine.runs_in_thread and notes is not None,
+        extra_tasks=extra_tasks,
+    )
+    node = Node(server, services, machine, codec, snapshot_taker, history=history)
+    serve_client = Channel.drop if codecs is None else ClientService(server, codecs, node.read).serve
     body_error: BaseException | None = None
     async with trio.open_nursery() as nursery:
         body_scope = trio.CancelScope()
@@ -757,28 +778,6 @@ def _check_arguments(config: Config, transport: Transport | None) -> None:
         raise ConfigurationError("", f"the first argument must be a trio_raft.Config, not {type(config).__name__}")
     if transport is not None and config.tls is not None:
         raise ConfigurationError("tls", "belongs to the built-in transport; a transport of your own has its own TLS")
-
-
-def _assemble(
-    server: Server,
-    stores: Stores,
-    listeners: Sequence[trio.abc.Listener[trio.abc.Stream]],
-    machine: MachineT,
-    codec: CommandCodec[Any],
-    *,
-    history: History,
-    notes: MachineNotes | None,
-) -> tuple[Node[MachineT], Services]:
-    """The node and its tasks, which do not run yet."""
-    snapshot_taker = SnapshotTaker(server, machine, history=history, is_stored=notes is not None)
-    if machine.runs_in_thread:
-        server.machine_thread = MachineThread(server.environment.run_blocking)
-    applier = Applier(server, machine, codec, history=history, notes=notes)
-    services = Services(server, stores, listeners, apply=applier.run, take_snapshots=snapshot_taker.run)
-    services.machine_writes_notes = machine.runs_in_thread and notes is not None
-    if isinstance(server.transport, TLSTransport):
-        services.keep_certificates = server.transport.credentials.keep_current
-    return Node(server, services, machine, codec, snapshot_taker, history=history), services
 
 
 def _worker_threads(config: Config, machine: StateMachine[Any, Any]) -> WorkerThreads:

@@ -19,12 +19,11 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
-from trio_raft._environment import Environment, Worker
+from trio_raft._environment import Worker
 from trio_raft._errors import (
     RaftError,
     combined_error,
 )
-from trio_raft._event_hub import EventHub
 from trio_raft._rules.state import Role
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.quarantine import save_quarantine
@@ -49,6 +48,9 @@ CLEAN_UP_TIMEOUT = 0.5
 
 _ROLES = {Role.FOLLOWER: follow, Role.CANDIDATE: campaign, Role.LEADER: lead}
 
+ExtraTask = tuple[str, Callable[[], Awaitable[None]]]
+"""The name and the function of a task that only some nodes have."""
+
 
 class Services:
     """The tasks of one node."""
@@ -61,17 +63,20 @@ class Services:
         *,
         apply: Callable[[], Awaitable[None]],
         take_snapshots: Callable[[], Awaitable[None]],
+        serve_client: Callable[[Channel], Awaitable[None]] = Channel.drop,
+        machine_writes_notes: bool = False,
+        extra_tasks: Sequence[ExtraTask] = (),
     ) -> None:
         self._server = server
         self._stores = stores
         self._listeners = list(listeners)
         self._apply = apply
         self._take_snapshots = take_snapshots
-        self.keep_certificates: Callable[[Environment, EventHub], Awaitable[None]] | None = None
-        """Loads renewed certificates, if the node has any."""
-        self.serve_client: Callable[[Channel], Awaitable[None]] = Channel.drop
+        self._extra_tasks = extra_tasks
+        """Part of the work.  They start last, in this order."""
+        self._serve_client = serve_client
         """Serves a program outside the cluster."""
-        self.machine_writes_notes = False
+        self._machine_writes_notes = machine_writes_notes
         """Does the machine's thread use the log store?  Then even a forced end gives it a moment to note a result."""
         self._scope = trio.CancelScope(shield=True)
         self._work_scope = trio.CancelScope()
@@ -152,7 +157,7 @@ class Services:
             with self._server.environment.clock.move_on_after(timeout) as scope:
                 scope.shield = True
                 await self._server.snapshots.io.remove_abandoned()
-                if self.machine_writes_notes and self._scope.cancel_called:
+                if self._machine_writes_notes and self._scope.cancel_called:
                     await self._server.environment.run_blocking(Worker.MACHINE, _nothing)
 
     def _close_stores(self, failures: list[BaseException]) -> None:
@@ -166,7 +171,7 @@ class Services:
         """Run all tasks except the journal.  Failures go into the list, so that the journal can still end normally."""
         server = self._server
         snapshot_installer = SnapshotInstaller(server)
-        service = PeerService(server, snapshot_installer, self.serve_client)
+        service = PeerService(server, snapshot_installer, self._serve_client)
         try:
             with self._work_scope:
                 async with trio.open_nursery() as nursery:
@@ -192,10 +197,8 @@ class Services:
                     limits = Notes(self._stores.log, "limits", server.state.incarnation)
                     pause = server.config.timeouts.heartbeat_timeout
                     nursery.start_soon(server.member_limits.keep, limits, server.environment, pause, name="limits")
-                    if self.keep_certificates is not None:
-                        nursery.start_soon(
-                            self.keep_certificates, server.environment, server.events, name="certificates"
-                        )
+                    for name, task in self._extra_tasks:
+                        nursery.start_soon(task, name=name)
                     await self._run_roles()
         except* trio.Cancelled:
             raise

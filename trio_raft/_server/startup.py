@@ -28,7 +28,9 @@ from trio_raft._messages import Incarnation, ServerId
 from trio_raft._rules.bootstrap import Bootstrap, incarnation_in
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import State
+from trio_raft._server.core.command_check import CommandCheck
 from trio_raft._server.core.journal import Journal
+from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.quarantine import load_quarantine
 from trio_raft._server.core.server import Server
@@ -81,6 +83,8 @@ async def recover(
     environment: Environment,
     *,
     may_begin_alone: bool = True,
+    command_check: CommandCheck | None = None,
+    machine_thread: MachineThread | None = None,
 ) -> Server:
     """Open the stores and create the server from their contents.
 
@@ -155,6 +159,8 @@ async def recover(
             events=events,
         ),
         directory=_describe_directory(stores, is_new=recovered.incarnation == identity.new_incarnation),
+        command_check=command_check,
+        machine_thread=machine_thread,
     )
     server.log_clock.note_entry(newest_time)
     _recover_upgrade(server, recovered, found.newest)

@@ -105,11 +105,6 @@ NO_PROCESS = (ServerId(""), "")
 class Server:
     """State, journal and wake-ups of one server."""
 
-    command_check: CommandCheck | None = None
-    """Present if the state machine defines ``check``."""
-    machine_thread: MachineThread | None = None
-    """Present if the state machine is too slow for the event loop."""
-
     _rests_until = -math.inf
     """A heartbeat interval after the last slow call."""
     _check_was_slow = False
@@ -138,6 +133,8 @@ class Server:
         events: EventHub,
         snapshots: ServerSnapshots,
         directory: str = "the data directory",
+        command_check: CommandCheck | None = None,
+        machine_thread: MachineThread | None = None,
     ) -> None:
         self.config = config
         self.node_id: ServerId = config.node_id
@@ -148,6 +145,10 @@ class Server:
         self.handshake = self._completed(handshake)
         self.events = events
         self.snapshots = snapshots
+        self.command_check = command_check
+        """Present if the state machine defines ``check``."""
+        self.machine_thread = machine_thread
+        """Present if the state machine is too slow for the event loop."""
         self.directory = directory
         """The data directory, for error messages."""
         snapshots.log_readers = self._followers_read_after
