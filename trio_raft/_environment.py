@@ -223,6 +223,18 @@ def draw_below(environment: Environment, longest: float) -> float:
     return longest * environment.random.random()
 
 
+def woke_late(clock: Clock, due: float, *, interval: float) -> bool:
+    """Is it more than half an ``interval`` after ``due``?  Then the process was paused, or its loop blocked (K2)."""
+    return clock.now() - due > interval / 2
+
+
+async def sleep_past_pause(clock: Clock, due: float, *, interval: float) -> None:
+    """Sleep until ``due``.  After a pause of the process sleep one more ``interval``, in which sockets are read."""
+    await clock.sleep_until(due)
+    if woke_late(clock, due, interval=interval):
+        await clock.sleep(interval)
+
+
 async def sleep_until_due(clock: Clock, deadline: Callable[[], float], *, interval: float) -> None:
     """Sleep until a deadline has passed that received messages keep moving, even across a pause of the process.
 
@@ -237,7 +249,7 @@ async def sleep_until_due(clock: Clock, deadline: Callable[[], float], *, interv
         if clock.now() < due:
             looked_again = False
             await clock.sleep_until(due)
-        elif looked_again or clock.now() - due <= interval / 2:
+        elif looked_again or not woke_late(clock, due, interval=interval):
             return
         else:
             looked_again = True

@@ -14,6 +14,7 @@ import math
 
 import trio
 
+from trio_raft._environment import sleep_past_pause, woke_late
 from trio_raft._messages import ServerId
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
@@ -63,7 +64,7 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
             tolerated_skew = 2 * abs(skew)
         alarm = min(due, now + interval)
         await clock.sleep_until(alarm)
-        if clock.now() - alarm > interval / 2 and contact > excused:
+        if woke_late(clock, alarm, interval=interval) and contact > excused:
             second_look, excused = clock.now() + interval, contact
 
 
@@ -88,11 +89,7 @@ async def _watch_log(server: Server, leadership: Leadership) -> None:
     uncommitted_since = unapplied_since = math.inf
     applied_before = state.last_applied
     while server.leadership is leadership:
-        due = clock.now() + timeout / 10
-        await clock.sleep_until(due)
-        if clock.now() - due > interval / 2:
-            # This process was paused.  Acknowledgements have arrived meanwhile: let them be read first.
-            await clock.sleep(interval)
+        await sleep_past_pause(clock, clock.now() + timeout / 10, interval=interval)
         now = clock.now()
         if server.leadership is not leadership:
             return

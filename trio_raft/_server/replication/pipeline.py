@@ -7,7 +7,7 @@ connection) it ends.  The connection is dropped, and the probe continues from ``
 import trio
 
 from trio_raft._entry import LogIndex
-from trio_raft._environment import draw_interval
+from trio_raft._environment import draw_interval, sleep_past_pause
 from trio_raft._messages import AppendEntries, AppendEntriesReply
 from trio_raft._rules.append_entries import Outcome, ReadFromStore
 from trio_raft._rules.progress import InFlight, Mode
@@ -239,10 +239,7 @@ class Pipeline:
             # A large entry may take longer than a leader may stay without acknowledgements (R14).
             self._progress.last_append_contact = max(self._progress.last_append_contact, self._channel.send_moved_at)
             wake_at = min(due(), now + timeouts.heartbeat_timeout)
-            await clock.sleep_until(wake_at)
-            if clock.now() - wake_at > timeouts.heartbeat_interval / 2:
-                # This process was paused.  Replies have arrived meanwhile: let them be read first.
-                await clock.sleep(timeouts.heartbeat_interval)
+            await sleep_past_pause(clock, wake_at, interval=timeouts.heartbeat_interval)
         silence = clock.now() - max(in_flight[0].sent_at, self._exchange.answered_at)
         if in_flight[-1].last_index > in_flight[0].prev_log_index:
             window.wait_longer()
