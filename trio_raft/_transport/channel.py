@@ -483,21 +483,55 @@ async def dial(
     HandshakeRefused and ProtocolError.  Cancelled, and after every error: the connection is closed.
     """
     deadline = environment.clock.now() + timeouts.dial_timeout
+    peer = f"{receiver or 'a member'} at {address}"
+
+    async def dial_over(way: Transport) -> Channel:
+        doing = "connecting"
+        with environment.clock.move_on_at(deadline):
+            try:
+                stream = await way.dial(address)
+            except (*_CONNECTION_ERRORS, ConfigurationError) as error:
+                # A ConfigurationError: other servers told this address, and it is none.
+                kind = ConnectionRefused if _is_refusal(error) else ChannelBroken
+                raise kind(peer, f"connecting to {address} failed: {_describe(error)}") from error
+            doing = "the handshake"
+            channel = Channel(stream, peer=peer, environment=environment, timeouts=timeouts)
+            try:
+                names = way.proven_names(stream)
+                given = address if is_given else ""
+                if receiver:
+                    _check_certificate(handshake, receiver, names, given)
+                hello = handshake.hello(receiver=receiver, purpose=purpose)
+                reply = await _greet(channel, hello, uses_tls=names is not None)
+                if not receiver and (reply.accepted or reply.sender):
+                    if handshake.is_place_known(reply.sender):
+                        # The user said that a member is at this address, but not which one.
+                        given = ""
+                    _check_certificate(handshake, reply.sender, names, given)
+                handshake.check_reply(reply, receiver=receiver)
+            except BaseException:
+                await channel.drop()
+                raise
+            channel.complete_handshake(
+                peer=reply.sender,
+                incarnation=reply.incarnation,
+                boot_id=reply.boot_id,
+                features=reply.features,
+                purpose=purpose,
+                peer_max_body=reply.max_frame_body,
+                # A client has no limits of its own: those of the member count for both directions.
+                own_max_body=reply.max_frame_body if purpose is Purpose.CLIENT else 0,
+            )
+            channel.certificate_problem = handshake.certificate_problem(reply.sender, names, address=given)
+            channel.peer_role, channel.peer_origin = reply.role, reply.origin
+            return channel
+        raise ChannelBroken(peer, f"{doing} took longer than {timeouts.dial_timeout} s")
+
     broken: ChannelBroken | None = None
     for way in (transport, transport.fallback):
         if way is not None:
             try:
-                channel = await _dial_over(
-                    way,
-                    address,
-                    handshake,
-                    receiver=receiver,
-                    purpose=purpose,
-                    environment=environment,
-                    timeouts=timeouts,
-                    is_given=is_given,
-                    deadline=deadline,
-                )
+                channel = await dial_over(way)
             except ConnectionRefused:
                 raise
             except ChannelBroken as error:
@@ -507,62 +541,6 @@ async def dial(
                     channel.certificate_problem = broken.reason
                 return channel
     raise cast("ChannelBroken", broken)
-
-
-async def _dial_over(
-    transport: Transport,
-    address: str,
-    handshake: Handshake,
-    *,
-    receiver: ServerId,
-    purpose: Purpose,
-    environment: Environment,
-    timeouts: Timeouts,
-    is_given: bool,
-    deadline: float,
-) -> Channel:
-    """``dial`` without the fallback."""
-    peer = f"{receiver or 'a member'} at {address}"
-    doing = "connecting"
-    with environment.clock.move_on_at(deadline):
-        try:
-            stream = await transport.dial(address)
-        except (*_CONNECTION_ERRORS, ConfigurationError) as error:
-            # A ConfigurationError: other servers told this address, and it is none.
-            kind = ConnectionRefused if _is_refusal(error) else ChannelBroken
-            raise kind(peer, f"connecting to {address} failed: {_describe(error)}") from error
-        doing = "the handshake"
-        channel = Channel(stream, peer=peer, environment=environment, timeouts=timeouts)
-        try:
-            names = transport.proven_names(stream)
-            given = address if is_given else ""
-            if receiver:
-                _check_certificate(handshake, receiver, names, given)
-            hello = handshake.hello(receiver=receiver, purpose=purpose)
-            reply = await _greet(channel, hello, uses_tls=names is not None)
-            if not receiver and (reply.accepted or reply.sender):
-                if handshake.is_place_known(reply.sender):
-                    # The user said that a member is at this address, but not which one.
-                    given = ""
-                _check_certificate(handshake, reply.sender, names, given)
-            handshake.check_reply(reply, receiver=receiver)
-        except BaseException:
-            await channel.drop()
-            raise
-        channel.complete_handshake(
-            peer=reply.sender,
-            incarnation=reply.incarnation,
-            boot_id=reply.boot_id,
-            features=reply.features,
-            purpose=purpose,
-            peer_max_body=reply.max_frame_body,
-            # A client has no limits of its own: those of the member count for both directions.
-            own_max_body=reply.max_frame_body if purpose is Purpose.CLIENT else 0,
-        )
-        channel.certificate_problem = handshake.certificate_problem(reply.sender, names, address=given)
-        channel.peer_role, channel.peer_origin = reply.role, reply.origin
-        return channel
-    raise ChannelBroken(peer, f"{doing} took longer than {timeouts.dial_timeout} s")
 
 
 async def _greet(channel: Channel, hello: Hello, *, uses_tls: bool) -> HelloReply:

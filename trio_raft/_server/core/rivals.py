@@ -84,15 +84,20 @@ def give_way(server: Server, evidence: str) -> None:
     server.quarantine(f"{SECOND_CLUSTER} named {server.config.cluster_id!r}: {evidence}")
 
 
-async def dial_to_join(server: Server, address: str) -> Channel:
-    """Connect to whichever server is at this address.  Raises what ``dial`` raises."""
+async def dial_given(server: Server, address: str, receiver: ServerId, purpose: Purpose) -> Channel:
+    """Connect to an address that the user gave.  Raises what ``dial`` raises."""
     return await dial(
         server.transport,
         address,
         server.handshake,
-        receiver=ServerId(""),
-        purpose=Purpose.JOIN,
+        receiver=receiver,
+        purpose=purpose,
         environment=server.environment,
         timeouts=server.config.timeouts,
         is_given=True,
     )
+
+
+async def dial_to_join(server: Server, address: str) -> Channel:
+    """Connect to whichever server is at this address.  Raises what ``dial`` raises."""
+    return await dial_given(server, address, ServerId(""), Purpose.JOIN)

@@ -34,11 +34,12 @@ from trio_raft._errors import (
 from trio_raft._messages import Incarnation, LogIndex, Purpose, ServerId
 from trio_raft._rules import membership
 from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.rivals import dial_given
 from trio_raft._server.core.server import Server
 from trio_raft._server.membership.change_guard import Plan, append_change, require_reads_log
 from trio_raft._server.replication.sending import replicate_to, start_followers
 from trio_raft._transport.backoff import Backoff
-from trio_raft._transport.channel import ChannelBroken, dial
+from trio_raft._transport.channel import ChannelBroken
 from trio_raft._transport.handshake import FEATURES
 from trio_raft.events import CatchingUp, MemberAwaited
 
@@ -295,16 +296,7 @@ async def _meet(server: Server, member: ServerId, address: str) -> _Met:
             return _Met(member, address, configuration.incarnations[member], FEATURES)
         membership.check_newcomer(member, address)
         try:
-            channel = await dial(
-                server.transport,
-                address,
-                server.handshake,
-                receiver=member,
-                purpose=Purpose.CONTROL,
-                environment=server.environment,
-                timeouts=timeouts,
-                is_given=True,
-            )
+            channel = await dial_given(server, address, member, Purpose.CONTROL)
         except ProtocolError as error:
             # A server that has just started asks the addresses in ``join``.  Until then it may not know this one.
             may_learn = isinstance(error, HandshakeRefused) and error.code == "certificate"
