@@ -66,15 +66,13 @@ async def _listen_for_cluster(server: Server) -> None:
 @trio.lowlevel.enable_ki_protection
 def answer_statement(server: Server, channel: Channel, statement: BootstrapStatement) -> tuple[BootstrapReply, int]:
     """Learn from a peer's statement.  Returns this server's, and the journal position that it must wait for."""
-    learn(
-        server,
-        channel.peer,
-        channel.peer_incarnation,
-        channel.peer_boot_id,
-        stated=statement.incarnations,
-        stated_done=statement.done,
-    )
+    _learn_from(server, channel, statement)
     return BootstrapReply(server.bootstrap.statement, server.bootstrap.done), server.bootstrap_position
+
+
+def _learn_from(server: Server, channel: Channel, message: BootstrapStatement | BootstrapReply) -> None:
+    peer, incarnation, boot_id = channel.peer, channel.peer_incarnation, channel.peer_boot_id
+    learn(server, peer, incarnation, boot_id, stated=message.incarnations, stated_done=message.done)
 
 
 @trio.lowlevel.enable_ki_protection
@@ -154,14 +152,7 @@ async def _exchange_on(server: Server, channel: Channel) -> None:
             # This connection's process is no longer the member's newest, so what it says does not count.
             raise ChannelBroken(channel.peer, "another process of this member has connected since")
         bootstrap.problems.pop(channel.peer, None)
-        learn(
-            server,
-            channel.peer,
-            channel.peer_incarnation,
-            channel.peer_boot_id,
-            stated=reply.incarnations,
-            stated_done=reply.done,
-        )
+        _learn_from(server, channel, reply)
         with clock.move_on_after(draw_interval(server.environment, server.config.timeouts.heartbeat_interval)):
             await server.bootstrap_lot.park()
 
