@@ -10,23 +10,17 @@ from trio_raft.abc import Committed
 from trio_raft.testing._checks.ground_truth import ROOT, Identity, Slot
 from trio_raft.testing._checks.history import shortened
 from trio_raft.testing._checks.majorities import is_majority
-from trio_raft.testing._checks.observed_server import ObservedLife
+from trio_raft.testing._checks.observed_server import LifeChecks, ObservedLife
 from trio_raft.testing._checks.session_checks import SessionChecks
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts
 from trio_raft.testing._checks.violations import TEST_ALONE
 
 
-class CommitChecks:
+class CommitChecks(LifeChecks):
     """An entry is committed after it is durable on a majority, and applied after it is committed."""
 
     def __init__(self, life: ObservedLife) -> None:
-        self._life = life
-        self._server = life.server
-        self._state = life.server.state
-        self._truth = life.truth
-        self._id = life.id
-        self._fail = life.fail
-        self._note = life.note
+        super().__init__(life)
         self._servers = life.servers
         self.sessions = SessionChecks(life)
         self._matches: dict[Identity, int] = {}

@@ -12,20 +12,14 @@ from trio_raft._server.elections.election import PATIENCE
 from trio_raft._server.reads import lease
 from trio_raft.testing._checks.ground_truth import Identity, Leadership
 from trio_raft.testing._checks.majorities import is_majority
-from trio_raft.testing._checks.observed_server import ObservedLife
+from trio_raft.testing._checks.observed_server import LifeChecks, ObservedLife
 
 
-class ElectionChecks:
+class ElectionChecks(LifeChecks):
     """Terms never decrease; each has one leader with a majority of votes; each server votes once per term."""
 
     def __init__(self, life: ObservedLife) -> None:
-        self._life = life
-        self._server = life.server
-        self._state = life.server.state
-        self._truth = life.truth
-        self._id = life.id
-        self._fail = life.fail
-        self._note = life.note
+        super().__init__(life)
         began, timeout = life.server.environment.clock.now(), life.server.config.timeouts.heartbeat_timeout
         self._began = began
         self._silent_until = began + timeout if life.number > 1 and life.server.bootstrap.done else began

@@ -9,23 +9,14 @@ from trio_raft._entry import Entry, EntryKind
 from trio_raft._messages import AppendEntries, AppendEntriesReply
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import Role
-from trio_raft.testing._checks.observed_server import ObservedLife
+from trio_raft.testing._checks.observed_server import LifeChecks
 
 ACKNOWLEDGEMENTS_KEPT = 4096
 """Acknowledgements to remember until they are sent: more than a server can have waiting for its disk."""
 
 
-class LogChecks:
+class LogChecks(LifeChecks):
     """Leaders append, followers copy, and committed entries are never removed."""
-
-    def __init__(self, life: ObservedLife) -> None:
-        self._life = life
-        self._server = life.server
-        self._state = life.server.state
-        self._truth = life.truth
-        self._id = life.id
-        self._fail = life.fail
-        self._note = life.note
 
     def after_append(self, _: None, entry: Entry) -> None:
         state, last, won = self._state, self._life.slots[-1], self._truth.leaders.get(entry.term)

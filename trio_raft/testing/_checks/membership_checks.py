@@ -13,15 +13,12 @@ from trio_raft._rules.reads import ReadRounds
 from trio_raft._server.core.leadership import Leadership
 from trio_raft.testing._checks.ground_truth import Slot
 from trio_raft.testing._checks.majorities import is_majority
-from trio_raft.testing._checks.observed_server import ObservedLife
+from trio_raft.testing._checks.observed_server import LifeChecks, ObservedLife
 from trio_raft.testing._world.environment import SimulatedClock
 
 
-class MembershipChecks:
+class MembershipChecks(LifeChecks):
     """A leader changes the configuration in steps that are safe."""
-
-    def __init__(self, life: ObservedLife) -> None:
-        self._life = life
 
     def around_append_configuration(
         self, original: Callable[[Leadership, Configuration], int]

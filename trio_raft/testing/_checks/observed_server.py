@@ -382,3 +382,16 @@ class ObservedLife:
         """Check one size against its bound."""
         if size > bound:
             self.fail("Queues and tasks are bounded", expected=f"{what}: at most {bound}", seen=f"{size}")
+
+
+class LifeChecks:
+    """Base of the checks that watch one life of a server."""
+
+    def __init__(self, life: ObservedLife) -> None:
+        self._life = life
+        self._server = life.server
+        self._state = life.server.state
+        self._truth = life.truth
+        self._id = life.id
+        self._fail = life.fail
+        self._note = life.note

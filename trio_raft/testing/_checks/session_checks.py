@@ -9,19 +9,15 @@ from trio_raft._configuration import Configuration
 from trio_raft._entry import Entry, is_in_session, log_time, seconds_of, session_command_in, time_in
 from trio_raft.testing._checks.ground_truth import Slot
 from trio_raft.testing._checks.majorities import majority_value
-from trio_raft.testing._checks.observed_server import ObservedLife
+from trio_raft.testing._checks.observed_server import LifeChecks
 from trio_raft.testing._world.environment import EPOCH, SimulatedClock
 
 TOLERANCE = 10.0
 """Seconds.  The leader's timer may jump, and is trusted for up to a second at a time."""
 
 
-class SessionChecks:
+class SessionChecks(LifeChecks):
     """The time in the log is right and never goes back; each command of a session is applied once, by every member."""
-
-    def __init__(self, life: ObservedLife) -> None:
-        self._life = life
-        self._truth = life.truth
 
     def after_append(self, _: None, entry: Entry) -> None:
         """The leader has appended an entry with a log time."""

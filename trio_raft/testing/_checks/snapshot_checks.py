@@ -17,7 +17,7 @@ import attrs
 from trio_raft.abc import LogPosition, SavedState, StateMachine, StoredSnapshot
 from trio_raft.events import SnapshotIgnored
 from trio_raft.testing._checks.ground_truth import CapturedState, Slot
-from trio_raft.testing._checks.observed_server import ObservedLife
+from trio_raft.testing._checks.observed_server import LifeChecks, ObservedLife
 from trio_raft.testing._checks.violations import TEST_ALONE
 
 INSTALLS_IN_A_ROW = 4
@@ -25,16 +25,11 @@ INSTALLS_IN_A_ROW = 4
 log before the follower can continue from it (N7)."""
 
 
-class SnapshotChecks:
+class SnapshotChecks(LifeChecks):
     """A snapshot is durable before the log is compacted, and contains a state that a state machine really had."""
 
     def __init__(self, life: ObservedLife) -> None:
-        self._life = life
-        self._server = life.server
-        self._state = life.server.state
-        self._truth = life.truth
-        self._fail = life.fail
-        self._note = life.note
+        super().__init__(life)
         self._installs = (0, 0)
         """(term, number of installs without an appended entry in between)."""
 
