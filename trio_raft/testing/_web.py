@@ -37,24 +37,16 @@ class _Server:
     requests: trio.Nursery
 
 
+@attrs.define(eq=False, repr=False)
 class WebServers(Generic[MachineT]):
     """Made by ``Cluster.serve_web``."""
 
-    def __init__(
-        self,
-        make_application: Callable[[Node[MachineT]], Application],
-        members: Mapping[str, Member[MachineT]],
-        *,
-        clock: Clock,
-        random: Random,
-        latency: Latency,
-    ) -> None:
-        self._make_application = make_application
-        self._members = members
-        self._clock = clock
-        self._random = random
-        self._latency = latency
-        self._servers: dict[Node[MachineT], _Server] = {}
+    _make_application: Callable[[Node[MachineT]], Application]
+    _members: Mapping[str, Member[MachineT]]
+    _clock: Clock
+    _random: Random
+    _latency: Latency
+    _servers: dict[Node[MachineT], _Server] = attrs.field(init=False, factory=dict)
 
     async def run(self, node: Node[MachineT]) -> None:
         """Run the application beside a node, from its lifespan's startup until the process ends."""

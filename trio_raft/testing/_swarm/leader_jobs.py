@@ -39,17 +39,15 @@ class JobLog:
     """The members whose jobs have not ended → one step of the job."""
 
 
+@attrs.define(eq=False, repr=False)
 class JobRunner:
     """The program beside one member.  It wants to run a job whenever its member leads."""
 
-    def __init__(
-        self, home: Member[Any], log: JobLog, *, clock: Clock, random: Random, count: Callable[[str], None]
-    ) -> None:
-        self._home = home
-        self._log = log
-        self._clock = clock
-        self._random = random
-        self._count = count
+    _home: Member[Any]
+    _log: JobLog
+    _clock: Clock
+    _random: Random
+    _count: Callable[[str], None]
 
     async def run(self) -> None:
         """Run jobs until cancelled."""

@@ -180,30 +180,20 @@ class Workload:
         return AppendList() if self.shape == "lists" else KeyValue()
 
 
+@attrs.define(eq=False, repr=False)
 class WorkloadClient:
     """A client that reads and writes until it is cancelled."""
 
-    def __init__(
-        self,
-        client: Client[Any],
-        workload: Workload,
-        *,
-        clock: Clock,
-        random: Random,
-        numbers: "itertools.count[int]",
-        write_now: trio.lowlevel.ParkingLot,
-        count: Callable[[str], None],
-    ) -> None:
-        """``write_now``: clients that are unparked there write at once."""
-        self._client = client
-        self._workload = workload
-        self._clock = clock
-        self._random = random
-        self._numbers = numbers
-        self._write_now = write_now
-        self._count = count
-        self._last: dict[str, int] = {}
-        """The last known value of each key, for swaps."""
+    _client: Client[Any]
+    _workload: Workload
+    _clock: Clock
+    _random: Random
+    _numbers: "itertools.count[int]"
+    _write_now: trio.lowlevel.ParkingLot
+    """Clients that are unparked there write at once."""
+    _count: Callable[[str], None]
+    _last: dict[str, int] = attrs.field(init=False, factory=dict)
+    """The last known value of each key, for swaps."""
 
     async def run(self) -> None:
         """Read and write until cancelled."""
@@ -272,30 +262,20 @@ class WorkloadClient:
         return Set(key, value, padding), Put(value)
 
 
+@attrs.define(eq=False, repr=False)
 class LocalReader:
     """A program that reads only from one member, whoever leads.
 
     So it also asks a leader that was deposed and does not know it yet.  A ``Client`` would ask another member.
     """
 
-    def __init__(
-        self,
-        home: Member[Any],
-        workload: Workload,
-        *,
-        clock: Clock,
-        random: Random,
-        history: History,
-        count: Callable[[str], None],
-        leases: bool,
-    ) -> None:
-        self._leases = leases
-        self._home = home
-        self._workload = workload
-        self._clock = clock
-        self._random = random
-        self._history = history
-        self._count = count
+    _home: Member[Any]
+    _workload: Workload
+    _clock: Clock
+    _random: Random
+    _history: History
+    _count: Callable[[str], None]
+    _leases: bool
 
     async def run(self) -> None:
         """Read until cancelled."""
