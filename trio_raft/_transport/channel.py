@@ -328,31 +328,27 @@ class Channel:
 
     def complete_handshake(
         self,
+        greeting: Hello | HelloReply,
         *,
-        peer: ServerId,
-        incarnation: Incarnation,
-        boot_id: str,
-        features: int,
         purpose: Purpose,
-        peer_max_body: int,
         own_max_body: int = 0,
         arriving: Arriving | None = None,
         answers_unknown: bool = False,
     ) -> None:
-        """Note what the handshake found, and accept other messages from now on.
+        """Note what the peer's ``greeting`` says, and accept other messages from now on.
 
         Only ``dial`` and ``accept`` call this.  The listening side receives requests: it passes ``own_max_body`` and
         ``arriving``, and answers requests of an unknown type.  The dialling side receives only replies: an unknown type
         is an error, and only those to clients have a body.
         """
-        self.peer = peer
-        self.peer_incarnation = incarnation
-        self.peer_boot_id = boot_id
-        self.peer_features = features
-        self.peer_reads_compact = bool(features & Feature.COMPACT_HEADERS.value)
+        self.peer = greeting.sender
+        self.peer_incarnation = greeting.incarnation
+        self.peer_boot_id = greeting.boot_id
+        self.peer_features = greeting.features
+        self.peer_reads_compact = bool(greeting.features & Feature.COMPACT_HEADERS.value)
         self.purpose = purpose
-        self.max_frame_body = peer_max_body
-        self._decoder.peer = peer
+        self.max_frame_body = greeting.max_frame_body
+        self._decoder.peer = greeting.sender
         self._decoder.max_body, self._decoder.max_header = own_max_body, MAX_HEADER_BYTES
         self._arriving = arriving
         self._answers_unknown = answers_unknown
@@ -513,12 +509,8 @@ async def dial(
                 await channel.drop()
                 raise
             channel.complete_handshake(
-                peer=reply.sender,
-                incarnation=reply.incarnation,
-                boot_id=reply.boot_id,
-                features=reply.features,
+                reply,
                 purpose=purpose,
-                peer_max_body=reply.max_frame_body,
                 # A client has no limits of its own: those of the member count for both directions.
                 own_max_body=reply.max_frame_body if purpose is Purpose.CLIENT else 0,
             )
@@ -605,12 +597,8 @@ async def accept(
             await channel.drop()
             raise
         channel.complete_handshake(
-            peer=hello.sender,
-            incarnation=hello.incarnation,
-            boot_id=hello.boot_id,
-            features=hello.features,
+            hello,
             purpose=Purpose(hello.purpose),
-            peer_max_body=hello.max_frame_body,
             own_max_body=reply.max_frame_body,
             arriving=arriving,
             answers_unknown=True,
