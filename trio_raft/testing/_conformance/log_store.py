@@ -85,9 +85,7 @@ class LogStoreConformance:
             SaveBootstrap({ServerId("n1"): Incarnation("first"), ServerId("n2"): Incarnation("x")}, done=True),
             append_range(4, 4, term=2),
         ]
-        store, _ = open_store(make_store)
-        save(store, items)
-        store.close()
+        write_log(make_store, items)
         expect_found(make_store, LogModel().after(items))
 
     def test_done_is_not_needed(self, make_store: MakeStore) -> None:
@@ -109,18 +107,13 @@ class LogStoreConformance:
     def test_append_removes_what_follows(self, make_store: MakeStore) -> None:
         """New entries replace all entries at and above their first index, including their terms."""
         items: list[JournalItem] = [append_range(1, 5, term=1), append_range(6, 9, term=2), append_range(4, 6, term=3)]
-        store, _ = open_store(make_store)
-        for item in items:
-            save(store, [item])
-        store.close()
+        write_log(make_store, *([item] for item in items))
         expect_found(make_store, LogModel().after(items))
 
     def test_append_removes_within_a_batch(self, make_store: MakeStore) -> None:
         """The order of the items matters inside one batch, too."""
         items: list[JournalItem] = [append_range(1, 5, term=1), append_range(2, 3, term=2), append_range(3, 3, term=3)]
-        store, _ = open_store(make_store)
-        save(store, items)
-        store.close()
+        write_log(make_store, items)
         expect_found(make_store, LogModel().after(items))
 
     def test_any_data_comes_back(self, make_store: MakeStore) -> None:
@@ -129,17 +122,12 @@ class LogStoreConformance:
         data = [bytes(size) for size in sizes] + [b"\xff" * size for size in sizes]
         entries = [entry_of(index, 1, each) for index, each in enumerate(data, start=1)]
         entries.append(entry_of(len(entries) + 1, 1, b"", EntryKind.NO_OP))
-        store, _ = open_store(make_store)
-        for entry in entries:
-            save(store, [append_entries([entry])])
-        store.close()
+        write_log(make_store, *([append_entries([entry])] for entry in entries))
         expect_found(make_store, LogModel(entries=tuple(entries)))
 
     def test_tail_is_bounded(self, make_store: MakeStore) -> None:
         """``open`` returns the newest entries, up to ``memory_bytes``, but the last index and all terms in any case."""
-        store, _ = open_store(make_store)
-        save(store, [append_range(1, 10, term=1), append_range(11, 20, term=4)])
-        store.close()
+        write_log(make_store, [append_range(1, 10, term=1), append_range(11, 20, term=4)])
         room = 3 * len(entry_of(20, 4).record)
         store, found = open_store(make_store, memory_bytes=room)
         store.close()
@@ -151,10 +139,7 @@ class LogStoreConformance:
         """``open`` returns all configuration entries, however old, but none that was replaced or compacted (M3)."""
         kinds = [EntryKind.COMMAND, EntryKind.COMMAND, EntryKind.CONFIGURATION] * 4
         chosen = [entry_of(index, 1, b"%d" % index, kind) for index, kind in enumerate(kinds, start=1)]
-        store, _ = open_store(make_store)
-        save(store, [append_entries(chosen)])
-        save(store, [append_range(11, 30, term=2)])
-        store.close()
+        write_log(make_store, [append_entries(chosen)], [append_range(11, 30, term=2)])
         store, found = open_store(make_store, memory_bytes=0)
         expect("configurations", found.configurations, tuple(chosen[index - 1] for index in (3, 6, 9)))
         at = LogPosition(LogIndex(6), Term(1))
@@ -244,10 +229,8 @@ class LogStoreConformance:
 
     def test_snapshot_supersedes(self, make_store: MakeStore) -> None:
         """A snapshot replaces a log that conflicts with it or ends before it, but the log's vote still counts (N1)."""
-        store, _ = open_store(make_store)
         vote = SaveVote(Term(7), ServerId("n2"))
-        save(store, [vote, append_range(1, 20, term=1)])
-        store.close()
+        write_log(make_store, [vote, append_range(1, 20, term=1)])
         at = LogPosition(LogIndex(30), Term(5))
         for newest_point in (LogPosition(LogIndex(10), Term(3)), LogPosition(LogIndex(30), Term(1)), at):
             store, found = open_store(make_store, snapshot=newest_point)
@@ -264,9 +247,7 @@ class LogStoreConformance:
         """A gap in the log that the newest snapshot does not cover is refused, and nothing changes (N4)."""
         at = LogPosition(LogIndex(20), Term(2))
         items: list[JournalItem] = [SaveSnapshot(at, keep=False), append_range(21, 22, term=2)]
-        store, _ = open_store(make_store)
-        save(store, items)
-        store.close()
+        write_log(make_store, items)
         for older in (None, LogPosition(LogIndex(19), Term(2))):
             expect_corrupt(make_store, older)
         expect_found(make_store, LogModel().after(items), snapshot=at)
@@ -281,9 +262,7 @@ class LogStoreConformance:
 
     def test_belongs_to_one_server(self, make_store: MakeStore) -> None:
         """The storage of another server or cluster is refused, and stays unchanged."""
-        store, _ = open_store(make_store)
-        save(store, [append_range(1, 2, term=1)])
-        store.close()
+        write_log(make_store, [append_range(1, 2, term=1)])
         for identity in (identity_of(node_id="n9"), identity_of(cluster_id="another")):
             store = make_store()
             try:
@@ -428,6 +407,14 @@ def save(store: AnyStore, items: Sequence[JournalItem]) -> None:
     plan = plan_for(store, items)
     store.execute(plan)
     store.done(plan)
+
+
+def write_log(make_store: MakeStore, *batches: Sequence[JournalItem]) -> None:
+    """Open a store, save each batch, and close it."""
+    store, _ = open_store(make_store)
+    for items in batches:
+        save(store, items)
+    store.close()
 
 
 def finish_upkeep(store: AnyStore) -> None:
