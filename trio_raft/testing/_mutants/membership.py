@@ -1,6 +1,6 @@
 """Mistakes about membership changes."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -19,7 +19,7 @@ from trio_raft._server.membership import reconfiguration as membership_tasks
 from trio_raft._server.snapshots.taking import SnapshotTaker
 from trio_raft._transport.handshake import Handshake
 from trio_raft.abc import SnapshotMeta
-from trio_raft.testing._mutants.mutant import Mutant, mutant, patched, replace_with
+from trio_raft.testing._mutants.mutant import Mutant, Patch, mutant, patched, replace_with
 
 
 @contextmanager
@@ -44,43 +44,32 @@ def _change_before_own_commit() -> Iterator[None]:
         yield
 
 
-@contextmanager
-def _count_committed_configurations() -> Iterator[None]:
-    """Commits are counted in the newest committed configuration, not in the newest one."""
+def _counting_in(choose: Callable[[State], Configuration]) -> Patch:
+    """Commits are counted in the chosen configuration, not in the newest one."""
 
-    def new_commit_index(original: Any) -> Any:
-        def count(state: State, matches: Mapping[ServerId, LogIndex]) -> LogIndex:
-            in_force, state.configuration = state.configuration, state.configuration_at(state.commit_index)
+    def patch(original: Any) -> Any:
+        def new_commit_index(state: State, matches: Mapping[ServerId, LogIndex]) -> Any:
+            in_force, state.configuration = state.configuration, choose(state)
             try:
-                index: LogIndex = original(state, matches)
-                return index
+                return original(state, matches)
             finally:
                 state.configuration = in_force
 
-        return count
+        return new_commit_index
 
-    with patched(append_entries, "new_commit_index", new_commit_index):
-        yield
+    return patch
 
 
 def _keep_truncated(_state: State, _index: LogIndex) -> None:
     """The configuration stays, although its entry is gone."""
 
 
-def _count_the_leaving_leader(original: Any) -> Any:
-    def new_commit_index(state: State, matches: Mapping[ServerId, LogIndex]) -> LogIndex:
-        in_force = state.configuration
-        if not in_force.is_voter(state.node_id):
-            learners = tuple(learner for learner in in_force.learners if learner != state.node_id)
-            voters = (*in_force.voters, state.node_id)
-            state.configuration = attrs.evolve(in_force, voters=voters, learners=learners)
-        try:
-            index: LogIndex = original(state, matches)
-            return index
-        finally:
-            state.configuration = in_force
-
-    return new_commit_index
+def _with_the_leaving_leader(state: State) -> Configuration:
+    in_force = state.configuration
+    if in_force.is_voter(state.node_id):
+        return in_force
+    learners = tuple(learner for learner in in_force.learners if learner != state.node_id)
+    return attrs.evolve(in_force, voters=(*in_force.voters, state.node_id), learners=learners)
 
 
 def _count_the_new_set_alone(original: Any) -> Any:
@@ -213,11 +202,13 @@ MEMBERSHIP = (
         "a new leader changes the members before it has committed an entry of its own term",
         _change_before_own_commit,
     ),
-    Mutant(
+    mutant(
         "configuration-counts-once-committed",
         "M2",
         "a leader commits by the last committed configuration, not by the last one in its log",
-        _count_committed_configurations,
+        append_entries,
+        "new_commit_index",
+        _counting_in(lambda state: state.configuration_at(state.commit_index)),
     ),
     mutant(
         "configuration-survives-truncation",
@@ -233,7 +224,7 @@ MEMBERSHIP = (
         "a leader that removes itself counts its own disk for the commit",
         append_entries,
         "new_commit_index",
-        _count_the_leaving_leader,
+        _counting_in(_with_the_leaving_leader),
     ),
     mutant(
         "joint-quorum-of-one-set",
