@@ -17,6 +17,7 @@ state names.
 
 from collections.abc import Awaitable, Callable, Sequence
 
+import attrs
 import trio
 
 from trio_raft._environment import Worker
@@ -52,32 +53,23 @@ ExtraTask = tuple[str, Callable[[], Awaitable[None]]]
 """The name and the function of a task that only some nodes have."""
 
 
+@attrs.define(eq=False, repr=False, slots=False)
 class Services:
     """The tasks of one node."""
 
-    def __init__(
-        self,
-        server: Server,
-        stores: Stores,
-        listeners: Sequence[trio.abc.Listener[trio.abc.Stream]],
-        *,
-        apply: Callable[[], Awaitable[None]],
-        take_snapshots: Callable[[], Awaitable[None]],
-        serve_client: Callable[[Channel], Awaitable[None]] = Channel.drop,
-        machine_writes_notes: bool = False,
-        extra_tasks: Sequence[ExtraTask] = (),
-    ) -> None:
-        self._server = server
-        self._stores = stores
-        self._listeners = list(listeners)
-        self._apply = apply
-        self._take_snapshots = take_snapshots
-        self._extra_tasks = extra_tasks
-        """Part of the work.  They start last, in this order."""
-        self._serve_client = serve_client
-        """Serves a program outside the cluster."""
-        self._machine_writes_notes = machine_writes_notes
-        """Does the machine's thread use the log store?  Then even a forced end gives it a moment to note a result."""
+    _server: Server
+    _stores: Stores
+    _listeners: Sequence[trio.abc.Listener[trio.abc.Stream]]
+    _apply: Callable[[], Awaitable[None]]
+    _take_snapshots: Callable[[], Awaitable[None]]
+    _serve_client: Callable[[Channel], Awaitable[None]] = Channel.drop
+    """Serves a program outside the cluster."""
+    _machine_writes_notes: bool = False
+    """Does the machine's thread use the log store?  Then even a forced end gives it a moment to note a result."""
+    _extra_tasks: Sequence[ExtraTask] = ()
+    """Part of the work.  They start last, in this order."""
+
+    def __attrs_post_init__(self) -> None:
         self._scope = trio.CancelScope(shield=True)
         self._work_scope = trio.CancelScope()
         self._journal_scope = trio.CancelScope()
@@ -189,7 +181,7 @@ class Services:
                     nursery.start_soon(end_if_removed, server, name="removal")
                     nursery.start_soon(watch_for_rival, server, name="rivals")
                     nursery.start_soon(save_quarantine, server, self._stores.log, name="quarantine")
-                    nursery.start_soon(trio.serve_listeners, service.serve, self._listeners, name="peers")
+                    nursery.start_soon(trio.serve_listeners, service.serve, list(self._listeners), name="peers")
                     if server.features.codec.may_be_exact:
                         notes = Notes(self._stores.log, "features", server.state.incarnation)
                         interval = server.config.timeouts.heartbeat_interval

@@ -80,32 +80,26 @@ class SnapshotTransfer:
         return due
 
 
+@attrs.define(eq=False, repr=False, slots=False)
 class ServerSnapshots:
     """The snapshots of one server."""
 
-    def __init__(
-        self,
-        io: SnapshotIO,
-        settings: Snapshots,
-        state: State,
-        *,
-        newest: StoredSnapshot | None,
-        restore_index: LogIndex,
-        supported: bool,
-        journal: Journal,
-        events: EventHub,
-    ) -> None:
-        self.io = io
-        self.settings = settings
-        self.supported = supported
-        """Does the state machine define ``snapshot`` and ``restore``?"""
-        self.newest = newest
-        """The newest durable snapshot that is recorded here."""
-        self.restore_index = restore_index
-        """While the state machine has applied less than this, it must be restored from ``newest`` first."""
+    io: SnapshotIO
+    settings: Snapshots
+    _state: State
+    newest: StoredSnapshot | None
+    """The newest durable snapshot that is recorded here."""
+    restore_index: LogIndex
+    """While the state machine has applied less than this, it must be restored from ``newest`` first."""
+    supported: bool
+    """Does the state machine define ``snapshot`` and ``restore``?"""
+    _journal: Journal
+    _events: EventHub
+
+    def __attrs_post_init__(self) -> None:
         self.is_installing = False
         """Is a received snapshot being installed?  The store may hold it already, but ``newest`` is still older."""
-        self.marker_position = journal.position
+        self.marker_position = self._journal.position
         """Journal position of the marker that the last install queued, or the start after a crash during an install."""
         self.taken = 0
         """Snapshots taken since the start."""
@@ -128,9 +122,6 @@ class ServerSnapshots:
         """Must ``compact`` be called again, to remove more entries?"""
         self.snapshot_lot = trio.lowlevel.ParkingLot()
         """Where the task that takes snapshots waits while there is nothing to do."""
-        self._state = state
-        self._journal = journal
-        self._events = events
 
     @property
     def restore_due(self) -> bool:

@@ -68,28 +68,22 @@ def on_link(harm: Callable[["Nemesis", str, str], Awaitable[None]]) -> FaultFunc
     return fault
 
 
+@attrs.define(eq=False, repr=False, slots=False)
 class Nemesis:
     """The nemesis of one run, and the building blocks for faults."""
 
-    def __init__(
-        self,
-        cluster: Cluster[Any],
-        plan: FaultPlan,
-        functions: Mapping[str, FaultFunction],
-        *,
-        note: Callable[[str], None],
-        write_now: Callable[[], object],
-    ) -> None:
-        self.cluster = cluster
-        self.plan = plan
-        self.note = note
-        """Adds a line to the trace."""
-        self.write_now = write_now
-        """Makes all waiting clients write at once."""
-        self.random = divide(plan.seed, "nemesis")
+    cluster: Cluster[Any]
+    plan: FaultPlan
+    _functions: Mapping[str, FaultFunction]
+    note: Callable[[str], None]
+    """Adds a line to the trace."""
+    write_now: Callable[[], object]
+    """Makes all waiting clients write at once."""
+
+    def __attrs_post_init__(self) -> None:
+        self.random = divide(self.plan.seed, "nemesis")
         self.injected: dict[str, int] = {}
         """Kind of fault → how often it was injected."""
-        self._functions = functions
         self._reserved: dict[str, None] = {}
         self._cuts: dict[tuple[str, str], int] = {}
         """Link → number of active faults that cut it."""

@@ -74,27 +74,21 @@ class _StoredKey:
     result: int | None = None
 
 
+@attrs.define(eq=False, repr=False, slots=False)
 class Programs:
     """The programs beside all founding members."""
 
-    def __init__(
-        self,
-        cluster: Cluster[Any],
-        machine: LockMachine,
-        *,
-        write_now: trio.lowlevel.ParkingLot,
-        fail: Fail,
-        count: Callable[[str], None],
-    ) -> None:
-        self.history = History(cluster.clock.now)
+    _cluster: Cluster[Any]
+    _machine: LockMachine
+    _write_now: trio.lowlevel.ParkingLot
+    _fail: Fail
+    _count: Callable[[str], None]
+
+    def __attrs_post_init__(self) -> None:
+        self.history = History(self._cluster.clock.now)
         """The operations on the register, for ``RegisterModel``."""
-        self._cluster = cluster
-        self._clock = cluster.clock
-        self._committed = cluster.invariants.truth.committed
-        self._machine = machine
-        self._write_now = write_now
-        self._fail = fail
-        self._count = count
+        self._clock = self._cluster.clock
+        self._committed = self._cluster.invariants.truth.committed
         self._numbers = itertools.count(1)
         self._register = 0
         """The value that any program has learnt last."""
