@@ -86,8 +86,7 @@ class SnapshotStoreConformance:
         for meta in (_meta(8, 10), newest, _meta(1000, 9), _meta(10**17, 2)):
             _take(store, meta, [b"state"])
         store.close()
-        store, found = _open(make_snapshot_store)
-        store.close()
+        found = _found(make_snapshot_store)
         expect("newest", found.newest and found.newest.meta, newest)
 
     def test_unfinished_is_not_found(self, make_snapshot_store: MakeSnapshotStore) -> None:
@@ -101,8 +100,7 @@ class SnapshotStoreConformance:
         expect("newest", found.newest and found.newest.meta, _meta(5, 1))
         store.tidy()
         store.close()
-        store, found = _open(make_snapshot_store)
-        store.close()
+        found = _found(make_snapshot_store)
         expect("newest, damaged", (found.newest and found.newest.meta, found.damaged), (_meta(5, 1), ()))
         expect("unfinished", found.unfinished, ())
 
@@ -118,8 +116,7 @@ class SnapshotStoreConformance:
             giving_up.abort()
             giving_up.abort()
         store.close()
-        store, found = _open(make_snapshot_store)
-        store.close()
+        found = _found(make_snapshot_store)
         expect("what is found", found, SnapshotsFound(taken))
 
     def test_bytes_travel(self, make_snapshot_store: MakeSnapshotStore) -> None:
@@ -157,8 +154,7 @@ class SnapshotStoreConformance:
         for case, (received, size, digest) in cases.items():
             _expect_refusal(store, received, size, digest, SnapshotCorrupt, case)
         store.close()
-        store, found = _open(make_snapshot_store)
-        store.close()
+        found = _found(make_snapshot_store)
         expect("newest, damaged", (found.newest and found.newest.meta, found.damaged), (_meta(6, 1), ()))
 
     def test_belongs_to_one_cluster(self, make_snapshot_store: MakeSnapshotStore) -> None:
@@ -186,8 +182,7 @@ class SnapshotStoreConformance:
             readable = [snapshot.meta for snapshot in taken if _is_readable(store, snapshot)]
             expect(f"the newest {keep}", readable, metas[-keep:])
         store.close()
-        store, found = _open(make_snapshot_store)
-        store.close()
+        found = _found(make_snapshot_store)
         expect("newest", found.newest, taken[-1])
 
     def test_reader_keeps_what_is_removed(self, make_snapshot_store: MakeSnapshotStore) -> None:
@@ -244,6 +239,12 @@ def _meta(index: int, term: int, *, cluster_id: str = CLUSTER, version: int = 1)
     incarnations = {ServerId("n1"): Incarnation("first"), ServerId("n2"): Incarnation("x")}
     configuration = Configuration(members, (ServerId("n3"),), LogIndex(2), incarnations)
     return SnapshotMeta(cluster_id, LogPosition(LogIndex(index), Term(term)), configuration, version)
+
+
+def _found(make_store: MakeSnapshotStore) -> SnapshotsFound:
+    store, found = _open(make_store)
+    store.close()
+    return found
 
 
 def _open(make_snapshot_store: MakeSnapshotStore) -> tuple[SnapshotStore, SnapshotsFound]:

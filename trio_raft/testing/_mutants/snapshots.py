@@ -31,7 +31,7 @@ from trio_raft._storage.log_store import OldSegments
 from trio_raft._storage.snapshot_files import GrowingFile, newest_first, snapshot_path
 from trio_raft._storage.snapshot_store import _Receiver  # pyright: ignore[reportPrivateUsage]
 from trio_raft.abc import LogPosition, SnapshotMeta, StoredSnapshot
-from trio_raft.testing._mutants.mutant import Mutant, mutant, node_fails_with, patched, replace_with
+from trio_raft.testing._mutants.mutant import Mutant, mutant, node_fails_with, replace_with
 
 # ------------------------------------------------------------------------------------ taking
 
@@ -307,12 +307,6 @@ def _log_before_snapshot(original: Any) -> Any:
     return reconcile
 
 
-@contextmanager
-def _retaining_the_oldest() -> Iterator[None]:
-    with patched(snapshot_store, "newest_first", replace_with(_oldest_first)):
-        yield
-
-
 SNAPSHOTS = (
     mutant(
         "log-cut-too-soon",
@@ -346,11 +340,13 @@ SNAPSHOTS = (
         "publish",
         replace_with(_publish_before_the_sync),
     ),
-    Mutant(
+    mutant(
         "oldest-snapshots-kept",
         "N4",
         "the oldest snapshots are kept instead of the newest",
-        _retaining_the_oldest,
+        snapshot_store,
+        "newest_first",
+        replace_with(_oldest_first),
     ),
     mutant(
         "conflicting-log-kept",

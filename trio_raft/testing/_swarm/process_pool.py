@@ -11,7 +11,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any, TextIO
 
 import attrs
@@ -179,7 +179,6 @@ def _structure(line: bytes) -> JobResult:
 
 
 def _failed(job: Job, violation: str, real_seconds: float) -> JobResult:
-    counts: Mapping[str, int] = {}
     report = SeedReport(
         seed=job.seed,
         ok=False,
@@ -187,6 +186,6 @@ def _failed(job: Job, violation: str, real_seconds: float) -> JobResult:
         conclusive=False,
         trace_hash="",
         virtual_seconds=0.0,
-        counts=counts,
+        counts={},
     )
     return JobResult(report=report, real_seconds=real_seconds)
