@@ -60,13 +60,13 @@ class Services:
     _server: Server
     _stores: Stores
     _listeners: Sequence[trio.abc.Listener[trio.abc.Stream]]
-    _apply: Callable[[], Awaitable[None]]
-    _take_snapshots: Callable[[], Awaitable[None]]
-    _serve_client: Callable[[Channel], Awaitable[None]] = Channel.drop
+    _apply: Callable[[], Awaitable[None]] = attrs.field(alias="apply")
+    _take_snapshots: Callable[[], Awaitable[None]] = attrs.field(alias="take_snapshots")
+    _serve_client: Callable[[Channel], Awaitable[None]] = attrs.field(default=Channel.drop, alias="serve_client")
     """Serves a program outside the cluster."""
-    _machine_writes_notes: bool = False
+    _machine_writes_notes: bool = attrs.field(default=False, alias="machine_writes_notes")
     """Does the machine's thread use the log store?  Then even a forced end gives it a moment to note a result."""
-    _extra_tasks: Sequence[ExtraTask] = ()
+    _extra_tasks: Sequence[ExtraTask] = attrs.field(default=(), alias="extra_tasks")
     """Part of the work.  They start last, in this order."""
 
     def __attrs_post_init__(self) -> None:

@@ -43,10 +43,10 @@ class WebServers(Generic[MachineT]):
 
     _make_application: Callable[[Node[MachineT]], Application]
     _members: Mapping[str, Member[MachineT]]
-    _clock: Clock
-    _random: Random
-    _latency: Latency
-    _servers: dict[Node[MachineT], _Server] = attrs.field(init=False, factory=dict)
+    clock: Clock
+    random: Random
+    latency: Latency
+    _servers: dict[Node[MachineT], _Server] = attrs.field(init=False, factory=dict[Node[MachineT], _Server])
 
     async def run(self, node: Node[MachineT]) -> None:
         """Run the application beside a node, from its lifespan's startup until the process ends."""
@@ -71,7 +71,7 @@ class WebServers(Generic[MachineT]):
         whatever the application raises.  Cancelled: the request goes on.
         """
         member = self._members[scope["server"][0]]
-        await self._clock.sleep(self._latency.draw(self._random))
+        await self.clock.sleep(self.latency.draw(self.random))
         life = member.life
         server = self._servers.get(life.node) if life and life.node else None
         if life is None or server is None:
@@ -93,7 +93,7 @@ class WebServers(Generic[MachineT]):
         await ended.wait()
         if not await _is_running(member, life) or not results:
             raise ConnectionResetError(f"{member.id} ended before it answered")
-        await self._clock.sleep(self._latency.draw(self._random))
+        await self.clock.sleep(self.latency.draw(self.random))
         if results[0] is not None:
             raise results[0]
 

@@ -59,6 +59,7 @@ class SnapshotTransfer:
     _done_at_begin: int = attrs.field(init=False)
     _reported: float = attrs.field(init=False)
 
+    @trio.lowlevel.enable_ki_protection
     def __attrs_post_init__(self) -> None:
         self._done_at_begin = self.done
         self._reported = self.began
@@ -93,8 +94,8 @@ class ServerSnapshots:
     """While the state machine has applied less than this, it must be restored from ``newest`` first."""
     supported: bool
     """Does the state machine define ``snapshot`` and ``restore``?"""
-    _journal: Journal
-    _events: EventHub
+    _journal: Journal = attrs.field(alias="journal")
+    _events: EventHub = attrs.field(alias="events")
 
     def __attrs_post_init__(self) -> None:
         self.is_installing = False

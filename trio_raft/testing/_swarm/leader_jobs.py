@@ -45,9 +45,9 @@ class JobRunner:
 
     _home: Member[Any]
     _log: JobLog
-    _clock: Clock
-    _random: Random
-    _count: Callable[[str], None]
+    clock: Clock
+    random: Random
+    count: Callable[[str], None]
 
     async def run(self) -> None:
         """Run jobs until cancelled."""
@@ -56,11 +56,11 @@ class JobRunner:
             if life is not None and life.node is not None and await self._home.wait_resumed(life):
                 with suppress(trio.ClosedResourceError, IncarnationRefused):
                     await life.node.run_while_leading(partial(self._work, life))
-            await self._clock.sleep(self._random.expovariate(1 / PAUSE_SECONDS))
+            await self.clock.sleep(self.random.expovariate(1 / PAUSE_SECONDS))
 
     async def _work(self, life: Life[Any], leadership: LeadershipScope) -> None:
         log, name = self._log, self._home.id
-        self._count("jobs")
+        self.count("jobs")
         if leadership.token <= log.newest:
             log.fail(
                 "The tokens of jobs always increase (Q5, O2)",
@@ -77,10 +77,10 @@ class JobRunner:
         try:
             while await self._home.wait_resumed(life):
                 self._step(life, leadership)
-                await self._clock.sleep(self._random.expovariate(1 / PAUSE_SECONDS))
+                await self.clock.sleep(self.random.expovariate(1 / PAUSE_SECONDS))
         finally:
             with trio.CancelScope(shield=True):
-                await self._clock.sleep(self._random.choice((0, PAUSE_SECONDS)))
+                await self.clock.sleep(self.random.choice((0, PAUSE_SECONDS)))
             log.running.pop(name, None)
 
     def _step(self, life: Life[Any], leadership: LeadershipScope) -> None:

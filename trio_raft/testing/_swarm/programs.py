@@ -80,9 +80,9 @@ class Programs:
 
     _cluster: Cluster[Any]
     _machine: LockMachine
-    _write_now: trio.lowlevel.ParkingLot
-    _fail: Fail
-    _count: Callable[[str], None]
+    write_now: trio.lowlevel.ParkingLot
+    fail: Fail
+    count: Callable[[str], None]
 
     def __attrs_post_init__(self) -> None:
         self.history = History(self._cluster.clock.now)
@@ -114,9 +114,9 @@ class Programs:
         random = divide(self._cluster.seed, "program", home.id, step.__name__)
         while True:
             with self._clock.move_on_after(random.expovariate(per_second)):
-                await self._write_now.park()
+                await self.write_now.park()
                 while step != self._eager_step():
-                    await self._write_now.park()
+                    await self.write_now.park()
             life = home.life
             if life is not None and life.node is not None and await home.wait_resumed(life) and not life.is_ending:
                 with self._clock.move_on_after(CALL_SECONDS) as scope, suppress(*NO_RESULT):
@@ -137,9 +137,9 @@ class Programs:
             # Twice, because a rejection that is followed by an expiry is the hardest to replay.
             for _ in range(2):
                 await node.propose(Acquire(lock, random.choice(LOCK_SECONDS), self._clock.now()))
-                self._count("locks granted")
+                self.count("locks granted")
         except Rejected:
-            self._count("locks refused")
+            self.count("locks refused")
 
     async def _replace(self, node: Node[Any], random: Random) -> None:
         """Compare and set, twice.  A leader that lags or was replaced does not know the newest value."""
@@ -156,7 +156,7 @@ class Programs:
         except Rejected as rejection:
             self._register = int(str(rejection))
             call.complete(self._register)
-            self._count("refusals checked")
+            self.count("refusals checked")
         else:
             self._register = command.value
             call.complete(command.expected)
@@ -167,7 +167,7 @@ class Programs:
             try:
                 await session.propose(Poison())
             except Rejected:
-                self._count("refusals in new sessions")
+                self.count("refusals in new sessions")
 
     async def _count_with_key(self, node: Node[Any], _: Random) -> None:
         """Repeat the command of the stored key, which may be of an earlier life.  Then use the next key."""
@@ -179,14 +179,14 @@ class Programs:
             try:
                 if stored.result is not None:
                     result = await session.propose(Count(), key=stored.key)
-                    self._count("keys repeated")
+                    self.count("keys repeated")
                     if result != stored.result:
-                        self._fail("A key gets its first result (C1, S8)", f"{stored} now gets {result}")
+                        self.fail("A key gets its first result (C1, S8)", f"{stored} now gets {result}")
                     stored.key, stored.result = stored.key.next(), None
                 stored.result = await session.propose(Count(), key=stored.key)
             except SessionExpired as error:
                 if self._committed[-1].time < stored.valid_until and not self._may_lose_result(error):
-                    self._fail("A key is valid for its lifetime (C1, S8)", f"{stored.key} on {node.node_id}: {error}")
+                    self.fail("A key is valid for its lifetime (C1, S8)", f"{stored.key} on {node.node_id}: {error}")
                 del self._keys[node.node_id]
 
     def _may_lose_result(self, error: SessionExpired) -> bool:
@@ -208,9 +208,9 @@ class Programs:
         for ticket in tickets:
             with suppress(*NO_RESULT):
                 counts.append(await ticket.wait())
-        self._count("series of submits")
+        self.count("series of submits")
         if counts != sorted(counts):
-            self._fail("The commands of one task keep their order (T3)", f"on {node.node_id} they counted {counts}")
+            self.fail("The commands of one task keep their order (T3)", f"on {node.node_id} they counted {counts}")
 
     async def _read_changes(self, node: Node[Any], random: Random) -> None:
         """Read the feed from some entries back up to the present."""
@@ -220,11 +220,11 @@ class Programs:
             async for entry in node.changes(after=after):
                 applied = [slot.index for slot in self._committed[after + 1 : entry.index + 1] if slot.is_applied]
                 if applied != [entry.index]:
-                    self._fail(
+                    self.fail(
                         "The feed of changes has exactly the applied commands (C1)",
                         f"on {node.node_id}, {entry.index} follows {after}; applied in this range: {applied}",
                     )
-                self._count("changes read")
+                self.count("changes read")
                 after = entry.index
                 if after >= end:
                     return

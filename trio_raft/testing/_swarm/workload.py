@@ -186,20 +186,20 @@ class WorkloadClient:
 
     _client: Client[Any]
     _workload: Workload
-    _clock: Clock
-    _random: Random
-    _numbers: "itertools.count[int]"
-    _write_now: trio.lowlevel.ParkingLot
+    clock: Clock
+    random: Random
+    numbers: "itertools.count[int]"
+    write_now: trio.lowlevel.ParkingLot
     """Clients that are unparked there write at once."""
-    _count: Callable[[str], None]
-    _last: dict[str, int] = attrs.field(init=False, factory=dict)
+    count: Callable[[str], None]
+    _last: dict[str, int] = attrs.field(init=False, factory=dict[str, int])
     """The last known value of each key, for swaps."""
 
     async def run(self) -> None:
         """Read and write until cancelled."""
-        random, workload = self._random, self._workload
+        random, workload = self.random, self._workload
         if workload.delay:
-            await self._clock.sleep(workload.delay)
+            await self.clock.sleep(workload.delay)
         while True:
             called = await self._rest(random.expovariate(1 / workload.pause) if workload.pause else 0.0)
             key = random.choice(workload.names)
@@ -211,14 +211,14 @@ class WorkloadClient:
                 else:
                     await self._write(key, long=random.random() < LONG_SHARE)
             except (OutcomeUnknown, SessionExpired):
-                self._count("writes with unknown outcome")
+                self.count("writes with unknown outcome")
             except Unanswered as error:
-                self._count("writes with unknown outcome" if error.sent else "calls without an answer")
+                self.count("writes with unknown outcome" if error.sent else "calls without an answer")
 
     async def _rest(self, seconds: float) -> bool:
         """Wait until the next call is due.  Returns True if it was woken to write at once."""
-        with self._clock.move_on_after(seconds):
-            await self._write_now.park()
+        with self.clock.move_on_after(seconds):
+            await self.write_now.park()
             return True
         return False
 
@@ -229,19 +229,19 @@ class WorkloadClient:
         value = await self._client.read(partial(read_key, shape=shape, key=key), key=key, action=action, within=within)
         if isinstance(value, int | None):
             self._last[key] = value or NOTHING
-        self._count("reads")
+        self.count("reads")
 
     async def _write(self, key: str, *, long: bool) -> None:
         command, action = self._draw_write(key, long=long)
         try:
             await self._client.propose(command, key=command.key, action=action, within=self._workload.call_timeout)
         except Rejected:
-            self._count("writes refused by the machine")
+            self.count("writes refused by the machine")
         else:
-            self._count("writes")
+            self.count("writes")
 
     def _draw_write(self, key: str, *, long: bool) -> tuple[Add | Set | Swap | Remove, Hashable]:
-        random, value = self._random, next(self._numbers)
+        random, value = self.random, next(self.numbers)
         # Also zeros, because a sector of zeros in the log looks like unwritten space.
         padding = bytes([random.choice(FILLINGS)]) * (self._workload.padding if long else 0)
         kind = random.random()
@@ -271,28 +271,28 @@ class LocalReader:
 
     _home: Member[Any]
     _workload: Workload
-    _clock: Clock
-    _random: Random
-    _history: History
-    _count: Callable[[str], None]
-    _leases: bool
+    clock: Clock
+    random: Random
+    history: History
+    count: Callable[[str], None]
+    leases: bool
 
     async def run(self) -> None:
         """Read until cancelled."""
         while True:
-            await self._clock.sleep(self._random.expovariate(1 / LOCAL_PAUSE_SECONDS))
+            await self.clock.sleep(self.random.expovariate(1 / LOCAL_PAUSE_SECONDS))
             life = self._home.life
             if life is not None and life.node is not None and await self._home.wait_resumed(life):
-                await self._read(life.node, self._random.choice(self._workload.names))
+                await self._read(life.node, self.random.choice(self._workload.names))
 
     async def _read(self, node: Node[Any], key: str) -> None:
         shape = self._workload.shape
-        call = self._history.begin(f"beside {self._home.id}", key, Read() if shape == "lists" else Get())
+        call = self.history.begin(f"beside {self._home.id}", key, Read() if shape == "lists" else Get())
         try:
-            with self._clock.move_on_after(self._workload.call_timeout):
+            with self.clock.move_on_after(self._workload.call_timeout):
                 function = partial(read_key, shape=shape, key=key)
-                call.complete(await node.read(function, consistency="lease" if self._leases else "linearizable"))
-                self._count("lease reads" if self._leases else "local reads")
+                call.complete(await node.read(function, consistency="lease" if self.leases else "linearizable"))
+                self.count("lease reads" if self.leases else "local reads")
                 return
         except NOT_TAKEN:
             pass
