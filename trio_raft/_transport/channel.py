@@ -520,18 +520,18 @@ async def dial(
         raise ChannelBroken(peer, f"{doing} took longer than {timeouts.dial_timeout} s")
 
     broken: ChannelBroken | None = None
-    for way in (transport, transport.fallback):
-        if way is not None:
-            try:
-                channel = await dial_over(way)
-            except ConnectionRefused:
-                raise
-            except ChannelBroken as error:
-                broken = broken or error
-            else:
-                if broken is not None:
-                    channel.certificate_problem = broken.reason
-                return channel
+    ways = [transport] if transport.fallback is None else [transport, transport.fallback]
+    for way in ways:
+        try:
+            channel = await dial_over(way)
+        except ConnectionRefused:
+            raise
+        except ChannelBroken as error:
+            broken = broken or error
+        else:
+            if broken is not None:
+                channel.certificate_problem = broken.reason
+            return channel
     raise cast("ChannelBroken", broken)
 
 
