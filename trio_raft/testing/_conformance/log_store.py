@@ -62,16 +62,14 @@ class LogStoreConformance:
 
     def test_open_new(self, make_store: MakeStore) -> None:
         """A new store is empty, and takes the incarnation that it is given."""
-        store, found = open_store(make_store)
-        store.close()
+        found = found_in(make_store)
         expect_log(found, LogModel())
         expect("incarnation", found.incarnation, "first")
 
     def test_incarnation_is_kept(self, make_store: MakeStore) -> None:
         """A later ``open`` finds the first incarnation, whichever it is given."""
         open_store(make_store)[0].close()
-        store, found = open_store(make_store, incarnation="second")
-        store.close()
+        found = found_in(make_store, incarnation="second")
         expect("incarnation", found.incarnation, "first")
 
     def test_executed_items_are_found(self, make_store: MakeStore) -> None:
@@ -129,8 +127,7 @@ class LogStoreConformance:
         """``open`` returns the newest entries, up to ``memory_bytes``, but the last index and all terms in any case."""
         write_log(make_store, [append_range(1, 10, term=1), append_range(11, 20, term=4)])
         room = 3 * len(entry_of(20, 4).record)
-        store, found = open_store(make_store, memory_bytes=room)
-        store.close()
+        found = found_in(make_store, memory_bytes=room)
         expect("last_index", found.last_index, 20)
         expect("term_runs", found.term_runs, ((1, 1), (11, 4)))
         expect("tail", [entry.record for entry in found.tail], [entry_of(each, 4).record for each in (18, 19, 20)])
@@ -145,8 +142,7 @@ class LogStoreConformance:
         at = LogPosition(LogIndex(6), Term(1))
         save(store, [SaveSnapshot(at, keep=True)])
         store.close()
-        store, found = open_store(make_store, memory_bytes=0, snapshot=at)
-        store.close()
+        found = found_in(make_store, memory_bytes=0, snapshot=at)
         above = [entry for entry in found.configurations if entry.index > at.index]
         expect("configurations above the snapshot", above, [chosen[8]])
 
@@ -233,8 +229,7 @@ class LogStoreConformance:
         write_log(make_store, [vote, append_range(1, 20, term=1)])
         at = LogPosition(LogIndex(30), Term(5))
         for newest_point in (LogPosition(LogIndex(10), Term(3)), LogPosition(LogIndex(30), Term(1)), at):
-            store, found = open_store(make_store, snapshot=newest_point)
-            store.close()
+            found = found_in(make_store, snapshot=newest_point)
             expect("superseded", found.superseded, True)
             expect_log(found, LogModel(vote, base=newest_point))
         store, _ = open_store(make_store, snapshot=at)
@@ -256,8 +251,7 @@ class LogStoreConformance:
         """A snapshot without a log is refused, because its votes are unknown; no new log is created (S8)."""
         for _ in range(2):
             expect_corrupt(make_store, LogPosition(LogIndex(3), Term(1)))
-        store, found = open_store(make_store)
-        store.close()
+        found = found_in(make_store)
         expect_log(found, LogModel())
 
     def test_belongs_to_one_server(self, make_store: MakeStore) -> None:
@@ -382,6 +376,13 @@ def open_store(
     return store, open_log_store(store, identity, memory_bytes=memory_bytes, snapshot=snapshot)
 
 
+def found_in(make_store: MakeStore, **options: Any) -> Recovered:
+    """What ``open_store`` finds with these options.  The store is closed again."""
+    store, found = open_store(make_store, **options)
+    store.close()
+    return found
+
+
 def next_upkeep(store: AnyStore) -> Any:
     """The next step of upkeep, or None.  It stays the same until it is done."""
     upkeep = store.plan_upkeep()
@@ -493,8 +494,7 @@ def expect_corrupt(make_store: MakeStore, snapshot: LogPosition | None) -> None:
 def expect_found(make_store: MakeStore, model: LogModel, *, snapshot: LogPosition | None = None) -> None:
     """Check what ``open`` finds, twice: the writes of the first recovery must do no harm."""
     for _ in range(2):
-        store, found = open_store(make_store, incarnation="later", snapshot=snapshot)
-        store.close()
+        found = found_in(make_store, incarnation="later", snapshot=snapshot)
         expect_log(found, model.above(checked_base(found, model, snapshot)))
 
 
