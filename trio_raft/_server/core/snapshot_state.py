@@ -59,7 +59,6 @@ class SnapshotTransfer:
     _done_at_begin: int = attrs.field(init=False)
     _reported: float = attrs.field(init=False)
 
-    @trio.lowlevel.enable_ki_protection
     def __attrs_post_init__(self) -> None:
         self._done_at_begin = self.done
         self._reported = self.began
@@ -97,6 +96,7 @@ class ServerSnapshots:
     _journal: Journal = attrs.field(alias="journal")
     _events: EventHub = attrs.field(alias="events")
 
+    @trio.lowlevel.enable_ki_protection
     def __attrs_post_init__(self) -> None:
         self.is_installing = False
         """Is a received snapshot being installed?  The store may hold it already, but ``newest`` is still older."""

@@ -70,6 +70,7 @@ def answer_statement(server: Server, channel: Channel, statement: BootstrapState
     return BootstrapReply(server.bootstrap.statement, server.bootstrap.done), server.bootstrap_position
 
 
+@trio.lowlevel.enable_ki_protection
 def _learn_from(server: Server, channel: Channel, message: BootstrapStatement | BootstrapReply) -> None:
     peer, incarnation, boot_id = channel.peer, channel.peer_incarnation, channel.peer_boot_id
     learn(server, peer, incarnation, boot_id, stated=message.incarnations, stated_done=message.done)
