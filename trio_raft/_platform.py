@@ -5,10 +5,13 @@ Nodes and the tools for their files run on Linux and macOS.  Clients and the sim
 House rule: no module needs, when it is imported, anything that one of these systems lacks.
 """
 
+import ctypes
 import importlib
 import os
+import socket
 import sys
 import time
+from contextlib import suppress
 from typing import Any
 
 from trio_raft._errors import ConfigurationError
@@ -38,6 +41,19 @@ _FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 _CLOCK_WITH_SLEEP: int | None = getattr(
     time, "CLOCK_MONOTONIC_RAW" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None
 )
+
+
+_C_LIBRARY: Any = ctypes.PyDLL(None) if IS_POSIX else None
+
+
+def send_wakeup(sender: socket.socket) -> None:
+    """Send a byte on a socket that never blocks.  A full one has wake-ups enough."""
+    if _C_LIBRARY is None:
+        with suppress(BlockingIOError):
+            sender.send(b"\0")
+    else:
+        # This keeps the interpreter's lock, which both threads would otherwise pass to and fro once more.
+        _C_LIBRARY.write(sender.fileno(), b"\0", ctypes.c_size_t(1))
 
 
 def require_posix() -> None:

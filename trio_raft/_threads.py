@@ -5,9 +5,9 @@ threads.  Trio's shared thread limiter would not do: forty busy threads of the a
 than a second.
 
 Every batch of every node passes here on its way to the disk, so this path is short: one thread for each worker waits at
-a queue, and wakes the event loop through a socket pair.  A write with a sync costs 120 µs of processor time here, 220
-through ``trio.to_thread.run_sync``, and 175 with Trio's bare thread cache.  Workers that run the application's code use
-``to_thread`` nevertheless, because that code may rely on its context.
+a queue, and wakes the event loop through a socket pair.  That takes about half the CPU time of
+``trio.to_thread.run_sync``.  Workers that run the application's code use ``to_thread`` nevertheless, because that code
+may rely on its context.
 
 House rule: a cancelled call leaves its thread behind, because a hanging disk must not delay closing.  The worker stays
 busy until that thread returns.  So a call may hold only immutable plans and counted file handles, never live state (see
@@ -30,6 +30,7 @@ import trio
 
 from trio_raft._environment import Environment, TrioClock, Worker, seeded_by_the_system
 from trio_raft._forks import close_socket_in_children
+from trio_raft._platform import send_wakeup
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -202,7 +203,8 @@ class _WorkerThread:
         except trio.WouldBlock:
             await self._lock.acquire()
         try:
-            await self._wait_until_idle()
+            if self._busy:
+                await self._wait_until_idle()
             self._start(function)
             await self._wait_until_idle()
             result: T = self._result
@@ -246,8 +248,7 @@ class _WorkerThread:
             if self._closed:
                 self._close_sockets()
             else:
-                with suppress(BlockingIOError):  # The socket is full of wake-ups; one more is not needed.
-                    self._wakeup_sender.send(b"\0")
+                send_wakeup(self._wakeup_sender)
 
     def close(self) -> None:
         """End the thread after its call."""

@@ -285,11 +285,9 @@ def test_execute_refuses_a_wrong_size() -> None:
     store = open_store(disk)
     item = commands(1, 1, term=1, data=b"\x01" * 600)
     item.size = 8
-    plan = store.plan([item])
-    assert plan is not None
     before = disk.contents(FIRST)
     with pytest.raises(AssertionError, match="was planned with"):
-        store.execute(plan)
+        store.execute(store.plan([item]))
     assert disk.contents(FIRST) == before
 
 

@@ -4,7 +4,7 @@ Each plan is one batch, with one durable write.  The event loop does little, and
 changes:
 
 * ``plan``, on the event loop, decides where the batch goes: its number, segment and offset.
-* ``execute``, in a thread, encodes it and writes it durably (``log_writer.py``).
+* ``execute``, in a thread, writes it durably (``log_writer.py``).  It also encodes a long one.
 * ``done``, on the event loop, adds the entries' locations to the index (``log_index.py``).
 
 If a batch does not fit into the active segment, the plan *rotates*: the thread writes and syncs the header of the next
@@ -46,7 +46,7 @@ from trio_raft._storage.log_segments import (
     segment_path,
     upgrade_segment,
 )
-from trio_raft._storage.log_writer import ActiveSegment, PlannedItem, WritePlan, measure, write_batch
+from trio_raft._storage.log_writer import ActiveSegment, PlannedItem, WritePlan, encode_plan, measure, write_batch
 from trio_raft._storage.note_files import append_to_file, read_file, replace_file
 from trio_raft._storage.open_files import OpenFiles
 from trio_raft.abc import (
@@ -63,6 +63,10 @@ from trio_raft.abc import (
 
 SMOOTHING = 1 / 16
 """Weight of the newest batch in the average size of a batch."""
+
+SHORT_BATCH_BYTES = 256 << 10
+"""The event loop encodes a batch up to this size: its CPU has the entries in its cache, and the thread then holds the
+interpreter's lock only for a moment.  A longer one would keep the event loop too long."""
 
 MARGIN_BYTES = 64 << 10
 """Bytes that a batch may have besides its entries: votes, bootstrap maps and the batch header."""
@@ -229,6 +233,8 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
             plan = WritePlan(items, size, number, active.segment, active.header, active.end, upgrades=self._upgrades)
         else:
             plan = self._plan_rotation(active, items, size)
+        if plan is not None and size <= SHORT_BATCH_BYTES:
+            plan.encoded = encode_plan(plan)
         self._planned = plan
         return plan
 

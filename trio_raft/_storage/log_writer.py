@@ -61,6 +61,8 @@ class WritePlan:
     """For a new segment: the one that was active until now, to be closed afterwards."""
     upgrades: Sequence[int] = ()
     """Numbers of the segments whose format version is raised first."""
+    encoded: tuple[memoryview | None, list[WrittenEntries]] | None = None
+    """The result of ``encode_plan``, if the event loop has called it."""
     written: list[WrittenEntries] | None = None
     """The locations of the entries, one item for each ``Append``.  None until the plan was executed."""
 
@@ -126,18 +128,26 @@ class _PlannedLog:
         return self._on_disk.term_at(index)
 
 
+def encode_plan(plan: WritePlan) -> tuple[memoryview | None, list[WrittenEntries]]:
+    """The bytes of a plan's batch, if it has one, and the locations of its entries."""
+    records, written = _lay_out(plan)
+    if not records:
+        return None, written
+    batch = encode_batch(records, number=plan.number, salt=plan.header.nonce)
+    if len(batch) != plan.size:
+        raise AssertionError(f"a batch was planned with {plan.size} bytes and has {len(batch)}")
+    return aligned_copy(batch), written
+
+
 def write_batch(plan: WritePlan, files: Files) -> None:
     """Write a plan durably.  Raises StorageError; then it is unknown what the disk holds."""
-    records, written = _lay_out(plan)
-    if records:
-        batch = encode_batch(records, number=plan.number, salt=plan.header.nonce)
-        if len(batch) != plan.size:
-            raise AssertionError(f"a batch was planned with {plan.size} bytes and has {len(batch)}")
+    batch, written = plan.encoded or encode_plan(plan)
+    if batch is not None:
         descriptor = plan.segment.descriptor
         try:
             if plan.first_batch:
                 files.write_durably(descriptor, aligned_copy(plan.first_batch), offset=0)
-            files.write_durably(descriptor, aligned_copy(batch), offset=plan.offset)
+            files.write_durably(descriptor, batch, offset=plan.offset)
         except OSError as error:
             raise storage_error(plan.segment.path, "writing", error) from error
     plan.written = written
