@@ -13,7 +13,7 @@ Reading order: ``Node`` (state, writes, reads, leadership, snapshots, waits), ``
 """
 
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar, cast, overload
@@ -59,6 +59,7 @@ from trio_raft._server.machine.lifetime import (
     release_machine,
     tell_closed,
 )
+from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.membership.reconfiguration import Member, members_of
 from trio_raft._server.reads.lease import is_current, may_read
 from trio_raft._server.requests.client_service import ClientService
@@ -732,24 +733,7 @@ async def open_node(
         finally:
             _close(workers)
         raise
-    server.features.use(codec)
-    snapshot_taker = SnapshotTaker(server, machine, history=history, is_stored=notes is not None)
-    extra_tasks: list[ExtraTask] = []
-    if isinstance(transport, TLSTransport):
-        extra_tasks.append(("certificates", partial(transport.credentials.keep_current, environment, server.events)))
-    services = Services(
-        server,
-        stores,
-        listeners,
-        apply=Applier(server, machine, codec, history=history, notes=notes).run,
-        take_snapshots=snapshot_taker.run,
-        # A service that needs the node is looked up late: no task runs before both exist.
-        serve_client=lambda channel: serve_client(channel),  # noqa: PLW0108
-        machine_writes_notes=machine.runs_in_thread and notes is not None,
-        extra_tasks=extra_tasks,
-    )
-    node = Node(server, services, machine, codec, snapshot_taker, history=history)
-    serve_client = Channel.drop if codecs is None else ClientService(server, codecs, node.read).serve
+    node, services = _assemble(server, stores, listeners, machine, codec, codecs, history=history, notes=notes)
     body_error: BaseException | None = None
     async with trio.open_nursery() as nursery:
         body_scope = trio.CancelScope()
@@ -778,6 +762,40 @@ def _check_arguments(config: Config, transport: Transport | None) -> None:
         raise ConfigurationError("", f"the first argument must be a trio_raft.Config, not {type(config).__name__}")
     if transport is not None and config.tls is not None:
         raise ConfigurationError("tls", "belongs to the built-in transport; a transport of your own has its own TLS")
+
+
+def _assemble(
+    server: Server,
+    stores: Stores,
+    listeners: Sequence[trio.abc.Listener[trio.abc.Stream]],
+    machine: MachineT,
+    codec: CommandCodec[Any],
+    client_codecs: CallCodecs | None,
+    *,
+    history: History,
+    notes: MachineNotes | None,
+) -> tuple[Node[MachineT], Services]:
+    """The node and its tasks, which do not run yet."""
+    server.features.use(codec)
+    snapshot_taker = SnapshotTaker(server, machine, history=history, is_stored=notes is not None)
+    extra_tasks: list[ExtraTask] = []
+    if isinstance(server.transport, TLSTransport):
+        keep_current = partial(server.transport.credentials.keep_current, server.environment, server.events)
+        extra_tasks.append(("certificates", keep_current))
+    services = Services(
+        server,
+        stores,
+        listeners,
+        apply=Applier(server, machine, codec, history=history, notes=notes).run,
+        take_snapshots=snapshot_taker.run,
+        # A service that needs the node is looked up late: no task runs before both exist.
+        serve_client=lambda channel: serve_client(channel),  # noqa: PLW0108
+        machine_writes_notes=machine.runs_in_thread and notes is not None,
+        extra_tasks=extra_tasks,
+    )
+    node = Node(server, services, machine, codec, snapshot_taker, history=history)
+    serve_client = Channel.drop if client_codecs is None else ClientService(server, client_codecs, node.read).serve
+    return node, services
 
 
 def _worker_threads(config: Config, machine: StateMachine[Any, Any]) -> WorkerThreads:
