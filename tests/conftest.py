@@ -32,7 +32,6 @@ SLOW = (
     *PROCESSES,
     "tests/scenarios",
     "tests/simulation",
-    "tests/test_readme.py",
     "tests/test_types.py",
     "examples/test_lock_service.py",
 )
