@@ -26,6 +26,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
             "_errors",
             "_environment",
             "_forks",
+            "_topics",
             "_threads",
             "_entry",
             "_term_runs",
@@ -41,6 +42,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
     "rules": ("_rules", "_rules.*"),
     "storage": ("_storage", "_storage.*"),
     "transport": ("_transport", "_transport.*"),
+    "bridge": ("_bridge", "_bridge.*"),
     "client": ("_client", "_client.*"),
     **{
         name: (f"_server.{name}", f"_server.{name}.*")
@@ -48,6 +50,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
     },
     "server": ("_server", "_server.*"),
     "node": ("_node", ""),
+    "asyncio": ("aio", "aio.*"),
     "tools": ("_tools", "_tools.*", "recovery", "__main__"),
     "simulated world": ("testing._world", "testing._world.*"),
     "simulation checks": ("testing._checks", "testing._checks.*"),
@@ -66,8 +69,8 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
 CORE = ("calls", "rules", "transport", "core")
 TOPICS = ("machine", "reads", "elections", "snapshots")
 MAY_IMPORT = {
-    **dict.fromkeys(("calls", "rules", "storage", "transport"), ()),
-    "client": ("calls", "transport"),
+    **dict.fromkeys(("calls", "rules", "storage", "transport", "bridge"), ()),
+    "client": ("calls", "transport", "bridge"),
     **dict.fromkeys(("core", "machine", "reads", "elections"), CORE),
     "snapshots": (*CORE, "machine"),  # Taking one calls the machine.
     "replication": (*CORE, "reads", "snapshots"),
@@ -112,7 +115,7 @@ SEAM = (
     # Belongs to the TCP transport, which a simulation replaces.
     "_transport.names",
     # For programs without Trio, which no simulation runs.
-    "_client.sync",
+    *("_bridge.thread", "_bridge.from_asyncio", "_bridge.blocking"),
     # Calls a user's machine in a real thread, outside any simulation.
     "testing._checks.machine_restarts",
     *(
@@ -178,7 +181,7 @@ NEVER = (
 
 # These catch every exception, Cancelled too, and raise it later: the node after all its tasks have ended, and a
 # worker thread in its caller's task.
-KEEPS_EXCEPTIONS = ("_node", "_client.client", "_client.sync", "_server.services", "_threads")
+KEEPS_EXCEPTIONS = ("_node", "_client.client", "_bridge.thread", "_bridge.from_asyncio", "_server.services", "_threads")
 
 BUILTINS = frozenset(dir(builtins))
 

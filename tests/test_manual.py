@@ -128,6 +128,18 @@ async def test_client_example_runs(
     assert capsys.readouterr().out == "added 1: the counter is 1\nasked: 1\n"
 
 
+async def test_waiting_query_example_runs(autojump_clock, monkeypatch):
+    """The query ends when the counter has reached ten."""
+    async with _shown_program("clients", "Queries that wait", monkeypatch) as (names, nodes):
+        await nodes[0].wait_leader()
+        with trio.move_on_after(5) as waited:
+            await names["wait_for_ten"](nodes[0])
+        assert waited.cancelled_caught
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(nodes[1].propose, names["Add"](12))
+            assert await names["wait_for_ten"](nodes[0]) == 12
+
+
 async def test_key_example_runs(autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """The function with a key adds once, although it runs twice."""
     async with _shown_program("clients", "Command keys", monkeypatch) as (names, nodes):
@@ -195,7 +207,7 @@ async def _shown_program(
     """The names of the first program with the code of a section below it, and three nodes that run its machine."""
     [shown] = blocks(page, title)
     names = _run_in_memory(counter_of_three() + shown, monkeypatch)
-    machine = cast(Callable[[], trio_raft.StateMachine[object, int]], names.get("PublicCounter", names["Counter"]))
+    machine = names.get("PublicCounter") or names.get("WatchedCounter") or names["Counter"]
     members = cast(dict[str, str], names["MEMBERS"])
     async with AsyncExitStack() as stack:
         nodes: list[trio_raft.Node[Any]] = []

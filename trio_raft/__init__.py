@@ -38,6 +38,7 @@ The calls on a node (``help(trio_raft.Node)`` describes each)::
     node.submit_nowait(command)           the same without waiting for room
     async with node.session() as session  session.propose(command): applied exactly once, also if a leader fails
     await node.read(function)             function(machine), linearizable; consistency="stale" reads this server's state
+    await node.query(query)               the machine's answer, as a client gets it; waits while that raises NotYet
     await node.wait_leader()              wait until a leader is known; returns its id
     await node.wait_applied(index)        wait until this server has applied the entry at an index
     await node.wait_for(predicate)        wait until predicate(node) is true
@@ -54,7 +55,8 @@ Every call works on every server: one that does not lead passes it on to the lea
 ``RaftError`` and says what to do next.  A command that cannot be encoded raises ``TypeError`` or ``ValueError``.  There
 are no timeout parameters: use ``trio.fail_after``.
 
-Programs outside the cluster use ``open_client``, or ``SyncClient`` if they are not written for Trio.
+Programs outside the cluster use ``open_client``.  ``trio_raft.aio`` has nodes and clients for asyncio, and
+``SyncClient`` is for plain Python.
 
 To learn more:
 
@@ -89,6 +91,7 @@ from trio_raft._errors import (
     MembershipRefused,
     NoLeader,
     NotLeader,
+    NotYet,
     OutcomeUnknown,
     ProposalDropped,
     ProtocolError,
@@ -249,6 +252,7 @@ __all__ = [
     "Node",
     "NodeStopped",
     "NotLeader",
+    "NotYet",
     "OutcomeUnknown",
     "OnlyLoopback",
     "OwnNameUnknown",

@@ -168,6 +168,14 @@ def seeded_by_the_system() -> random.Random:
     return random.Random()
 
 
+def require_trio(function: str) -> None:
+    """Raise RuntimeError outside a Trio task."""
+    try:
+        trio.lowlevel.current_task()
+    except RuntimeError:
+        raise RuntimeError(f"trio_raft.{function} needs Trio. Under asyncio, use trio_raft.aio.{function}") from None
+
+
 def refuse_simulated_time() -> None:
     """Raise ConfigurationError if Trio's clock is one that jumps whenever all tasks wait, or that stands still.
 

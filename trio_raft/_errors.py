@@ -19,7 +19,7 @@ import functools
 import re
 import sys
 import types
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -315,6 +315,19 @@ class NotLeader(RaftError):
         self.leader_id = leader_id
         self.leader_address = leader_address
         self.remark = remark
+
+
+class NotYet(Exception):
+    """A query has no answer yet.  The state machine raises this, and the caller goes on waiting.
+
+    The query is asked again after ``StateMachine.notify`` was called with one of the topics, and sometimes without
+    that.  A topic is any hashable value that never changes, such as a string or a tuple.
+    """
+
+    def __init__(self, topic: Hashable, *more: Hashable) -> None:
+        super().__init__(topic, *more)
+        self.topics = (topic, *more)
+        hash(self.topics)  # Raises TypeError here, where the traceback shows the mistake.
 
 
 class NoLeader(RaftError):

@@ -23,6 +23,8 @@ __all__ = [
     "CLIENT",
     "ClientAsks",
     "ClientCall",
+    "ClientCalls",
+    "ClientReplies",
     "ClientReply",
     "CommandsReply",
     "Entry",
@@ -103,6 +105,9 @@ class Feature(enum.IntFlag):
     EXACT_VALUES = 4
     """Commands, queries and results in the exact form (``_calls/command_codec.py``), and errors in several
     CommandsReply."""
+
+    CLIENT_BATCHES = 8
+    """ClientCalls and ClientReplies, and so queries that wait."""
 
 
 # ---------------------------------------------------------------------------------------------- handshake
@@ -538,6 +543,41 @@ class ClientReply:
     """The addresses of the voters."""
     data: bytes = b""
     """An outcome as in ``_calls/outcome_codec.py``; empty if there is none.  It is the body of the frame."""
+    leader: ServerId = ServerId("")
+    """With ``members``: who leads, if the member knows."""
+
+
+BATCHED_ASKS = ClientAsks.COMMAND, ClientAsks.QUESTION
+"""What a byte of ``ClientCalls.asks`` means."""
+
+
+@attrs.frozen
+class ClientCalls:
+    """A client makes several calls, and gives up queries that wait."""
+
+    first: int
+    """Number of the first call; the others follow it.  The request id of a ClientCall is such a number, too."""
+    asks: bytes = b""
+    """A byte for each call."""
+    cancelled: tuple[int, ...] = ()
+    """Numbers of queries for which the reply was WAITS.  They need no other."""
+    data: tuple[bytes, ...] | list[bytes] = attrs.field(factory=tuple)
+    """As in ClientCall, for each call.  They are the body of the frame."""
+
+
+DONE, FAILED, WAITS = range(3)
+"""The status of a reply.  After WAITS, the query gets another reply."""
+
+Reply: TypeAlias = tuple[int, int, LogIndex, Term, bytes]
+"""The call's number, its status, and index, term and data as in ClientReply."""
+
+
+@attrs.frozen
+class ClientReplies:
+    """The outcomes of several calls, in any order."""
+
+    replies: tuple[Reply, ...] | list[Reply] = attrs.field(factory=tuple)
+    """They are the body of the frame."""
 
 
 # -------------------------------------------------------------------------------------- unknown messages
@@ -575,5 +615,7 @@ Message: TypeAlias = (
     | ForwardedCallReply
     | ClientCall
     | ClientReply
+    | ClientCalls
+    | ClientReplies
     | Unsupported
 )

@@ -31,14 +31,14 @@ from trio_raft._calls.leader_calls import (
     Result,
     TransferLeadership,
 )
-from trio_raft._calls.machine_types import CallCodecs, command_type, result_type
+from trio_raft._calls.machine_types import Answers, CallCodecs, command_type, result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._calls.session import SESSION_LIFETIME, Session
 from trio_raft._calls.tickets import Ticket
 from trio_raft._config import Config
 from trio_raft._entry import EntryKind, LogIndex, Term
-from trio_raft._environment import Environment, refuse_simulated_time
-from trio_raft._errors import ConfigurationError, RaftError, SessionExpired, StorageFull, leaves
+from trio_raft._environment import Environment, refuse_simulated_time, require_trio
+from trio_raft._errors import ConfigurationError, NotYet, RaftError, SessionExpired, StorageFull, leaves
 from trio_raft._event_hub import EventReceiver
 from trio_raft._messages import ServerId
 from trio_raft._server.core.command_check import CommandCheck
@@ -79,6 +79,7 @@ from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemorySnapshotStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft._threads import WorkerThreads, end_thread_of, real_environment
+from trio_raft._topics import listeners as listeners_of_topics
 from trio_raft._transport.channel import Channel
 from trio_raft._transport.default import own_transport
 from trio_raft._transport.tls import TLSTransport
@@ -90,6 +91,8 @@ ResultT = TypeVar("ResultT")
 MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
 MachineT_co = TypeVar("MachineT_co", bound=StateMachine[Any, Any], covariant=True)
 ValueT = TypeVar("ValueT")
+QuestionT_contra = TypeVar("QuestionT_contra", contravariant=True)
+AnswerT_co = TypeVar("AnswerT_co", covariant=True)
 
 CALLS_BETWEEN_YIELDS = 64
 """``submit`` and lease reads let other tasks run at least once in so many calls."""
@@ -329,26 +332,47 @@ class Node(Generic[MachineT_co]):
         The function must be a plain function that is fast, because it runs on the event loop.  It must not change the
         state, or return a part of it that changes later.
 
+        If the function raises ``NotYet(topic)``, the read waits until the machine notifies that topic, and calls it
+        again.  That goes on through failovers, without a time limit.  It ends with NoLeader if this server finds no
+        leader for four election timeouts, unless the read is stale.
+
         Raises whatever the function raises, ``trio.ClosedResourceError`` and IncarnationRefused.  A linearizable read
         also raises NoLeader, after two election timeouts without a leader; and NotLeader if this server, which does not
         lead, has applied nothing for ``replication_stall_timeout``, and always with ``Config(forwarding=False)``.
 
         Cancelled: no effect.
         """
-        if consistency == "lease":
-            self._calls += 1
-            if self._calls % CALLS_BETWEEN_YIELDS == 0:
-                await trio.lowlevel.checkpoint()
-            await trio.lowlevel.checkpoint_if_cancelled()
-        if consistency == "linearizable" or (consistency == "lease" and not may_read(self._server)):
-            await trio.lowlevel.checkpoint()
-            await wait_until_current(self._server)
-        elif consistency == "stale":
-            # During a restore the state is incomplete, and before the start is complete it is older than before.
-            server = self._server
-            await self.wait_for(lambda node: node.last_applied >= server.start_index)
-        elif consistency != "lease":
+        if consistency not in ("linearizable", "lease", "stale"):
             raise ValueError(f"consistency must be 'linearizable', 'lease' or 'stale', not {consistency!r}")
+        server, needs = self._server, consistency
+        while True:
+            if needs == "lease":
+                self._calls += 1
+                if self._calls % CALLS_BETWEEN_YIELDS == 0:
+                    await trio.lowlevel.checkpoint()
+                await trio.lowlevel.checkpoint_if_cancelled()
+            if needs == "stale":
+                # During a restore the state is incomplete, and before the start is complete it is older than before.
+                await self.wait_for(lambda node: node.last_applied >= server.start_index)
+            elif needs == "linearizable" or not may_read(server):
+                await trio.lowlevel.checkpoint()
+                await wait_until_current(server)
+            try:
+                return await self._call_reader(function)
+            except NotYet as wait:
+                topics = wait.topics
+            server.check_open()
+            # The state only moves forward, so it stays as current as the call needs.
+            needs = "stale" if await server.waiters.wait(topics) else consistency
+
+    async def query(self: "Node[Answers[QuestionT_contra, AnswerT_co]]", question: QuestionT_contra) -> AnswerT_co:  # type: ignore[type-var]
+        """Return the answer of the state machine's ``query``, as ``Client.query`` does: a linearizable ``read``.
+
+        Waits while ``query`` raises NotYet.  Raises the errors of ``read``.  Cancelled: no effect.
+        """
+        return await self.read(lambda machine: machine.query(question))
+
+    async def _call_reader(self, function: Callable[[MachineT_co], ValueT]) -> ValueT:
         stopwatch = self._clock.stopwatch
         began = stopwatch()
         thread = self._server.machine_thread
@@ -488,7 +512,7 @@ class Node(Generic[MachineT_co]):
 
         Cancelled: the job is cancelled.
         """
-        await run_while_leading(self._server, job)
+        await run_while_leading(self.leadership, job)
 
     def leadership(self) -> AbstractAsyncContextManager[LeadershipScope]:
         """Wait until this server leads, and run a block: ``async with node.leadership() as leadership: ...``.
@@ -690,6 +714,7 @@ async def open_node(
 
     Cancelled: the node is closed at once.
     """
+    require_trio("open_node")
     _check_arguments(config, transport)
     codec: CommandCodec[Any] = CommandCodec(command_type(machine))
     has_snapshots, has_expiry = defines_snapshots(machine), defines_expiry(machine)
@@ -737,6 +762,7 @@ async def open_node(
     body_error: BaseException | None = None
     async with trio.open_nursery() as nursery:
         body_scope = trio.CancelScope()
+        listeners_of_topics[id(machine)] = server.waiters.notify
         nursery.start_soon(services.run, body_scope, name=f"node[{config.node_id}]")
         try:
             with body_scope:
@@ -745,6 +771,7 @@ async def open_node(
             # Raised again below, Cancelled too, once every task of the node has ended.
             body_error = error
         interruption = await services.end()
+        listeners_of_topics.pop(id(machine), None)
         _close(workers)
     leaving = _exception_to_raise(body_error, interruption, server.crash)
     try:

@@ -270,6 +270,15 @@ class _WorkerThread:
                 self._wakeup_receiver.recv(64)
 
 
+def client_environment() -> Environment:
+    """A client only reads certificates now and then, so it needs no workers of its own, nor their descriptors."""
+    return Environment(clock=TrioClock(), random=seeded_by_the_system(), run_blocking=_in_any_thread)
+
+
+async def _in_any_thread(_worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+    return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
+
+
 def real_environment(workers: WorkerThreads) -> Environment:
     """Trio's clock, a generator seeded by the system, worker threads."""
     return Environment(clock=TrioClock(), random=seeded_by_the_system(), run_blocking=workers)

@@ -15,7 +15,7 @@ Ids such as (S2) or (N1) name the rules of correctness in ``docs/rules.md``.
 
 import abc
 import math
-from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Generic, TypeVar
 
 import attrs
@@ -26,6 +26,7 @@ from trio_raft._entry import NO_TIME, Entry, LogIndex, LogPosition, LogTime, Ter
 from trio_raft._environment import DurableWrite
 from trio_raft._errors import SnapshotCorrupt
 from trio_raft._messages import Incarnation, ServerId
+from trio_raft._topics import listeners
 
 __all__ = [
     "Append",
@@ -123,15 +124,31 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         """
 
     def query(self, question: Any, /) -> Any:  # noqa: ARG002
-        """Answer a question of a program outside the cluster (``Client.query``).  Optional.
+        """Answer a query of ``Client.query`` or ``Node.query``.  Optional.
 
-        Declare the types of the question and of the answer, for example ``def query(self, name: str) -> int``.  All
-        types that commands may have are possible.
+        Declare the types of the query and of the answer, for example ``def query(self, name: str) -> int``.  All types
+        that commands may have are possible.
 
         It runs where the client is connected, on a state that includes every write that completed before.  It must not
-        change the state, and must be as fast as ``apply``.  Raise ``trio_raft.Rejected`` to refuse a question.
+        change the state, and must be as fast as ``apply``.  Raise ``trio_raft.Rejected`` to refuse a query, and
+        ``trio_raft.NotYet(topic)`` to let it wait for ``notify(topic)``.
         """
         raise TypeError(f"{type(self).__name__} defines no query")
+
+    def notify(self, topic: Hashable) -> None:
+        """Call this in ``apply`` or ``expire`` when queries that raised ``NotYet(topic)`` may have an answer now.
+
+        They are asked again after the command.  If none waits, this costs a lookup.  ``restore`` need not call it.
+        """
+        listeners.get(id(self), hash)(topic)
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        # A mixin's method of this name is older than ours, and the node never calls ours.
+        if cls.notify is StateMachine[Any, Any].notify:
+            for base in reversed(cls.__mro__[cls.__mro__.index(StateMachine) + 1 :]):
+                if "notify" in vars(base):
+                    setattr(cls, "notify", vars(base)["notify"])  # noqa: B010  # A type checker refuses the assignment.
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the state, and return its bytes in pieces (paper section 7).

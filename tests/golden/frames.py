@@ -16,6 +16,8 @@ from trio_raft._messages import (
     BootstrapStatement,
     ClientAsks,
     ClientCall,
+    ClientCalls,
+    ClientReplies,
     ClientReply,
     CommandsReply,
     ForwardedCall,
@@ -223,6 +225,15 @@ MESSAGES: dict[str, Message] = {
     "client_reply": ClientReply(index=LogIndex(45), term=Term(7), data=b"\x00\x01"),
     "client_reply_members": ClientReply(members={ServerId("n1"): "10.0.0.1:7101"}),
     "client_reply_failed": ClientReply(failed=True, data=b"why"),
+    "client_reply_leader": ClientReply(members={ServerId("n1"): "10.0.0.1:7101"}, leader=ServerId("n1")),
+    "client_calls": ClientCalls(first=41, asks=b"\0\1", cancelled=(7, 9), data=[bytes(range(40)), b"\x03"]),
+    "client_replies": ClientReplies(
+        (
+            (41, 0, LogIndex(45), Term(7), b"\0\1"),
+            (42, 2, LogIndex(0), Term(0), b""),
+            (8, 1, LogIndex(0), Term(0), b"why"),
+        )
+    ),
     "unsupported": Unsupported(message_type=77),
 }
 """File name → the message that it holds, with ``REQUEST_ID``."""

@@ -100,10 +100,7 @@ os.waitpid(child, 0)
 print("before:", client.propose("parent"), flush=True)
 child = os.fork()
 if not child:
-    try:
-        client.propose("child")
-    except RuntimeError as error:
-        print(error, flush=True)
+    print("in the next child:", client.propose("child"), flush=True)
     sys.exit(0)
 os.waitpid(child, 0)
 print("after:", client.propose("parent"))
@@ -133,16 +130,14 @@ async def run_script(text: str, ports: list[int]) -> tuple[int, str, str]:
 
 
 async def test_programs_without_trio(tmp_path: Path, ports: list[int]) -> None:
-    """Many threads share a client; Ctrl-C interrupts a call; a forked process is told to make its own client."""
+    """Many threads share a client; Ctrl-C interrupts a call; a forked process gets a session of its own."""
     async with served(tmp_path, ports) as programs:
         await wait_for_a_leader(programs)
         assert await run_script(INTERRUPTED, ports) == (0, "1\ninterrupted\n2\n", "")
         status, output, errors = await run_script(FORKS, ports)
         assert (status, errors) == (0, "")
         lines = output.splitlines()
-        assert lines[:2] == ["in the child: 3", "before: 4"]
-        assert "this client belongs to process" in lines[2]
-        assert lines[3] == "after: 5"
+        assert lines == ["in the child: 3", "before: 4", "in the next child: 5", "after: 6"]
         await trio.to_thread.run_sync(use_in_threads, ports)
 
 
@@ -159,7 +154,7 @@ def use_in_threads(ports: list[int]) -> None:
             thread.start()
         for thread in threads:
             thread.join()
-        assert sorted(results) == list(range(6, 166))
+        assert sorted(results) == list(range(7, 167))
         key = client.new_key()
         first = client.propose("with a key", key=key)
         with pytest.raises(trio_raft.Rejected, match="it is refused"):

@@ -11,6 +11,8 @@ import trio_raft
 from tests.support.cluster import Cluster, Journal, running_cluster
 from tests.support.stores import SmallDisk
 from trio_raft import Client, DiskFull, NoLeader, Rejected
+from trio_raft._client import link
+from trio_raft._server.requests import client_service
 from trio_raft.testing._world.environment import test_environment as make_environment
 
 
@@ -269,8 +271,8 @@ async def test_client_learns_the_voters(autojump_clock: object) -> None:
             await leader.add_member("n4", "n4:1")
             await leader.add_member("n5", "n5:1", voter=False)
             await cluster.settle(3)
-            assert client._members._link is not None
-            assert sorted(client._members._link.members) == ["n1", "n2", "n3", "n4"]
+            assert client._members.link is not None
+            assert sorted(client._members.link.members) == ["n1", "n2", "n3", "n4"]
             await cluster.crash("n1")
             assert await client.propose(b"b") == 2
 
@@ -292,3 +294,100 @@ async def test_refusal_by_apply_survives_a_lost_answer(autojump_clock: object) -
         with pytest.raises(Refused):
             await client.propose(b"refused")
         assert leader.last_applied == before + 2
+
+
+async def test_calls_travel_together(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The calls of one turn share a frame, and so do their replies.  Queries share a round of heartbeats."""
+    frames: list[tuple[str, int]] = []
+    for module in (link, client_service):
+
+        def encode(message, real=module.encode_frame, **arguments):
+            if items := getattr(message, "replies", None) or getattr(message, "asks", None):
+                frames.extend([(type(message).__name__, len(items))] if isinstance(items, list | bytes) else [])
+            return real(message, **arguments)
+
+        monkeypatch.setattr(module, "encode_frame", encode)
+    async with running_stores() as cluster:
+        leader = await cluster.elected()
+        async with client_of(cluster, leader.node_id) as client:
+            await client.propose(b"first")
+            for call, argument in ((client.propose, b"a"), (client.query, "first")):
+                frames.clear()
+                rounds = leader._server.leadership.reads.current
+                async with trio.open_nursery() as nursery:
+                    for _ in range(50):
+                        nursery.start_soon(call, argument)
+                assert frames == [("ClientCalls", 50), ("ClientReplies", 50)]
+                assert leader._server.leadership.reads.current <= rounds + 1
+
+
+async def test_client_moves_to_the_leader(autojump_clock: object) -> None:
+    """A client follows the leadership while it writes, and stays where it is while it cannot reach the leader."""
+    async with running_stores() as cluster:
+        leader = await cluster.elected()
+        first, second = cluster.others(leader)
+        written = 0
+
+        def served_by() -> list[str]:
+            return [node.node_id for node in cluster.running() if node.statistics().clients]
+
+        cluster.network.cut("client", leader.node_id)
+        async with client_of(cluster, first) as client:
+            for target, expected in ((None, first), (second, second), (first, first)):
+                if target:
+                    await leader.transfer_leadership(target)
+                ends = trio.current_time() + 2
+                while trio.current_time() < ends:
+                    with trio.fail_after(0.2):
+                        written += 1
+                        assert await client.propose(b"a") == written
+                    await trio.sleep(0.02)
+                assert served_by() == [expected]
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_silent_member_is_left_within_two_seconds(autojump_clock: object, seed: int) -> None:
+    """Also by a client that has no call under way (W3)."""
+    async with running_stores(seed=seed) as cluster, client_of(cluster, seed=seed) as client:
+        leader = await cluster.elected()
+        await client.propose(b"a")
+        await trio.sleep(1 + seed / 7)
+        cluster.partition(["client"], [leader.node_id])
+        await trio.sleep(seed / 2)
+        with trio.fail_after(2 - seed / 2):
+            assert await client.propose(b"b") == 2
+
+
+async def test_addresses_without_ids(autojump_clock: object) -> None:
+    """Whichever member answers at an address serves the client, and tells where the others are."""
+    async with running_stores() as cluster:
+        await cluster.elected()
+        transport = cluster.network.transport("client")
+        for number, members in enumerate(("n2:1", ["nowhere:1", "n3:1"], ("n1:1",)), start=1):
+            opening = trio_raft.open_client(
+                members, "scenario", Store, transport=transport, environment=make_environment(number)
+            )
+            async with opening as client:
+                assert await client.propose(b"a") == number
+                if number == 3:
+                    await cluster.crash("n1")
+                    assert await client.propose(b"b") == 4
+
+
+async def test_command_that_is_cancelled_before_it_leaves(autojump_clock: object) -> None:
+    """It is never applied, and later commands of the session are (C1)."""
+    async with running_stores() as cluster, client_of(cluster) as client:
+        await client.propose(b"a")
+        await trio.sleep(1)
+        in_use = client._members.link
+        real = in_use.call
+
+        def call_and_cancel(*arguments):
+            scope.cancel()
+            return real(*arguments)
+
+        in_use.call = call_and_cancel
+        with trio.CancelScope() as scope:
+            await client.propose(b"cancelled")
+        del in_use.call
+        assert await client.propose(b"b") == 2

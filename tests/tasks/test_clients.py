@@ -18,9 +18,10 @@ from tests.tasks.connecting import ADDRESSES, N1, N2, make_handshake
 from trio_raft import Committed, Config, ConfigurationError, HandshakeRefused, NoLeader, Rejected
 from trio_raft._calls.leader_calls import decode_outcome
 from trio_raft._calls.session_table import encode_lifetime
-from trio_raft._client.client import handshake_of, settings_of
+from trio_raft._client.client import settings_of
+from trio_raft._client.members import handshake_of
 from trio_raft._entry import OPEN_SESSION, CommandId, in_session
-from trio_raft._messages import CLIENT, ClientAsks, ClientCall, ClientReply, Purpose
+from trio_raft._messages import CLIENT, ClientAsks, ClientCall, ClientReply, Feature, Purpose
 from trio_raft._transport.channel import Channel, ChannelBroken, dial
 from trio_raft._transport.codec import encode_frame
 from trio_raft._transport.handshake import Handshake
@@ -158,11 +159,19 @@ async def served() -> AsyncIterator[tuple[trio_raft.Node[Total], Channel]]:
         yield node, await connect(network)
 
 
-async def connect(network: MemoryNetwork) -> Channel:
+class WithoutBatches(Handshake):
+    """A client of an earlier version."""
+
+    def hello(self, **arguments):
+        hello = super().hello(**arguments)
+        return attrs.evolve(hello, features=hello.features & ~Feature.CLIENT_BATCHES.value)
+
+
+async def connect(network: MemoryNetwork, kind: type[Handshake] = WithoutBatches) -> Channel:
     return await dial(
         network.transport("client"),
         MEMBERS["n1"],
-        client_handshake(MEMBERS),
+        kind(**attrs.asdict(client_handshake(MEMBERS), recurse=False)),
         receiver=N1,
         purpose=Purpose.CLIENT,
         environment=make_environment(2),

@@ -43,6 +43,11 @@ class ReadIndex:
 
 
 @attrs.frozen
+class TellCommits:
+    """Queries wait at the caller's server: tell it of each commit at once, until it gives up this call."""
+
+
+@attrs.frozen
 class AddMember:
     """See ``Node.add_member``."""
 
@@ -85,7 +90,9 @@ class TransferLeadership:
     to: str | None
 
 
-LeaderCall: TypeAlias = ReadIndex | AddMember | RemoveMember | ReplaceMember | ChangeMembers | TransferLeadership
+LeaderCall: TypeAlias = (
+    ReadIndex | TellCommits | AddMember | RemoveMember | ReplaceMember | ChangeMembers | TransferLeadership
+)
 
 Result: TypeAlias = int | str | None
 

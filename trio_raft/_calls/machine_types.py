@@ -1,7 +1,7 @@
 """The types of commands and results that a state machine declares."""
 
 import inspect
-from typing import Any, ForwardRef, TypeVar, cast, get_type_hints
+from typing import Any, ForwardRef, Protocol, TypeVar, cast, get_type_hints
 
 import attrs
 
@@ -13,6 +13,17 @@ from trio_raft.abc import StateMachine
 
 Machine = StateMachine[Any, Any] | type[StateMachine[Any, Any]]
 """A state machine or its class."""
+
+QuestionT_contra = TypeVar("QuestionT_contra", contravariant=True)
+AnswerT_co = TypeVar("AnswerT_co", covariant=True)
+
+
+class Answers(Protocol[QuestionT_contra, AnswerT_co]):
+    """A state machine that answers queries of this type."""
+
+    def query(self, question: QuestionT_contra, /) -> AnswerT_co:
+        """See ``StateMachine.query``."""
+        ...
 
 
 def result_type(machine: Machine) -> Any:
@@ -97,6 +108,9 @@ def _placed(hint: Hint) -> Any:
 
 MOST_CLIENT_CALLS = 1024
 """Calls that one client may have under way.  Together they may have as many bytes as one frame."""
+
+MOST_WAITING_QUERIES = 16_384
+"""Queries that one client may have waiting, beside those calls.  Together they may have as many bytes, too."""
 
 
 @attrs.frozen(eq=False)

@@ -11,8 +11,8 @@ House rule: a job is in ``Jobs.running`` from its first step to its last.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
-from typing import cast
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from typing import Protocol, TypeVar, cast
 
 import trio
 
@@ -105,12 +105,24 @@ async def hold_leadership(server: Server) -> AsyncIterator[LeadershipScope]:
         raise scope.lost() from None
 
 
-async def run_while_leading(server: Server, job: Callable[[LeadershipScope], Awaitable[object]]) -> None:
-    """``Node.run_while_leading``."""
+class _Scope(Protocol):
+    @property
+    def is_over(self) -> bool: ...
+
+    async def wait_end_of_leadership(self) -> None: ...
+
+
+ScopeT = TypeVar("ScopeT", bound=_Scope)
+
+
+async def run_while_leading(
+    hold: Callable[[], AbstractAsyncContextManager[ScopeT]], job: Callable[[ScopeT], Awaitable[object]]
+) -> None:
+    """``Node.run_while_leading``, given ``Node.leadership``.  It runs under asyncio, too."""
     while True:
-        scope: LeadershipScope | None = None
+        scope: ScopeT | None = None
         try:
-            async with hold_leadership(server) as scope:
+            async with hold() as scope:
                 await job(scope)
             if not scope.is_over:
                 await scope.wait_end_of_leadership()

@@ -39,6 +39,7 @@ from trio_raft._server.membership.joining import keep_membership
 from trio_raft._server.membership.reconfiguration import end_if_removed
 from trio_raft._server.peer_service import PeerService
 from trio_raft._server.requests.forwarding import connect_to_leaders, finish_before_closing
+from trio_raft._server.requests.waiting import serve_waiters
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._server.startup import Stores
 from trio_raft._transport.channel import Channel
@@ -178,6 +179,7 @@ class Services:
                     nursery.start_soon(server.change_lot.run, server.environment.clock, name="conditions")
                     nursery.start_soon(keep_membership, server, name="membership")
                     nursery.start_soon(connect_to_leaders, server, name="forwarding")
+                    nursery.start_soon(serve_waiters, server, name="waiters")
                     nursery.start_soon(end_if_removed, server, name="removal")
                     nursery.start_soon(watch_for_rival, server, name="rivals")
                     nursery.start_soon(save_quarantine, server, self._stores.log, name="quarantine")

@@ -8,8 +8,9 @@ A frame is a fixed header, a header and a body.  The fixed header has 32 bytes, 
 The checksum covers the 28 bytes before it and the header.  Flags and group are reserved: they must be zero.  The header
 is a msgpack map of the message's fields by name, without those that have their default value.  Some messages have a
 body.  AppendEntries carries its entries as the same records that are in the log files (``_entry.py``), and
-InstallSnapshot carries a piece of the snapshot file; both have checksums of their own.  ForwardedCommands carries a
-msgpack array of byte strings, and the calls and replies of clients carry their data.
+InstallSnapshot carries a piece of the snapshot file; both have checksums of their own.  ForwardedCommands and
+ClientCalls carry a msgpack array of byte strings, and ClientReplies one of arrays.  A single call or reply of a client
+carries its data.
 
 Every write needs an AppendEntries and its success reply.  So these two also have a *compact* header, under a type of
 its own.  It is sent only to a peer that has announced ``Feature.COMPACT_HEADERS`` in the handshake::
@@ -50,11 +51,15 @@ from trio_raft._entry import (
 )
 from trio_raft._errors import OtherProtocol, ProtocolError
 from trio_raft._messages import (
+    BATCHED_ASKS,
+    WAITS,
     AppendEntries,
     AppendEntriesReply,
     BootstrapReply,
     BootstrapStatement,
     ClientCall,
+    ClientCalls,
+    ClientReplies,
     ClientReply,
     CommandsReply,
     ForwardedCall,
@@ -71,6 +76,7 @@ from trio_raft._messages import (
     LossNotice,
     LossNoticeReply,
     Message,
+    Reply,
     RequestVote,
     RequestVoteReply,
     ServerId,
@@ -101,6 +107,15 @@ MAX_TEXT = 1000
 
 MAX_FORWARDED_COMMANDS = 1024
 """Commands in one ForwardedCommands.  The leader appends them in one turn of its event loop."""
+
+MAX_CLIENT_BATCH = MAX_FORWARDED_COMMANDS
+"""Calls in one ClientCalls."""
+
+CLIENT_BATCH_BYTES = 128 << 10
+"""Bytes of the body of a ClientCalls or ClientReplies.  A server decodes these commands in one turn of its loop."""
+
+BATCH_ITEM_BYTES = 40
+"""Bytes that a call or a reply takes there beside its data, at most."""
 
 _LARGE_BODY_BYTES = 32 << 10
 """A body of this size or more is collected in parts."""
@@ -173,6 +188,10 @@ def encode_message(message: Message, *, compact: bool = False) -> EncodedMessage
         body = (message.data,)
     elif type(message) is ForwardedCommands:
         body = (msgpack.packb(message.commands),)
+    elif type(message) is ClientCalls:
+        body = (msgpack.packb(message.data),)
+    elif type(message) is ClientReplies:
+        body = (msgpack.packb(message.replies),)
     return EncodedMessage(message_type, header, body, sum(map(len, body)))
 
 
@@ -370,6 +389,8 @@ MESSAGE_TYPES: Mapping[int, type[Message]] = {
     22: ForwardedCallReply,
     23: ClientCall,
     24: ClientReply,
+    27: ClientCalls,
+    28: ClientReplies,
     255: Unsupported,
 }
 """The type byte of a frame.  A released number is never reused for another message."""
@@ -444,6 +465,25 @@ def _read_commands(body: bytes) -> list[bytes]:
     return cast("list[bytes]", commands)
 
 
+def _check_asks(request: ClientCalls) -> None:
+    """Raise ValueError unless each call says what it asks, and the batch is within its bound."""
+    if len(request.asks) != len(request.data) or max(request.asks, default=0) >= len(BATCHED_ASKS):
+        raise ValueError(f"it has {len(request.data)} calls, which do not each ask for a command or a query")
+    if (size := sum(map(len, request.data))) > CLIENT_BATCH_BYTES:
+        raise ValueError(f"its calls have {size} bytes, but the limit is {CLIENT_BATCH_BYTES}")
+
+
+def _read_replies(body: bytes) -> tuple[Reply, ...]:
+    replies: Any = msgpack.unpackb(body, use_list=False, max_array_len=CLIENT_BATCH_BYTES // BATCH_ITEM_BYTES)
+    require(replies, tuple)
+    for number, status, index, term, data in replies:
+        if not (type(number) is type(status) is type(index) is type(term) is int and type(data) is bytes):
+            raise ValueError("a reply has a field of another type")
+        if not 0 <= status <= WAITS or number < 0 or index < 0 or term < 0:
+            raise ValueError("a reply has a number out of range")
+    return cast("tuple[Reply, ...]", replies)
+
+
 @attrs.frozen
 class _Body:
     """How the body of a message is read."""
@@ -461,6 +501,8 @@ _BODIES: Mapping[type[Message], _Body] = {
     ForwardedCommands: _Body("commands", _read_commands, _check_kinds),
     ClientCall: _Body("data"),
     ClientReply: _Body("data"),
+    ClientCalls: _Body("data", _read_commands, _check_asks),
+    ClientReplies: _Body("replies", _read_replies),
 }
 
 

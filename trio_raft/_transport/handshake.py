@@ -44,8 +44,8 @@ that was given up.  The side that dials counts the answers, so it accepts only w
 A connection for the purpose ``join`` needs only the checks of version, cluster and limits, and that of the process if
 its sender is a member that tells its new address.
 
-A client (``open_client``) belongs to the cluster without being a member.  It needs the checks of version, cluster and
-receiver, a certificate that names a client, and this one:
+A client (``open_client``) belongs to the cluster without being a member.  It needs the checks of version and cluster,
+that of the receiver if it names one, a certificate that names a client, and this one:
 
 ``clients``
     The listening server serves clients, and has room for another one.
@@ -73,7 +73,7 @@ from trio_raft._transport.identity import why_not_proven
 LOWEST_VERSION = 1
 """The oldest protocol version that this server knows; the newest is ``PROTOCOL_VERSION``."""
 
-FEATURES = int(Feature.LOG_TIME | Feature.COMPACT_HEADERS | Feature.EXACT_VALUES)
+FEATURES = int(Feature.LOG_TIME | Feature.COMPACT_HEADERS | Feature.EXACT_VALUES | Feature.CLIENT_BATCHES)
 """What this version can read."""
 
 _KINDS = tuple(sorted(int(kind) for kind in ENTRY_KINDS))
@@ -126,7 +126,7 @@ class Handshake:
     """The kinds of connections that this server accepts."""
 
     def hello(self, *, receiver: ServerId, purpose: Purpose) -> Hello:
-        """The first message, from the dialling side.  ``receiver`` may be empty for the purpose ``join``."""
+        """The first message, from the dialling side.  ``receiver`` may be empty to join, and for clients."""
         limits = self.config.limits
         return Hello(
             lowest_version=LOWEST_VERSION,
@@ -276,7 +276,9 @@ class Handshake:
             "namesake": "it is the only member of another cluster with the same cluster id",
             "disowned": "it has founded this cluster, and given way to another one with the same cluster id",
             "quarantined": "its data contradicts the cluster's; see its log",
-            "receiver": f"the server at this address is not {receiver or own}",
+            "receiver": "its version of trio_raft needs its id beside the address. Name it, or upgrade the server"
+            if own == CLIENT and not receiver
+            else f"the server at this address is not {receiver or own}",
             "members": "it was configured with other members",
             "incarnation": f"it knows {own} with another data directory",
             "removed": f"{own} is no member of the cluster any more",
@@ -309,7 +311,7 @@ class Handshake:
         if objection := self._origin_objection(hello.sender, hello.origin):
             is_rival = self.has_heard_of(hello.sender) or len(self.configuration().members) > 1
             return ("rival" if is_rival else "namesake", objection[1]) if joins else objection
-        if hello.receiver != config.node_id and not (joins and not hello.receiver):
+        if hello.receiver != config.node_id and not ((joins or hello.sender == CLIENT) and not hello.receiver):
             return "receiver", (
                 f"{shown_id(hello.sender)} expected {quoted(hello.receiver)} at this address, but it is "
                 f"{config.node_id!r}"

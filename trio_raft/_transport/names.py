@@ -132,6 +132,13 @@ def host_name(address: str) -> HostName:
     return names[host, port]
 
 
+def addresses_behind(address: str) -> list[str]:
+    """This ``host:port``, and one for each IP address if the last lookup found several: they may be several servers."""
+    name = host_name(address)
+    several = name.found if len(name.found) > 1 else ()
+    return [address, *(f"[{host}]:{name.port}" if ":" in host else f"{host}:{name.port}" for host in several)]
+
+
 def _check_spelling(host: str) -> None:
     """Other servers tell addresses, too: a wrong one must fail like one that does not answer.
 

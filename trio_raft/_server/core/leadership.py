@@ -9,6 +9,8 @@ each.
 """
 
 from collections import OrderedDict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Protocol
 
 import attrs
@@ -114,6 +116,8 @@ class Leadership:
 
     awaited_index: LogIndex = LogIndex(0)
     """The newest entry for which callers at other servers wait.  The highest ``Follower.awaited_index``."""
+    eager_members: list[ServerId] = attrs.field(factory=list[ServerId])
+    """Those at which queries wait, so that each commit is awaited.  One with two connections is here twice."""
     idle_senders: list[Sender] = attrs.field(factory=list[Sender])
     """The open pipelines that have nothing to send."""
     heartbeat_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
@@ -210,6 +214,20 @@ class Leadership:
         if follower is not None:
             follower.awaited_index = max(follower.awaited_index, index)
             self.awaited_index = max(self.awaited_index, index)
+
+    @contextmanager
+    @trio.lowlevel.enable_ki_protection
+    def telling_commits(self, member: ServerId | None) -> Iterator[None]:
+        """During the block, this member learns of each commit at once.  None is the leader, which always does."""
+        if member is None:
+            yield
+            return
+        self.eager_members.append(member)
+        try:
+            self.send_now()
+            yield
+        finally:
+            self.eager_members.remove(member)
 
     @trio.lowlevel.enable_ki_protection
     def acknowledge_round(self, follower: ServerId, number: int) -> None:

@@ -76,6 +76,7 @@ from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.member_limits import MemberLimits
 from trio_raft._server.core.reply_queue import ReplyQueue
 from trio_raft._server.core.snapshot_state import ServerSnapshots
+from trio_raft._server.core.waiters import Waiters
 from trio_raft._transport.handshake import Handshake
 from trio_raft.abc import SaveVote, StoredSnapshot, Transport
 from trio_raft.events import (
@@ -200,8 +201,8 @@ class Server:
         """Where the apply task waits while there is nothing to apply."""
         self.apply_now: Callable[[], object] = self.apply_lot.unpark_all
         """Apply what is committed.  Called at the end of a step that raised the commit index or the durable index."""
-        self.change_lot = ChangeLot()
-        """Where callers wait for a change that is visible from outside."""
+        self.change_lot, self.waiters = ChangeLot(), Waiters()
+        """Where callers wait for a change that is visible from outside, and queries for their topics."""
         self.reply_queues: list[ReplyQueue] = []
         """One for each open replication connection of a leader to this server."""
 
@@ -587,7 +588,7 @@ class Server:
         matches[self.node_id] = self.journal.durable_index
         index = append_entries.new_commit_index(state, matches)
         if index > state.commit_index:
-            is_awaited = leadership.awaited_index > state.commit_index
+            is_awaited = leadership.awaited_index > state.commit_index or leadership.eager_members
             state.raise_commit(index)
             self._commit_or_disk_moved()
             if is_awaited:
@@ -670,6 +671,7 @@ class Server:
         for link in self.links.open:
             link.note_restored(index)
         self.note_applied(index)
+        self.waiters.wake_all()
 
     @trio.lowlevel.enable_ki_protection
     def answer_heartbeat(self, request: Heartbeat, process: str = "") -> HeartbeatReply:
@@ -946,6 +948,7 @@ class Server:
             self.state.leader = None
             self.events.publish(LeaderChanged(None, self.state.current_term))
         self.change_lot.wake_all()
+        self.waiters.close(self.not_leader())
         self.membership_lot.unpark_all()
 
     @trio.lowlevel.enable_ki_protection
@@ -996,6 +999,7 @@ class Server:
         elif (link := self.links.current) is not None and link.waiting:
             link.admit_waiting()
         self.change_lot.unpark_all()
+        self.waiters.note_applied()
 
     def not_leader(self) -> NotLeader:
         """The error for a call that only the leader can serve.  It names the leader, if one is known."""
@@ -1030,6 +1034,7 @@ class Server:
         self.step_down("the node is closing" if crash is None else f"the node failed: {error_text(crash)}")
         self.links.close(self.node_id, crash)
         self.change_lot.wake_all()
+        self.waiters.close(self.not_leader())
         if self.machine_thread is not None:
             self.machine_thread.close()
         self.jobs.lot.unpark_all()

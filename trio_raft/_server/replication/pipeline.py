@@ -116,8 +116,10 @@ class Pipeline:
     def _has_work(self) -> bool:
         """Are there entries to send?  A new commit index alone waits for the reminder, unless callers wait for it."""
         state, progress = self._server.state, self._progress
-        return progress.next_index <= state.log.last_index or progress.sent_commit < min(
-            self._follower.awaited_index, state.commit_index
+        if progress.next_index <= state.log.last_index:
+            return True
+        return progress.sent_commit < state.commit_index and (
+            progress.sent_commit < self._follower.awaited_index or self._follower.id in self._leadership.eager_members
         )
 
     def _has_room(self) -> bool:

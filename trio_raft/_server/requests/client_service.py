@@ -1,52 +1,85 @@
-"""Serving clients: programs outside the cluster that propose commands and ask questions (``open_client``).
+"""Serving clients: programs outside the cluster that propose commands and make queries (``open_client``).
 
 To the cluster, a client's call is a call of the program on this member.  So a client may use any member: one that does
-not lead passes the call on to the leader, and computes the result itself (``forwarding.py``).
+not lead forwards the call to the leader, and computes the result itself (``forwarding.py``).
+
+A connection has a few tasks, however many calls it carries::
+
+    receive    submits commands at once, and queues queries
+    commands   waits for the oldest command, and replies to all that have an outcome
+    queries    gets one read index for all that are queued, and answers them
+    woken      answers waiting queries again after their topic was notified
+    watch      ends the connection of a client that is gone
 
 A client is trusted less than a member.  It can propose any command, but nothing that it sends ends the node, or enters
 the log without being a command of this state machine: that would stop every server.
 
-House rule: whatever goes wrong with a call is told to its client.  Only a client that breaks the protocol loses its
-connection.
+House rules: whatever goes wrong with a call is told to its client; only a client that breaks the protocol loses its
+connection.  A task makes more replies only when the connection has taken its last ones, so none collect here (A2).
 """
 
-from collections.abc import Callable
-from typing import Any, Literal, Protocol
+from collections import deque
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from itertools import islice
+from typing import Any, Literal, Protocol, TypeVar
 
 import attrs
 import trio
 
 from trio_raft._calls.command_encoder import QUICK_BYTES, Turns
 from trio_raft._calls.leader_calls import encode_error
-from trio_raft._calls.machine_types import (
-    MOST_CLIENT_CALLS,
-    CallCodecs,
-)
+from trio_raft._calls.machine_types import MOST_CLIENT_CALLS, MOST_WAITING_QUERIES, CallCodecs
 from trio_raft._calls.tickets import Ticket
-from trio_raft._entry import COMMAND_ID_BYTES, EntryKind, split_session_command
+from trio_raft._entry import COMMAND_ID_BYTES, EntryKind, LogIndex, Term, split_session_command
+from trio_raft._environment import sleep_until_due
 from trio_raft._errors import (
     IncarnationRefused,
     NoLeader,
     NotLeader,
+    NotYet,
     ProposalDropped,
     ProtocolError,
     Rejected,
     StorageFull,
     error_text,
 )
-from trio_raft._messages import ClientAsks, ClientCall, ClientReply, Feature
+from trio_raft._messages import (
+    BATCHED_ASKS,
+    DONE,
+    FAILED,
+    WAITS,
+    ClientAsks,
+    ClientCall,
+    ClientCalls,
+    ClientReplies,
+    ClientReply,
+    Feature,
+    Reply,
+    ServerId,
+)
 from trio_raft._server.core.server import Server
+from trio_raft._server.core.waiters import Waiter
 from trio_raft._server.requests.forwarding import submit, wait_until_current
-from trio_raft._transport.channel import Channel
+from trio_raft._transport.channel import Channel, ChannelBroken
+from trio_raft._transport.codec import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, MAX_CLIENT_BATCH, Frame, encode_frame
+
+T = TypeVar("T")
 
 _NOT_HERE = (NotLeader, NoLeader, ProposalDropped, StorageFull, IncarnationRefused, trio.ClosedResourceError)
 """This member cannot serve the call, and has not done so.  Another one may."""
+
+ANSWERING_SECONDS = 0.005
+"""Other tasks run after queries have been answered for this long."""
+
+_KIND, _COMMAND = EntryKind.SESSION_COMMAND, ClientAsks.COMMAND
+_NOWHERE = LogIndex(0), Term(0)
 
 
 class Read(Protocol):
     """``Node.read``."""
 
-    async def __call__(self, function: Callable[[Any], Any], *, consistency: Literal["stale"]) -> Any:
+    async def __call__(self, function: Callable[[Any], T], *, consistency: Literal["stale"]) -> T:
         """See there."""
         ...
 
@@ -62,99 +95,374 @@ class ClientService:
 
     async def serve(self, channel: Channel) -> None:
         """Serve one client until its connection ends."""
-        load, limit = _Load(), self._server.config.limits.max_frame_body
+        connection = _Connection(self._server, channel)
+        queries = _Queries(self._server, self._codecs, connection, self._read)
         async with trio.open_nursery() as nursery:
-            while True:
-                for frame in await channel.receive_batch():
-                    if not isinstance(frame.message, ClientCall):
-                        raise ProtocolError(channel.peer, f"it sent {type(frame.message).__name__} as a call")
-                    load.calls += 1
-                    load.size += len(frame.message.data)
-                    # Twice, because a reply may have arrived there before it is known here to be sent.
-                    if load.calls > 2 * MOST_CLIENT_CALLS or load.size > 2 * limit:
-                        raise ProtocolError(channel.peer, f"it has {load.calls} calls of {load.size} bytes under way")
-                    nursery.start_soon(self._answer, channel, frame.message, frame.request_id, load)
-
-    async def _answer(self, channel: Channel, call: ClientCall, request_id: int, load: "_Load") -> None:
-        ticket: Ticket[Any] | None = None
-        problem: Exception | None = None
-        try:
-            if call.asks is ClientAsks.COMMAND:
-                ticket = await self._submit(call.data)
-                await ticket.wait_alone()
-            elif call.asks is ClientAsks.QUESTION:
-                await wait_until_current(self._server)
-        except Exception as error:
-            problem = error
-        async with load.replying:
-            reply = self._failure(problem, ticket) if problem is not None else await self._reply(call, ticket)
-            if not reply.failed and not channel.peer_features & Feature.EXACT_VALUES.value:
-                codec = self._codecs.answers if ticket is None else self._codecs.results
-                reply = attrs.evolve(reply, data=codec.for_old_client(reply.data))
-            await channel.send(reply, request_id=request_id)
-        load.calls -= 1
-        load.size -= len(call.data)
-
-    async def _submit(self, data: bytes) -> Ticket[Any]:
-        """Submit a command of a session, and return its ticket."""
-        command_id, command = split_session_command(data)
-        limit = self._server.config.limits.max_command_bytes
-        if len(command) > limit:
-            command = self._codecs.commands.fit(command, limit)
-            data = data[:COMMAND_ID_BYTES] + command
-        if len(command) > limit:
-            raise ValueError(f"the command has {len(command)} bytes, more than limits.max_command_bytes")
-        if command_id.sequence:
-            if self._codecs.results.problem:
-                raise TypeError(self._codecs.results.problem)
-            # Decoding raises ValueError for what ``apply`` could not handle.
-            codec = self._codecs.commands
-            if len(command) <= QUICK_BYTES or codec.is_identity:
-                codec.decode(command)
-            else:
-                await self._turns.run(codec.decode, command)
-        return await submit(self._server, data, EntryKind.SESSION_COMMAND)
-
-    async def _reply(self, call: ClientCall, ticket: Ticket[Any] | None) -> ClientReply:
-        if call.asks is ClientAsks.MEMBERS:
-            known = self._server.configuration_with_addresses
-            # A learner may be far behind, and would answer late.
-            return ClientReply(members={each: at for each, at in known.addresses.items() if known.is_voter(each)})
-        if ticket is None:
+            commands = _Commands(self._server, self._codecs, connection, self._turns, nursery)
+            for task in (commands.run, queries.answer_new, queries.answer_woken, connection.watch):
+                nursery.start_soon(task)
             try:
-                question = self._codecs.questions.decode(call.data)
-                answer = await self._read(lambda machine: machine.query(question), consistency="stale")
+                while True:
+                    for position, frame in enumerate(await connection.receive()):
+                        if position:
+                            await trio.lowlevel.checkpoint()  # Each may have a thousand calls (A3).
+                        await _take(frame, connection, commands, queries)
+            finally:
+                commands.abandon()
+                queries.abandon()
+
+
+async def _take(frame: Frame, connection: "_Connection", commands: "_Commands", queries: "_Queries") -> None:
+    message = frame.message
+    if type(message) is ClientCalls:
+        connection.count(len(message.data), sum(map(len, message.data)))
+        for number, (asks, data) in enumerate(zip(message.asks, message.data, strict=True), message.first):
+            (commands.take if BATCHED_ASKS[asks] is _COMMAND else queries.take)(number, data)
+        for number in message.cancelled:
+            queries.cancel(number)
+    elif type(message) is not ClientCall:
+        raise ProtocolError(connection.peer, f"it sent {type(message).__name__} as a call")
+    elif message.asks is ClientAsks.MEMBERS:
+        await connection.tell_members(frame.request_id)
+    else:
+        connection.count(1, len(message.data))
+        (commands.take if message.asks is _COMMAND else queries.take)(frame.request_id, message.data)
+
+
+class _Connection:
+    """The connection of one client: its load, and the form of its replies."""
+
+    def __init__(self, server: Server, channel: Channel) -> None:
+        self._server = server
+        self._channel = channel
+        self._clock = server.environment.clock
+        self.peer = channel.peer
+        self.reads_batches = bool(channel.peer_features & Feature.CLIENT_BATCHES)
+        self.reads_exact = bool(channel.peer_features & Feature.EXACT_VALUES)
+        self.longest = server.config.limits.max_frame_body
+        """Bytes of one reply."""
+        self._batch_bytes = min(CLIENT_BATCH_BYTES, self.longest) if self.reads_batches else 0
+        self._calls = self._size = 0
+        """Of the calls that have no reply yet."""
+        self._heard_at = self._clock.now()
+        self._has_sent = False
+
+    async def receive(self) -> list[Frame]:
+        frames = await self._channel.receive_batch()
+        self._heard_at, self._has_sent = self._clock.now(), True
+        return frames
+
+    def count(self, calls: int, size: int) -> None:
+        """So many more calls are under way; if negative, fewer.  Raises ProtocolError."""
+        self._calls += calls
+        self._size += size
+        if self._calls > 2 * MOST_CLIENT_CALLS or self._size > 2 * self.longest:
+            raise ProtocolError(self.peer, f"it has {self._calls} calls of {self._size} bytes under way")
+
+    async def watch(self) -> None:
+        """Every client sends probes.  One whose machine is gone would keep its place in ``max_clients`` for ever."""
+        channel, timeouts = self._channel, self._server.config.timeouts
+
+        def due() -> float:
+            alive_at = self._clock.now() if channel.is_receiving else max(self._heard_at, channel.send_moved_at)
+            # The first probe follows the handshake.
+            return alive_at + (2 * timeouts.replication_stall_timeout if self._has_sent else timeouts.request_timeout)
+
+        await sleep_until_due(self._clock, due, interval=timeouts.heartbeat_interval)
+        raise ChannelBroken(self.peer, "it is silent")
+
+    async def tell_members(self, number: int) -> None:
+        known = self._server.configuration_with_addresses
+        # A learner may be far behind, and would answer late.
+        voters = {each: at for each, at in known.addresses.items() if known.is_voter(each)}
+        reply = ClientReply(members=voters, leader=self._server.state.leader or ServerId(""))
+        await self._channel.send(reply, request_id=number)
+
+    async def send(self, replies: Sequence[Reply]) -> None:
+        """Send the replies in few frames.  One that fits into no batch has a frame of its own."""
+        frames: list[bytes] = []
+        batch: list[Reply] = []
+        room = self._batch_bytes
+        for reply in replies:
+            number, status, index, term, data = reply
+            size = len(data) + BATCH_ITEM_BYTES
+            if size > self._batch_bytes:
+                alone = ClientReply(index, term, failed=status == FAILED, data=data)
+                frames.append(encode_frame(alone, request_id=number))
+                continue
+            if size > room:
+                frames.append(encode_frame(ClientReplies(batch), request_id=0))
+                batch, room = [], self._batch_bytes
+            batch.append(reply)
+            room -= size
+        if batch:
+            frames.append(encode_frame(ClientReplies(batch), request_id=0))
+        await self._channel.send_frames(b"".join(frames))
+
+    def failure(self, number: int, error: Exception, position: tuple[LogIndex, Term] = _NOWHERE) -> Reply:
+        """With the position, the client can tell an outcome in the log from a refusal before it."""
+        if isinstance(error, _NOT_HERE):
+            error, position = NoLeader(0.0, error.why if isinstance(error, NoLeader) else error_text(error)), _NOWHERE
+        return number, FAILED, *position, encode_error(error, longest=self.longest)
+
+    def too_large(self, subject: str, data: bytes) -> TypeError:
+        return TypeError(f"{subject} has {len(data)} bytes, more than limits.max_frame_body")
+
+
+# ---------------------------------------------------------------------------------------------- commands
+
+
+class _Commands:
+    """The commands of one client.  Each belongs to a session."""
+
+    def __init__(
+        self, server: Server, codecs: CallCodecs, connection: _Connection, turns: Turns, nursery: trio.Nursery
+    ) -> None:
+        self._server = server
+        self._codec, self._results = codecs.commands, codecs.results
+        self._connection = connection
+        self._turns = turns
+        self._nursery = nursery
+        self._submitted: deque[tuple[int, int, bool, Ticket[Any]]] = deque()
+        """Number, size, whether it has a result, and ticket; in the order of the log."""
+        self._lot = trio.lowlevel.ParkingLot()
+
+    def take(self, number: int, data: bytes) -> None:
+        """Submit a command.  Only one that must wait for a leader, for the log or for its turn gets a task."""
+        size, has_result = len(data), False
+        try:
+            command_id, command = split_session_command(data)
+            # What opens or closes a session has none.
+            has_result = bool(command_id.sequence)
+            if len(command) > self._server.config.limits.max_command_bytes:
+                command = self._fit(command)
+                data = data[:COMMAND_ID_BYTES] + command
+            if has_result and self._results.problem:
+                raise TypeError(self._results.problem)
+            if has_result and not self._codec.is_identity:
+                if len(command) > QUICK_BYTES:
+                    self._nursery.start_soon(self._submit_later, number, size, has_result, data, command)
+                    return
+                self._codec.decode(command)  # Raises ValueError for what ``apply`` could not handle.
+            ticket = self._server.submit_if_possible(data, _KIND)
+        except Exception as error:
+            ticket = _failed(error)
+        if ticket is None:
+            self._nursery.start_soon(self._submit_later, number, size, has_result, data, None)
+        else:
+            self._submitted.append((number, size, has_result, ticket))
+            if self._lot:
+                self._lot.unpark_all()
+
+    def _fit(self, command: bytes) -> bytes:
+        limit = self._server.config.limits.max_command_bytes
+        if len(command := self._codec.fit(command, limit)) > limit:
+            raise ValueError(f"the command has {len(command)} bytes, more than limits.max_command_bytes")
+        return command
+
+    async def _submit_later(self, number: int, size: int, has_result: bool, data: bytes, large: bytes | None) -> None:
+        try:
+            if large is not None:
+                await self._turns.run(self._codec.decode, large)
+            ticket = await submit(self._server, data, _KIND)
+        except Exception as error:
+            ticket = _failed(error)
+        self._submitted.append((number, size, has_result, ticket))
+        self._lot.unpark_all()
+
+    # Protected: see ``Ticket.begin_wait``.
+    @trio.lowlevel.enable_ki_protection
+    async def run(self) -> None:
+        submitted = self._submitted
+        while True:
+            while not submitted:
+                await self._lot.park()
+            oldest = submitted[0][3]
+            if oldest.settled:
+                await trio.lowlevel.checkpoint()
+            else:
+                oldest.begin_wait()
+                await trio.lowlevel.wait_task_rescheduled(oldest.abandon)
+            replies: list[Reply] = []
+            room, sizes = CLIENT_BATCH_BYTES, 0
+            while submitted and submitted[0][3].settled and room > 0:
+                number, size, has_result, ticket = submitted.popleft()
+                replies.append(reply := self._reply(number, has_result, ticket))
+                room -= len(reply[4]) + BATCH_ITEM_BYTES
+                sizes += size
+            self._connection.count(-len(replies), -sizes)
+            await self._connection.send(replies)
+
+    def _reply(self, number: int, has_result: bool, ticket: Ticket[Any]) -> Reply:
+        connection, results = self._connection, self._results
+        try:
+            result = ticket.outcome()
+            data = results.encode(result) if has_result else b""
+            if len(data) > connection.longest:
+                raise connection.too_large(results.subject, data)
+        except Exception as error:
+            return connection.failure(number, error, (ticket.index, ticket.term))
+        return number, DONE, ticket.index, ticket.term, data if connection.reads_exact else results.for_old_client(data)
+
+    def abandon(self) -> None:
+        """The connection has ended.  A command that its leader returns goes to no other one."""
+        for _, _, _, ticket in self._submitted:
+            ticket.is_abandoned = True
+
+
+def _failed(error: Exception) -> Ticket[Any]:
+    ticket = Ticket[Any](*_NOWHERE)
+    ticket.fail(error)
+    return ticket
+
+
+# ---------------------------------------------------------------------------------------------- queries
+
+
+@attrs.define(eq=False)
+class _Query:
+    number: int
+    data: bytes
+    """Decoded each time it is asked, so that a waiting query takes no more memory than its client has sent."""
+    waiter: Waiter | None = None
+    """Set once the client knows that it waits."""
+    problem: Exception | None = None
+    """Why this member cannot answer it."""
+
+
+class _Queries:
+    """The queries of one client."""
+
+    def __init__(self, server: Server, codecs: CallCodecs, connection: _Connection, read: Read) -> None:
+        self._server = server
+        self._codec, self._answers = codecs.questions, codecs.answers
+        self._connection = connection
+        self._read = read
+        self._new: list[_Query] = []
+        self._new_lot = trio.lowlevel.ParkingLot()
+        self._waiting: dict[int, _Query] = {}
+        """By number, until they are answered or cancelled."""
+        self._waiting_bytes = 0
+        self._woken: dict[_Query, None] = {}
+        self._woken_lot = trio.lowlevel.ParkingLot()
+
+    def take(self, number: int, data: bytes) -> None:
+        self._new.append(_Query(number, data))
+        if self._new_lot:
+            self._new_lot.unpark_all()
+
+    def cancel(self, number: int) -> None:
+        """Forget a waiting query."""
+        if (query := self._waiting.pop(number, None)) is not None and query.waiter is not None:
+            self._waiting_bytes -= len(query.data)
+            self._server.waiters.remove(query.waiter)
+            self._woken.pop(query, None)
+
+    def abandon(self) -> None:
+        """The connection has ended."""
+        for number in list(self._waiting):
+            self.cancel(number)
+
+    async def answer_new(self) -> None:
+        while True:
+            while not self._new:
+                await self._new_lot.park()
+            # Those that come later need a later read index (Q4).
+            queries, self._new = self._new, []
+            try:
+                await wait_until_current(self._server)
+            except _NOT_HERE as error:
+                for query in queries:
+                    query.problem = error
+            while queries:
+                del queries[: await self._answer_some(queries[:MAX_CLIENT_BATCH])]
+
+    async def answer_woken(self) -> None:
+        """They need no new read index: this server's state only moves forward."""
+        while True:
+            while not self._woken:
+                await self._woken_lot.park()
+            await self._answer_some(list(islice(self._woken, MAX_CLIENT_BATCH)))
+
+    def _wake(self, query: _Query, problem: Exception | None) -> None:
+        query.problem = problem
+        self._woken[query] = None
+        self._woken_lot.unpark_all()
+
+    async def _answer_some(self, queries: list[_Query]) -> int:
+        """Answer the first of these queries, and return how many."""
+        outcomes: Sequence[bytes | Exception]
+        try:
+            if queries[0].problem is not None:
+                await trio.lowlevel.checkpoint()
+                outcomes = [queries[0].problem]
+            else:
+                outcomes = await self._read(partial(self._ask_machine, queries), consistency="stale")
+        except _NOT_HERE as error:
+            outcomes = [error] * len(queries)
+        # No await until those that must wait are waiters.
+        replies = [reply for pair in zip(queries, outcomes, strict=False) if (reply := self._reply(*pair))]
+        if replies:
+            await self._connection.send(replies)
+        return len(outcomes)
+
+    def _ask_machine(self, queries: list[_Query], machine: Any) -> list[bytes | Exception]:
+        """The outcomes of the first queries.  Runs where the machine is called."""
+        outcomes: list[bytes | Exception] = []
+        stopwatch, room = self._server.environment.clock.stopwatch, CLIENT_BATCH_BYTES
+        ends = stopwatch() + ANSWERING_SECONDS
+        for query in queries:
+            try:
+                answer = self._answers.encode(machine.query(self._codec.decode(query.data)))
+            except NotYet as wait:
+                outcomes.append(wait)
             except (Rejected, *_NOT_HERE) as error:
-                return self._failure(error)
+                outcomes.append(error)
+                room -= len(error_text(error))
             except Exception as error:
                 problem = f"{self._server.node_id} cannot answer the question: {error_text(error)}"
-                return self._failure(ValueError(problem))
-            codec = self._codecs.answers
-            reply = ClientReply(data=codec.encode(answer))
+                outcomes.append(ValueError(problem))
+                room -= len(problem)
+            else:
+                outcomes.append(answer)
+                room -= len(answer)
+            if room < 0 or stopwatch() > ends:
+                break
+        return outcomes
+
+    def _reply(self, query: _Query, outcome: bytes | Exception) -> Reply | None:
+        """None if the query goes on waiting, or was cancelled."""
+        connection, number, has_waited = self._connection, query.number, query.waiter is not None
+        if not has_waited:
+            connection.count(-1, -len(query.data))
+        elif self._waiting.get(number) is query:
+            self.cancel(number)
         else:
-            # What opens or closes a session has no result.
-            has_result = split_session_command(call.data)[0].sequence
-            codec = self._codecs.results
-            reply = ClientReply(ticket.index, ticket.term, data=codec.encode(ticket.outcome()) if has_result else b"")
-        if len(reply.data) > self._server.config.limits.max_frame_body:
-            problem = f"{codec.subject} has {len(reply.data)} bytes, more than limits.max_frame_body"
-            return self._failure(TypeError(problem), ticket)
-        return reply
+            return None
+        if isinstance(outcome, NotYet):
+            problem = query.problem or self._begin_wait(query, outcome.topics)
+            if problem is None:
+                return None if has_waited else (number, WAITS, *_NOWHERE, b"")
+            outcome = problem
+        elif isinstance(outcome, bytes) and len(outcome) > connection.longest:
+            outcome = connection.too_large(self._answers.subject, outcome)
+        if isinstance(outcome, Exception):
+            return connection.failure(number, outcome)
+        return number, DONE, *_NOWHERE, outcome if connection.reads_exact else self._answers.for_old_client(outcome)
 
-    def _failure(self, error: Exception, ticket: Ticket[Any] | None = None) -> ClientReply:
-        """With the ticket's index, the client can tell an outcome in the log from a refusal before it."""
-        if isinstance(error, _NOT_HERE):
-            error, ticket = NoLeader(0.0, error.why if isinstance(error, NoLeader) else error_text(error)), None
-        reply = ClientReply(failed=True, data=encode_error(error, longest=self._server.config.limits.max_frame_body))
-        return reply if ticket is None else attrs.evolve(reply, index=ticket.index, term=ticket.term)
-
-
-@attrs.define
-class _Load:
-    """The calls that one client has under way."""
-
-    calls: int = 0
-    size: int = 0
-    """Bytes."""
-    replying: trio.Lock = attrs.field(factory=trio.Lock)
-    """Held while a reply is made and sent.  A slow client must not let large answers collect here."""
+    def _begin_wait(self, query: _Query, topics: tuple[Hashable, ...]) -> Exception | None:
+        """Let the query wait, or return why it cannot.  Raises ProtocolError."""
+        if not self._connection.reads_batches:
+            return ValueError("the query must wait, which this client's version of trio_raft cannot. Upgrade it")
+        if query.number in self._waiting:
+            raise ProtocolError(self._connection.peer, f"it used the number {query.number} for two calls")
+        count, size = len(self._waiting), self._waiting_bytes + len(query.data)
+        if count >= MOST_WAITING_QUERIES or size > self._connection.longest:
+            return ValueError(
+                f"this client has {count} waiting queries, with {size} bytes; the limits are {MOST_WAITING_QUERIES} "
+                f"and limits.max_frame_body. Cancel some, or open another client"
+            )
+        query.waiter = Waiter(topics, partial(self._wake, query))
+        self._waiting[query.number], self._waiting_bytes = query, size
+        self._server.waiters.add(query.waiter)
+        return None

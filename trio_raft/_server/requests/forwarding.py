@@ -1,13 +1,8 @@
 """Forwarding: a member passes the calls of its program on to the leader, so that every call works on every member.
 
 A member connects to the leader when a caller first needs it, and keeps this connection for as long as that leadership
-lasts.  ``leader_link.py`` has its state, and this module its tasks::
-
-    send         what callers have given to the link since the last turn of the event loop, in few frames
-    receive      the leader's answers
-    ask          now and then whether the leader still answers, which also keeps an idle connection alive
-    watch        end the connection when the leader does not answer, or when this server applies nothing
-    retire       after the leadership, wait for the outcomes that are still due, and end
+lasts.  ``leader_link.py`` has its state.  Beside the tasks of ``_transport/calls.py``, one ends the connection when
+this server applies nothing, and one after the leadership, when the outcomes that are still due have come.
 
 What happens to a call when the leader or the connection fails (C3):
 
@@ -26,10 +21,17 @@ from typing import Any, TypeVar
 
 import trio
 
-from trio_raft._calls.leader_calls import AddMember, LeaderCall, ReadIndex, Result, TransferLeadership, in_doubt
+from trio_raft._calls.leader_calls import (
+    AddMember,
+    LeaderCall,
+    ReadIndex,
+    Result,
+    TellCommits,
+    TransferLeadership,
+    in_doubt,
+)
 from trio_raft._calls.tickets import Ticket
 from trio_raft._entry import EntryKind
-from trio_raft._environment import sleep_until_due
 from trio_raft._errors import (
     MembershipRefused,
     NoLeader,
@@ -39,7 +41,6 @@ from trio_raft._errors import (
     ProtocolError,
     RaftError,
     error_text,
-    leaves,
 )
 from trio_raft._messages import (
     CommandsReply,
@@ -59,7 +60,9 @@ from trio_raft._server.elections.transfer import CLOSING_SHARE
 from trio_raft._server.reads.read_index import confirm_applied, confirm_leadership, confirm_read_index
 from trio_raft._server.requests.leader_service import carry_out
 from trio_raft._transport.backoff import Backoff
-from trio_raft._transport.channel import Channel, ChannelBroken, unanswered
+from trio_raft._transport.calls import CallTasks
+from trio_raft._transport.channel import Channel, ChannelBroken
+from trio_raft._transport.codec import Frame
 from trio_raft.events import BadInput
 
 T = TypeVar("T")
@@ -173,7 +176,7 @@ async def ask_leader(server: Server, call: LeaderCall) -> Result:
             _require_leader_knows(server, link.leader, call)
             return await link.ask(call)
         except NotLeader:
-            may_be_appended = not isinstance(call, ReadIndex | TransferLeadership)
+            may_be_appended = not isinstance(call, ReadIndex | TellCommits | TransferLeadership)
             raise
 
     try:
@@ -358,76 +361,48 @@ class _Tasks:
         self._channel = channel
         self._clock = server.environment.clock
         self._timeouts = server.config.timeouts
-        self._heard_at = self._clock.now()
-        """When the leader last sent anything."""
+        self._tasks = CallTasks(
+            channel,
+            link,
+            self._note_replies,
+            self._clock,
+            probe_interval=self._timeouts.keep_alive_interval,
+            patience=lambda: self._timeouts.request_timeout,
+        )
 
     async def run(self) -> None:
         """Run until the connection ends."""
-        reason = "the node is closing"
+        leader, reason = self._link.leader, "the node is closing"
         try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._send)
-                nursery.start_soon(self._ask)
-                nursery.start_soon(self._watch_leader)
-                nursery.start_soon(self._watch_applying)
-                nursery.start_soon(self._end_when_retired, nursery)
-                await self._receive()
-            reason = f"{self._link.leader} no longer leads"
-        except* ChannelBroken as group:
-            # The first one is the cause of the others.
-            reason = next(error.reason for error in leaves(group) if isinstance(error, ChannelBroken))
-        except* (ProtocolError, ValueError) as group:
-            reason = "; ".join(map(error_text, leaves(group)))
-            self._server.events.publish_problem(BadInput(self._link.leader, reason), host=self._link.leader)
+            failure = await self._tasks.run(self._watch_applying, self._end_when_retired)
+            reason = f"{leader} no longer leads" if failure is None else failure.reason
+            if isinstance(failure, ProtocolError):
+                self._server.events.publish_problem(BadInput(leader, reason), host=leader)
         finally:
             self._server.links.end(self._link, reason)
             self._server.change_lot.unpark_all()
             await self._channel.drop()
 
-    async def _send(self) -> None:
-        while True:
-            frames = self._link.next_frames()
-            if frames:
-                await self._channel.send_frames(frames)
-            else:
-                await self._link.work_lot.park()
-
-    async def _receive(self) -> None:
-        link, state = self._link, self._server.state
-        while True:
-            frames = await self._channel.receive_batch()
-            self._heard_at = self._clock.now()
+    def _note_replies(self, frames: list[Frame]) -> None:
+        link, links = self._link, self._server.links
+        try:
             for frame in frames:
                 match frame.message:
                     case CommandsReply():
-                        link.note_reply(frame.message, last_applied=state.last_applied)
+                        link.note_reply(frame.message, last_applied=self._server.state.last_applied)
                     case ForwardedCallReply():
                         link.note_result(frame.request_id, frame.message.result)
-                    case _:
-                        raise ProtocolError(
-                            link.leader, f"it sent {type(frame.message).__name__} as an answer to a call"
-                        )
-            if link.is_over and link is self._server.links.current:
-                self._server.links.retire()
-            if link.retired.is_set():
-                self._server.links.take_back(link)
-                self._server.change_lot.unpark_all()
-            elif link.waiting:
-                link.admit_waiting()
-
-    async def _ask(self) -> None:
-        while True:
-            await self._clock.sleep(self._timeouts.keep_alive_interval)
-            self._link.ask_whether_alive()
-
-    async def _watch_leader(self) -> None:
-        """End the connection if the leader answers nothing on it, also if it goes on sending heartbeats."""
-        timeout, interval = self._timeouts.request_timeout, self._timeouts.heartbeat_interval
-        # A large command shows progress while it is sent.
-        await sleep_until_due(
-            self._clock, lambda: max(self._heard_at, self._channel.send_moved_at) + timeout, interval=interval
-        )
-        raise unanswered(self._link.leader, timeout)
+                    case other:
+                        raise ProtocolError(link.leader, f"it sent {type(other).__name__} as an answer to a call")
+        except ValueError as error:
+            raise ProtocolError(link.leader, error_text(error)) from error
+        if link.is_over and link is links.current:
+            links.retire()
+        if link.retired.is_set():
+            links.take_back(link)
+            self._server.change_lot.unpark_all()
+        elif link.waiting:
+            link.admit_waiting()
 
     async def _watch_applying(self) -> None:
         """End the connection if commands wait, but this server applies nothing.  Its disk may hang (X1)."""
@@ -439,7 +414,7 @@ class _Tasks:
                 applied, since = state.last_applied, self._clock.now()
         raise ChannelBroken(self._link.leader, f"this server has applied nothing for {timeout} s")
 
-    async def _end_when_retired(self, nursery: trio.Nursery) -> None:
+    async def _end_when_retired(self) -> None:
         """After the leadership, wait for outcomes for two election timeouts at most.
 
         The old leader still tells which commands it has not appended.  And this server learns from the next leader
@@ -456,7 +431,7 @@ class _Tasks:
             if self._server.state.leader is not None:
                 ends = min(ends, self._clock.now() + self._timeouts.heartbeat_timeout / 2)
             await self._clock.sleep(self._timeouts.heartbeat_interval)
-        nursery.cancel_scope.cancel()
+        self._tasks.stop()
 
 
 class OwnOrigin:

@@ -23,6 +23,7 @@ from trio_raft._calls.leader_calls import (
     RemoveMember,
     ReplaceMember,
     Result,
+    TellCommits,
     TransferLeadership,
     decode_call,
     encode_error,
@@ -57,11 +58,16 @@ _KINDS = {int(kind): kind for kind in EntryKind}
 """Looking up a member of an enum is slow."""
 
 
-async def carry_out(server: Server, call: LeaderCall) -> Result:
-    """Carry out a call on this server, which must lead.  Raises NotLeader, and the errors of the call."""
+async def carry_out(server: Server, call: LeaderCall, caller: ServerId | None = None) -> Result:
+    """Carry out a call on this server, which must lead.  Raises NotLeader, and the errors of the call.
+
+    ``caller``: the member that has forwarded it.
+    """
     match call:
         case ReadIndex():
             return await confirm_read_index(server)
+        case TellCommits():
+            await _tell_commits(server, caller)
         case AddMember():
             expected, member = _index(call.expected), ServerId(call.member)
             await add_member(server, member, call.address, voter=call.voter, expected=expected)
@@ -76,6 +82,15 @@ async def carry_out(server: Server, call: LeaderCall) -> Result:
         case TransferLeadership():
             return await transfer_leadership(server, None if call.to is None else ServerId(call.to))
     return None
+
+
+async def _tell_commits(server: Server, member: ServerId | None) -> None:
+    """Lasts until it is cancelled.  Raises NotLeader when the leadership ends."""
+    leadership = server.require_leadership()
+    with leadership.telling_commits(member):
+        while server.leadership is leadership:
+            await server.jobs.lot.park()
+    raise server.not_leader()
 
 
 def _index(expected: int | None) -> LogIndex | None:
@@ -259,7 +274,7 @@ class _Service:
         # Its caller may have given it up already.
         with scope:
             try:
-                result = await carry_out(self._server, call)
+                result = await carry_out(self._server, call, self._channel.peer)
                 encoded = encode_result(result)
                 leadership = self._server.leadership
                 if isinstance(call, ReadIndex) and isinstance(result, int) and leadership is not None:

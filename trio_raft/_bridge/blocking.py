@@ -1,0 +1,140 @@
+"""The side of the bridge for plain threads, whose calls block.
+
+House rule: Ctrl-C, and every other signal whose handler raises an exception or closes the object, may arrive between
+any two steps of a call.
+"""
+
+import atexit
+import os
+import threading
+import warnings
+import weakref
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Generic, TypeVar, TypeVarTuple, cast
+
+import trio
+
+from trio_raft._bridge.thread import Block, Bridge, Call
+
+T = TypeVar("T")
+ValueT = TypeVar("ValueT")
+Ts = TypeVarTuple("Ts")
+
+
+def call(bridge: Bridge, function: Callable[[*Ts], Awaitable[T]], /, *arguments: *Ts) -> T:
+    """Await ``function(*arguments)`` on Trio, and block until it ends.  Ctrl-C cancels it."""
+    if trio.lowlevel.in_trio_run():
+        raise RuntimeError("this call would block Trio's event loop. Use the asynchronous interface, as of open_client")
+    running = threading.Lock()
+    running.acquire()
+    made = Call(function, arguments, lambda _: running.release())
+    try:
+        bridge.submit([made])
+        running.acquire()
+    except BaseException:
+        bridge.cancel(made)
+        raise
+    return cast("T", made.outcome())
+
+
+def call_now(bridge: Bridge, function: Callable[[], T]) -> T:
+    """Call a synchronous function in Trio's thread."""
+
+    async def run() -> T:
+        return function()
+
+    return function() if threading.current_thread() is bridge else call(bridge, run)
+
+
+async def within(seconds: float | None, why: Callable[[], str], function: Callable[[], Awaitable[T]]) -> T:
+    """Await the function.  Raises TimeoutError after so many seconds; ``why`` may add a reason."""
+    if seconds is None:
+        return await function()
+    with trio.move_on_after(seconds):
+        return await function()
+    reason = f" ({why()})" if why() else ""
+    raise TimeoutError(f"the cluster has not answered within {seconds} s{reason}; a command may still be applied")
+
+
+class Opened(Generic[ValueT]):
+    """A context manager that is open in a thread of its own, in this process."""
+
+    def __init__(self, open_one: Callable[[], AbstractAsyncContextManager[ValueT]]) -> None:
+        self._process = os.getpid()
+        self.problem: BaseException | None = None
+        """What the context manager raised at its end."""
+        self.bridge = bridge = Bridge()
+        self._block = Block(bridge, open_one, self.end)
+        self._is_ending = False
+        try:
+            self.value = call(bridge, self._block.enter)
+        except BaseException:
+            bridge.stop()
+            raise
+        # The thread ends with the program; but first, the context manager may end in order.
+        atexit.register(self.close)
+
+    def end(self) -> None:
+        """Close soon.  Any thread may call this, at any moment."""
+        if os.getpid() == self._process and not self._is_ending:
+            self._is_ending = True
+            self.bridge.submit([Call(self._block.leave, (), self._note_left)])
+
+    def close(self) -> None:
+        """Close, and wait for the end of the thread."""
+        if os.getpid() == self._process:
+            self.end()
+            self.bridge.join()
+
+    def _note_left(self, left: Call) -> None:
+        self.problem = self.problem or left.error
+        atexit.unregister(self.close)
+        self.bridge.stop()
+
+
+class OpenOnDemand(Generic[ValueT]):
+    """Opens a context manager at its first use in each process, and closes it when nothing refers to this any more."""
+
+    def __init__(self, name: str, open_one: Callable[[], AbstractAsyncContextManager[ValueT]]) -> None:
+        self._name = name
+        self._open = open_one
+        # Both by process id.  A forked child has no copy of the thread, and may have a copy of a lock that is held.
+        self._opened: dict[int, Opened[ValueT]] = {}
+        self._locks: dict[int, threading.RLock] = {}
+        self._is_closed = False
+        self._forgotten = weakref.finalize(self, _close_forgotten, name, self._opened)
+        self._forgotten.atexit = False
+
+    def get(self) -> Opened[ValueT]:
+        """Raises what opening raises, and ``trio.ClosedResourceError``."""
+        process = os.getpid()
+        opened = self._opened.get(process)
+        if opened is None:
+            with self._locks.setdefault(process, threading.RLock()):
+                if not self._is_closed and process not in self._opened:
+                    self._opened[process] = Opened(self._open)
+                opened = self._opened.get(process)
+        # Now, because another thread or the handler of a signal may have closed it meanwhile.
+        if opened is None or self._is_closed:
+            self.close()
+            raise trio.ClosedResourceError(f"the {self._name} is closed")
+        if opened.problem is not None:
+            raise trio.ClosedResourceError(f"the {self._name} has failed") from opened.problem
+        return opened
+
+    def close(self) -> BaseException | None:
+        """Close it in this process.  Returns what the context manager raised.  Closing twice does no harm."""
+        self._is_closed = True
+        self._forgotten.detach()
+        opened = self._opened.get(os.getpid())
+        if opened is None:
+            return None
+        opened.close()
+        return opened.problem
+
+
+def _close_forgotten(name: str, by_process: dict[int, Opened[Any]]) -> None:
+    if (opened := by_process.get(os.getpid())) is not None:
+        opened.end()
+        warnings.warn(f"unclosed {name} of trio_raft: call close, or use a with block", ResourceWarning, stacklevel=1)

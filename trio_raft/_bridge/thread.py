@@ -1,0 +1,287 @@
+"""A thread that runs Trio, and carries out the calls of other threads.
+
+A ``Call`` is one ``await``.  A ``Block`` is one ``async with``, whose body runs in the other thread.
+
+House rule: only this thread touches Trio's objects.  Every call that was submitted is finished exactly once.
+"""
+
+import select
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any, Generic, TypeVar, cast
+
+import attrs
+import trio
+
+T = TypeVar("T")
+
+IDLE_WORKERS = 1024
+"""Tasks that are kept for later calls.  Starting a task and its cancel scope costs as much as a whole write."""
+
+
+@attrs.define(eq=False)
+class Call:
+    """One call from another thread."""
+
+    function: Callable[..., Awaitable[Any]]
+    arguments: tuple[Any, ...]
+    finish: "Callable[[Call], object]"
+    """Called when the call has ended; usually in Trio's thread."""
+    waiter: Any = None
+    """For the caller's side."""
+    must_end: bool = False
+    was_cancelled: bool = False
+    """Has it ended by its cancellation?  Then the function's docstring says what is left behind."""
+    result: Any = None
+    error: BaseException | None = None
+    scope: trio.CancelScope | None = None
+    """Set while it runs."""
+
+    def outcome(self) -> Any:
+        """Return the result, or raise the error."""
+        if self.error is None:
+            return self.result
+        try:
+            raise self.error
+        finally:
+            self.error = None  # The error refers to this frame; this breaks the cycle.
+
+
+class Bridge(threading.Thread):
+    """The thread.  It starts at once.  Any thread may call ``submit``, ``cancel``, ``soon`` and ``stop``."""
+
+    def __init__(self, note_end: Callable[[], object] = bool) -> None:
+        """``note_end`` is this thread's last call.  Raises RuntimeError where Trio cannot run."""
+        super().__init__(name="trio_raft", daemon=True)
+        _refuse_green_threads()
+        self._note_end = note_end
+        self._is_ready = threading.Event()
+        self._problem: BaseException | None = None
+        self._token: trio.lowlevel.TrioToken | None = None
+        self._is_stopped = False
+        self._idle: dict[trio.lowlevel.Task, None] = {}
+        self._next_calls: dict[trio.lowlevel.Task, Call] = {}
+        self._after_turn: list[Callable[[], object]] = []
+        self._after_turn_lot = trio.lowlevel.ParkingLot()
+        self.blocks: set[Block[Any]] = set()
+        self.nursery = cast("trio.Nursery", None)
+        try:
+            self.start()
+            self._is_ready.wait()
+        except BaseException:
+            self.stop()  # After Ctrl-C, it may run.
+            raise
+        if self._problem is not None:
+            raise self._problem
+
+    @property
+    def is_serving(self) -> bool:
+        """False once ``stop`` was called."""
+        return not self._is_stopped
+
+    def submit(self, calls: Sequence[Call]) -> None:
+        """Begin these calls in one turn of Trio's event loop."""
+        if not self.soon(self._begin, calls):
+            self._begin(calls)
+
+    def cancel(self, call: Call) -> None:
+        """Cancel a call.  It may end with its result all the same."""
+        call.must_end = True
+        self.soon(lambda: call.scope and call.scope.cancel())
+
+    def stop(self) -> None:
+        """Cancel all calls and blocks, and end the thread.  Later calls raise ``trio.ClosedResourceError``."""
+        self._is_stopped = True
+        self.soon(self._cancel_all)
+
+    def soon(self, function: Callable[..., object], *arguments: object) -> bool:
+        """Call a function in this thread.  False if it does not run."""
+        with suppress(trio.RunFinishedError):
+            if self._token is not None:
+                self._token.run_sync_soon(function, *arguments)
+                return True
+        return False
+
+    def after_turn(self, function: Callable[[], object]) -> None:
+        """Call a function when the tasks that are ready now have run; at once if this is ending."""
+        if self._is_stopped:
+            function()
+        else:
+            self._after_turn.append(function)
+            self._after_turn_lot.unpark_all()
+
+    # ------------------------------------------------------------------------------------ in the thread
+
+    def run(self) -> None:
+        try:
+            trio.run(self._serve)
+        except BaseException as error:
+            self._problem = error
+        finally:
+            self._is_stopped = True
+            self._is_ready.set()
+            self._call_due()
+            self._note_end()
+
+    async def _serve(self) -> None:
+        async with trio.open_nursery() as self.nursery:
+            self._token = trio.lowlevel.current_trio_token()
+            self._is_ready.set()
+            # ``stop`` sets it, and then looks for the token.
+            while not self._is_stopped:
+                await self._after_turn_lot.park()
+                self._call_due()
+            self._cancel_all()
+
+    def _call_due(self) -> None:
+        while self._after_turn:
+            self._after_turn.pop()()
+
+    def _cancel_all(self) -> None:
+        self.nursery.cancel_scope.cancel()
+        for block in self.blocks:
+            block.left.set()
+
+    def _begin(self, calls: Sequence[Call]) -> None:
+        for call in calls:
+            if self._is_stopped:
+                self._end_cancelled(call)
+            elif self._idle:
+                task = self._idle.popitem()[0]
+                self._next_calls[task] = call
+                trio.lowlevel.reschedule(task)
+            else:
+                self.nursery.start_soon(self._work, call)
+
+    async def _work(self, call: Call | None) -> None:
+        """Carry out one call after the other, until one is cancelled."""
+        task, idle = trio.lowlevel.current_task(), self._idle
+
+        def leave(_: object) -> trio.lowlevel.Abort:
+            del idle[task]
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        try:
+            with trio.CancelScope() as scope:
+                while call is not None and not call.must_end:
+                    call.scope = scope
+                    try:
+                        call.result = await call.function(*call.arguments)
+                    except BaseException as error:
+                        if _is_cancellation(error):
+                            raise
+                        call.error = error  # The caller gets every exception, and the thread goes on.
+                    call.scope = None
+                    call.finish(call)
+                    call = None
+                    if len(idle) < IDLE_WORKERS and not scope.cancel_called:
+                        idle[task] = None
+                        await trio.lowlevel.wait_task_rescheduled(leave)
+                        call = self._next_calls.pop(task)
+        finally:
+            if call is not None:
+                self._end_cancelled(call)
+
+    def _end_cancelled(self, call: Call) -> None:
+        call.scope, call.was_cancelled = None, call.must_end
+        call.error = trio.ClosedResourceError("the node or client is closed")
+        call.error.__cause__ = self._problem
+        call.finish(call)
+
+
+class Block(Generic[T]):
+    """Holds a context manager open in a task of its own.  Run ``enter`` and ``leave`` as calls."""
+
+    def __init__(
+        self, bridge: Bridge, open_one: Callable[[], AbstractAsyncContextManager[T]], interrupt: Callable[[], object]
+    ) -> None:
+        """``interrupt`` is called in Trio's thread if the context manager cancels its body."""
+        self._bridge = bridge
+        self._open = open_one
+        self._interrupt = interrupt
+        self._scope = trio.CancelScope()
+        self._values: list[T] = []
+        self._body_error: BaseException | None = None
+        self._error: BaseException | None = None
+        self._entered, self.left, self._ended = trio.Event(), trio.Event(), trio.Event()
+
+    async def enter(self) -> T:
+        """Return the value, or raise the error.  Cancelled: the context manager has ended."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self._bridge.blocks.add(self)
+        self._bridge.nursery.start_soon(self._hold)
+        await self._wait_for(self._entered)
+        if not self._values:
+            raise self._error or trio.ClosedResourceError("the node or client is closed")
+        return self._values.pop()
+
+    async def leave(self, body_error: BaseException | None = None) -> None:
+        """The body has ended.  Raises what the context manager raises.  Cancelled: so is it, and it has ended."""
+        self._body_error = body_error
+        self.left.set()
+        await self._wait_for(self._ended)
+        if self._error is not None:
+            raise self._error
+
+    def cancel(self) -> None:
+        """The body was cancelled from outside, or will never run.  Call this in Trio's thread."""
+        self._scope.cancel()
+        self.left.set()
+
+    async def _wait_for(self, event: trio.Event) -> None:
+        try:
+            await event.wait()
+        except trio.Cancelled:
+            self.cancel()
+            with trio.CancelScope(shield=True):
+                await self._ended.wait()
+            raise
+
+    async def _hold(self) -> None:
+        try:
+            with self._scope:
+                async with self._open() as value:
+                    self._values.append(value)
+                    self._entered.set()
+                    await self._wait_for_body()
+        except BaseException as error:
+            if _is_cancellation(error):
+                raise
+            self._error = error
+        finally:
+            self._bridge.blocks.discard(self)
+            self._entered.set()
+            self._ended.set()
+
+    async def _wait_for_body(self) -> None:
+        try:
+            await self.left.wait()
+        except trio.Cancelled:
+            self._interrupt()
+            # The context manager may promise something until its body has ended, as a leader's job does.
+            with trio.CancelScope(shield=True):
+                await self.left.wait()
+            if self._body_error is None:
+                raise
+        if self._body_error is not None:
+            raise self._body_error
+        if self._scope.cancel_called:
+            await trio.lowlevel.checkpoint()
+
+
+def _is_cancellation(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return cast("BaseExceptionGroup[BaseException]", error).split(trio.Cancelled)[1] is None
+    return isinstance(error, trio.Cancelled)
+
+
+def _refuse_green_threads() -> None:
+    monkey: Any = sys.modules.get("gevent.monkey")
+    lacks_selector = sys.platform != "win32" and not any(hasattr(select, name) for name in ("epoll", "kqueue"))
+    if lacks_selector or (monkey is not None and monkey.is_module_patched("threading")):
+        raise RuntimeError(
+            "trio_raft needs a real thread and the system's selector, which gevent or eventlet has replaced in this "
+            "process. Use a worker without monkey patching, such as gunicorn's sync or gthread, or uvicorn"
+        )

@@ -1,0 +1,280 @@
+"""A client's connection to one member, and the calls that wait there.
+
+The calls of one turn of the event loop leave in one frame.  A member of an earlier version gets a frame for each.
+
+A query that must wait gets two replies: that it waits, and later its answer.  In between it counts neither for the
+limit of calls nor for their timeout, so it holds up no other call.
+
+House rule: everything here is synchronous, except ``run``.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+import trio
+
+from trio_raft._calls.leader_calls import decode_outcome
+from trio_raft._calls.machine_types import MOST_CLIENT_CALLS
+from trio_raft._calls.tickets import Ticket
+from trio_raft._config import Timeouts
+from trio_raft._entry import LogIndex, Term
+from trio_raft._environment import Clock, sleep_until_due
+from trio_raft._errors import NoLeader, OutcomeUnknown, ProposalDropped, ProtocolError
+from trio_raft._messages import (
+    BATCHED_ASKS,
+    DONE,
+    FAILED,
+    WAITS,
+    ClientAsks,
+    ClientCall,
+    ClientCalls,
+    ClientReplies,
+    ClientReply,
+    Feature,
+    ServerId,
+)
+from trio_raft._transport.calls import CallTasks
+from trio_raft._transport.channel import Channel, unanswered
+from trio_raft._transport.codec import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, MAX_CLIENT_BATCH, Frame, encode_frame
+
+PROBE_INTERVAL, PATIENCE = 0.4, 1.5
+"""In heartbeat timeouts.  After a probe, the member's event loop may be blocked for one of them (K1)."""
+
+CANCELLED_AT_ONCE = 256
+"""Numbers that the header of a frame has room for."""
+
+_NOWHERE = LogIndex(0), Term(0)
+
+
+@attrs.define(eq=False)
+class Call(Ticket[Any]):
+    """A command or a query whose reply is due."""
+
+    asks: int = 0
+    """An index into ``BATCHED_ASKS``."""
+    data: bytes = b""
+    number: int = 0
+    """0 until it leaves."""
+    has_waited: bool = False
+    """Has the member said that this query waits?"""
+
+
+class Link:
+    """See the top of this module."""
+
+    def __init__(
+        self,
+        channel: Channel,
+        clock: Clock,
+        timeouts: Timeouts,
+        decoders: tuple[Callable[[bytes], Any], ...],
+        note_room: Callable[[], object],
+    ) -> None:
+        """``decoders``: for the replies to each of ``BATCHED_ASKS``."""
+        self.member, self.origin = channel.peer, channel.peer_origin
+        self.members: dict[ServerId, str] = {}
+        """Where the voters are, as this member says."""
+        self.leader = ServerId("")
+        """Who leads, as this member says."""
+        self.leader_lot = trio.lowlevel.ParkingLot()
+        """Where a task waits for the next word of that."""
+        self.problem = ""
+        """Why this member gets no more calls; empty if it does."""
+        self.old_member = None if channel.peer_features & Feature.EXACT_VALUES else channel.peer
+        """The member, if it cannot read the exact form."""
+        self.binds = False
+        """Must the client stay with this cluster, because it has served a call, or a key names it?"""
+        self.work_lot = trio.lowlevel.ParkingLot()
+        self._channel = channel
+        self._clock = clock
+        self._timeouts = timeouts
+        self._decoders = decoders
+        self._note_room = note_room
+        reads_batches = channel.peer_features & Feature.CLIENT_BATCHES
+        self._batch_bytes = min(CLIENT_BATCH_BYTES, channel.max_frame_body) if reads_batches else 0
+        self._unsent: deque[Call] = deque()
+        self._sent: dict[int, Call] = {}
+        self._waiting: dict[int, Call] = {}
+        self._size = 0
+        """Bytes of the unsent and the sent calls."""
+        self._cancelled: list[int] = []
+        """Waiting queries that the member must forget."""
+        self._last_number = 0
+        self._probe_is_due = True
+        self._answered_at = clock.now()
+        """When the member last answered a call, or when calls began to wait."""
+        self._tasks = CallTasks(
+            channel,
+            self,
+            self._note_replies,
+            clock,
+            probe_interval=PROBE_INTERVAL * timeouts.heartbeat_timeout,
+            patience=self._patience,
+        )
+
+    # ------------------------------------------------------------------------------------ for callers
+
+    # Protected, so that Ctrl-C cannot leave a call that is counted but not queued.
+    @trio.lowlevel.enable_ki_protection
+    def call(self, asks: int, data: bytes) -> Call | None:
+        """Queue a call.  None if there is no room.  Raises ValueError if it is too large for this member."""
+        limit = self._channel.max_frame_body
+        if len(data) > limit:
+            raise ValueError(f"{len(data)} bytes are too many: limits.max_frame_body of {self.member} is {limit}")
+        if self.problem or len(self._sent) + len(self._unsent) >= MOST_CLIENT_CALLS or self._size + len(data) > limit:
+            return None
+        self._unsent.append(call := Call(*_NOWHERE, asks=asks, data=data))
+        self._size += len(data)
+        if self.work_lot:
+            self.work_lot.unpark_all()
+        return call
+
+    @trio.lowlevel.enable_ki_protection
+    def cancel(self, call: Call) -> None:
+        """The caller of a query has given up.  If the query waits, or will, the member is told."""
+        call.is_abandoned = True
+        if self._waiting.get(call.number) is call:
+            del self._waiting[call.number]
+            self._cancelled.append(call.number)
+            self.work_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def retire(self, reason: str) -> None:
+        """Take no more calls, and end when those under way have their replies."""
+        self.problem = self.problem or reason
+        self._stop_if_retired()
+
+    # ------------------------------------------------------------------------------------ the connection
+
+    async def run(self) -> str:
+        """Make the calls until the connection ends, or the member cannot serve any more.  Returns why."""
+        failure = await self._tasks.run(self._watch_calls)
+        return self.problem if failure is None else failure.reason
+
+    @trio.lowlevel.enable_ki_protection
+    def end(self, reason: str) -> None:
+        """The connection has ended.  The calls that have left may have had their effect."""
+        self.problem = self.problem or reason
+        reason = f"the connection to {self.member} ended ({reason})"
+        unknown, dropped = OutcomeUnknown(reason), ProposalDropped(reason)
+        for call in (*self._sent.values(), *self._waiting.values()):
+            call.fail(unknown)
+        for call in self._unsent:
+            call.fail(dropped)
+        self._sent, self._waiting, self._unsent = {}, {}, deque()
+
+    def _patience(self) -> float:
+        # A large call may still be in the buffers of a slow link, with the probes behind it (R15).
+        is_busy = self._size > CLIENT_BATCH_BYTES // 4
+        return self._timeouts.request_timeout if is_busy else PATIENCE * self._timeouts.heartbeat_timeout
+
+    async def _watch_calls(self) -> None:
+        """End the connection if the member answers no call for long.  It may be alive, but able to apply nothing."""
+        timeout = self._timeouts.request_timeout
+
+        def due() -> float:
+            return timeout + (self._tasks.alive_at(self._answered_at) if self._sent else self._clock.now())
+
+        await sleep_until_due(self._clock, due, interval=self._timeouts.heartbeat_interval)
+        raise unanswered(self.member, timeout)
+
+    def _stop_if_retired(self) -> None:
+        if self.problem and not self._sent:
+            self._tasks.stop()
+
+    # ------------------------------------------------------------------------------------ sending
+
+    def ask_whether_alive(self) -> None:
+        """See ``Outbox``.  The reply also says who leads."""
+        self._probe_is_due = True
+        self.work_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def next_frames(self) -> bytes:
+        """See ``Outbox``."""
+        if self._probe_is_due:
+            self._probe_is_due = False
+            return encode_frame(ClientCall(ClientAsks.MEMBERS), request_id=0)
+        first, calls = self._last_number + 1, self._next_calls()
+        if calls and len(calls[0].data) + BATCH_ITEM_BYTES > self._batch_bytes:
+            return encode_frame(ClientCall(BATCHED_ASKS[calls[0].asks], calls[0].data), request_id=first)
+        cancelled = tuple(self._cancelled[:CANCELLED_AT_ONCE])
+        if not calls and not cancelled:
+            return b""
+        del self._cancelled[:CANCELLED_AT_ONCE]
+        batch = ClientCalls(first, bytes([call.asks for call in calls]), cancelled, [call.data for call in calls])
+        return encode_frame(batch, request_id=first)
+
+    def _next_calls(self) -> list[Call]:
+        """Number as many calls as fit into a batch, or else one."""
+        calls: list[Call] = []
+        unsent, room = self._unsent, self._batch_bytes
+        if not self._sent:
+            self._answered_at = self._clock.now()
+        while unsent and len(calls) < MAX_CLIENT_BATCH and not self.problem:
+            call = unsent[0]
+            if call.is_abandoned:
+                self._size -= len(unsent.popleft().data)
+                self._note_room()
+                continue
+            room -= len(call.data) + BATCH_ITEM_BYTES
+            if calls and room < 0:
+                break
+            call.number = self._last_number = self._last_number + 1
+            self._sent[call.number] = unsent.popleft()
+            calls.append(call)
+        return calls
+
+    # ------------------------------------------------------------------------------------ receiving
+
+    @trio.lowlevel.enable_ki_protection
+    def _note_replies(self, frames: list[Frame]) -> None:
+        sent = len(self._sent)
+        for frame in frames:
+            message = frame.message
+            if type(message) is ClientReplies:
+                for reply in message.replies:
+                    self._note_reply(*reply)
+            elif type(message) is not ClientReply:
+                raise ProtocolError(self.member, f"it sent {type(message).__name__} as a reply")
+            elif frame.request_id:
+                status = FAILED if message.failed else DONE
+                self._note_reply(frame.request_id, status, message.index, message.term, message.data)
+            else:
+                self.members, self.leader = message.members, message.leader
+                self.leader_lot.unpark_all()
+        if len(self._sent) < sent:
+            self._answered_at = self._clock.now()
+            self._note_room()
+        self._stop_if_retired()
+
+    def _note_reply(self, number: int, status: int, index: LogIndex, term: Term, data: bytes) -> None:
+        call = self._sent.pop(number, None)
+        if call is not None:
+            self._size -= len(call.data)
+        elif (call := self._waiting.pop(number, None)) is None:
+            if number > self._last_number:
+                raise ProtocolError(self.member, f"it answered call {number}, which was not made")
+            return  # The answer has crossed the cancellation.
+        call.index, call.term = index, term
+        if status == WAITS:
+            call.has_waited, self._waiting[number] = True, call
+            if call.is_abandoned:
+                self.cancel(call)
+        else:
+            try:
+                if status == FAILED:
+                    outcome = decode_outcome(data)
+                    raise outcome if isinstance(outcome, Exception) else ValueError("the member sent no error")
+                call.resolve(self._decoders[call.asks](data) if data else None)
+            except NoLeader as error:
+                self.problem = error.why or "it finds no leader"
+                self._tasks.stop()
+                call.fail(error)
+                return
+            except Exception as error:
+                # Also Rejected, and a result that has no form for the wire.
+                call.fail(error)
+        self.binds = True

@@ -1,0 +1,284 @@
+"""Which member serves a client.
+
+A client keeps one connection.  Any member can serve it, and the leader does so fastest: so a client that is served by
+another member also dials the leader, and moves there if that works.  When its member fails, finds no leader, or falls
+silent, it goes to the next one.
+
+A client stays with the cluster that served it first.  Another one with the same id has another origin.
+
+House rule: after every await, look again which connection is in use.
+"""
+
+import math
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TypeVar
+
+import trio
+
+from trio_raft._calls.command_codec import downgraded
+from trio_raft._calls.machine_types import CallCodecs
+from trio_raft._client.link import Call, Link
+from trio_raft._config import Config
+from trio_raft._configuration import Configuration
+from trio_raft._entry import COMMAND_ID_BYTES, LogIndex
+from trio_raft._environment import Environment, random_id
+from trio_raft._errors import HandshakeRefused, NoLeader, ProtocolError
+from trio_raft._event_hub import EventHub
+from trio_raft._messages import BATCHED_ASKS, CLIENT, ClientAsks, Incarnation, Purpose, ServerId
+from trio_raft._transport.backoff import Backoff
+from trio_raft._transport.channel import Channel, ChannelBroken, dial
+from trio_raft._transport.handshake import Handshake
+from trio_raft._transport.names import addresses_behind
+from trio_raft._transport.tls import TLSTransport
+from trio_raft.abc import Transport
+
+T = TypeVar("T")
+
+COMMAND, QUERY = BATCHED_ASKS.index(ClientAsks.COMMAND), BATCHED_ASKS.index(ClientAsks.QUESTION)
+
+LONGEST_LEADER_PAUSE = 60.0
+"""Seconds between two attempts to reach a leader that this client cannot reach."""
+
+_ANY_MEMBER = ServerId("")
+
+_OTHER_CLUSTER = (
+    "it belongs to another cluster than the one that served this client, with the same cluster id. If the cluster was "
+    "created again on purpose, open a new client"
+)
+
+
+def handshake_of(config: Config, *, boot_id: str) -> Handshake:
+    """The side of a client, which knows nothing of the cluster but its settings."""
+    return Handshake(
+        config=config,
+        incarnation=Incarnation(""),
+        boot_id=boot_id,
+        bootstrap_done=lambda: True,
+        configuration=Configuration,
+        committed_configuration=Configuration,
+        commit_index=lambda: LogIndex(0),
+        named_at=lambda: LogIndex(0),
+    )
+
+
+class Members:
+    """The members of the cluster, with a connection to one of them."""
+
+    def __init__(self, config: Config, transport: Transport, environment: Environment, codecs: CallCodecs) -> None:
+        self.clock, self.timeouts = environment.clock, config.timeouts
+        self.cluster_id = config.cluster_id
+        self.link: Link | None = None
+        self._config = config
+        self._transport = transport
+        self._environment = environment
+        self._codecs = codecs
+        self._handshake = handshake_of(config, boot_id=random_id(environment.random))
+        self._told: dict[ServerId, str] = {}
+        """Where the members are, as one of them said.  The settings may be older, or for another network."""
+        self._left = _ANY_MEMBER
+        """The member that served this client last."""
+        self._leader: Channel | None = None
+        """A connection to the leader, which is used next."""
+        self._lot = trio.lowlevel.ParkingLot()
+        """Calls that wait for a connection, or for room on it."""
+        self._problems: dict[str, str] = {}
+        """Why each member, or each address without an id, does not serve this client."""
+        self._bound: Link | None = None
+        """The last connection that bound this client to a cluster, and has ended."""
+        self._is_replaced = False
+        """Did all members belong to another cluster at the last attempt?"""
+        self._closed = False
+
+    # ------------------------------------------------------------------------------------ for callers
+
+    def submit_now(self, asks: int, data: bytes, _kind: object = None) -> Call | None:
+        """Make a call.  None if there is no connection, or no room on it."""
+        if self.link is None:
+            return None
+        if member := self.link.old_member:
+            codec, start = (self._codecs.commands, COMMAND_ID_BYTES) if asks == COMMAND else (self._codecs.questions, 0)
+            data = data[:start] + downgraded(codec, data[start:], [member])
+        return self.link.call(asks, data)
+
+    async def submit(self, asks: int, data: bytes, _kind: object = None) -> Call:
+        """Make a call as soon as possible.
+
+        Raises NoLeader if no member serves this client for ``replication_stall_timeout``, HandshakeRefused,
+        ValueError, and ``trio.ClosedResourceError``.  Cancelled: the call was not made.
+        """
+        return await self._when_possible(partial(self.submit_now, asks, data))
+
+    def origin_for_keys(self) -> str:
+        """See ``Origin``."""
+        link = self.link or self._bound
+        return "" if link is None or link.old_member else link.origin
+
+    async def has_origin(self, prefix: str) -> bool:
+        """See ``Origin``."""
+        link: Link = await self._when_possible(lambda: self.link) if self._bound is None else self._bound
+        matches = link.origin.startswith(prefix)
+        link.binds |= matches
+        return matches
+
+    async def _when_possible(self, attempt: Callable[[], T | None]) -> T:
+        """Repeat an attempt that needs a connection, or room on it, until it returns something."""
+        clock, timeout = self.clock, self.timeouts.replication_stall_timeout
+        began = clock.now()
+        while not self._closed:
+            result = attempt()
+            if result is not None:
+                self._lot.unpark(count=2)  # There may be room for more.  Two, so that they soon leave in batches.
+                return result
+            if self._is_replaced:
+                raise HandshakeRefused(", ".join(sorted(self._problems)), _OTHER_CLUSTER, code="cluster")
+            if self.link is not None and not self.link.problem:
+                await self._lot.park()
+                began = clock.now()
+                continue
+            with clock.move_on_at(began + timeout) as scope:
+                await self._lot.park()
+            if scope.cancelled_caught:
+                raise NoLeader(timeout, self._why())
+        raise trio.ClosedResourceError("the client is closed")
+
+    def give_up_if_late(self, began: float, error: Exception) -> None:
+        """A member could not serve a call.  Raises NoLeader if none has for ``replication_stall_timeout``."""
+        waited = self.clock.now() - began
+        if waited >= self.timeouts.replication_stall_timeout:
+            raise NoLeader(waited, self._why()) from error
+
+    def why_not_connected(self) -> str:
+        """Why no member serves this client now.  Empty if one does."""
+        return "" if self._leader is not None or (self.link is not None and not self.link.problem) else self._why()
+
+    def _why(self) -> str:
+        """Why no member serves this client.  Members with the same reason are named together."""
+        members: dict[str, list[str]] = {}
+        for member, problem in sorted(self._problems.items()):
+            members.setdefault(problem, []).append(member)
+        return "; ".join(f"{', '.join(names)}: {problem}" for problem, names in members.items()) or "no member answers"
+
+    def close(self) -> None:
+        """There are no more connections.  All calls end."""
+        self._closed = True
+        self._lot.unpark_all()
+
+    # ------------------------------------------------------------------------------------ the task
+
+    async def run(self) -> None:
+        """Stay connected to some member, until cancelled."""
+        try:
+            async with trio.open_nursery() as nursery:
+                if isinstance(self._transport, TLSTransport):
+                    events = EventHub(CLIENT, stopwatch=self.clock.stopwatch, blocked_threshold=math.inf)
+                    nursery.start_soon(self._transport.credentials.keep_current, self._environment, events)
+                await self._stay_connected()
+        finally:
+            if self._leader is not None:
+                await self._leader.drop()
+
+    async def _stay_connected(self) -> None:
+        backoff = Backoff(self.timeouts)
+        while True:
+            places = self._places()
+            names = {member or address for member, address in places}
+            self._problems = {name: problem for name, problem in self._problems.items() if name in names}
+            for member, address in places:
+                if await self._try(member, address):
+                    backoff.reset()
+                    break  # It has told where the others are.
+            self._is_replaced = set(self._problems.values()) == {_OTHER_CLUSTER}
+            if self._is_replaced:
+                self._lot.unpark_all()
+            await self.clock.sleep(backoff.next_pause())
+
+    async def _try(self, member: ServerId, address: str) -> bool:
+        """Use this member for as long as it serves, and then any leader that it has led to.  True if one answered."""
+        channel, name, has_served = await self._dial(member, address), member or address, False
+        while channel is not None:
+            has_served |= await self._use(channel, name)
+            channel, self._leader = self._leader, None
+            name = name if channel is None else channel.peer
+        return has_served
+
+    def _places(self) -> Sequence[tuple[ServerId, str]]:
+        """Ids and addresses to try: the program's before those that members told, and the last member last."""
+        given = [*self._config.members.items()] or [
+            (_ANY_MEMBER, each) for address in self._config.join for each in addresses_behind(address)
+        ]
+        told = [place for place in self._told.items() if place not in given]
+        for places in (given, told):
+            self._environment.random.shuffle(places)
+        left = self._left, self._told.get(self._left)
+        # A stable sort.  Without an id, the address tells which member it is.
+        return sorted([*given, *told], key=lambda place: place[0] == left[0] if place[0] else place[1] == left[1])
+
+    async def _dial(self, member: ServerId, address: str) -> Channel | None:
+        """A connection to this member of this client's cluster.  None if that failed; then ``_problems`` says why."""
+        try:
+            channel = await dial(
+                self._transport,
+                address,
+                self._handshake,
+                receiver=member,
+                purpose=Purpose.CLIENT,
+                environment=self._environment,
+                timeouts=self.timeouts,
+                is_given=True,
+            )
+        except (ChannelBroken, ProtocolError) as error:
+            self._problems[member or address] = error.reason
+            return None
+        if problem := self._origin_problem(channel.peer_origin):
+            self._problems[member or address] = problem
+            await channel.drop()
+            return None
+        return channel
+
+    def _origin_problem(self, origin: str) -> str:
+        if not origin:
+            # It may become a member of any cluster while the connection lasts.
+            return "it has not finished its first start: it waits for the other members, or to be admitted"
+        known = self.link or self._bound
+        return _OTHER_CLUSTER if known is not None and origin != known.origin else ""
+
+    async def _use(self, channel: Channel, name: str) -> bool:
+        """Use this connection until it ends.  True if the member has answered."""
+        decoders = self._codecs.results.decode, self._codecs.answers.decode
+        link = self.link = Link(channel, self.clock, self.timeouts, decoders, self._lot.unpark)
+        self._is_replaced = False
+        reason = "the client was closed"
+        try:
+            self._lot.unpark_all()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._prefer_leader, link)
+                reason = await link.run()
+                nursery.cancel_scope.cancel()
+        finally:
+            self.link, self._bound = None, link if link.binds else self._bound
+            self._problems[name], self._left = reason, link.member
+            link.end(reason)
+            self._lot.unpark_all()
+            await channel.drop()
+        self._told = link.members or self._told
+        return bool(link.members)
+
+    async def _prefer_leader(self, link: Link) -> None:
+        """While another member leads, try to connect to it.  Then this link ends, after the replies that are due."""
+        tried, pause, next_try = _ANY_MEMBER, 0.0, -math.inf
+        while True:
+            await link.leader_lot.park()
+            leader = link.leader
+            if leader != tried:
+                tried, pause, next_try = leader, self.timeouts.heartbeat_timeout, -math.inf
+            if leader == link.member or self.clock.now() < next_try:
+                continue
+            for address in dict.fromkeys(filter(None, (self._config.members.get(leader), link.members.get(leader)))):
+                if (channel := await self._dial(leader, address)) is not None:
+                    if channel.peer_role == "leader":
+                        self._leader = channel
+                        link.retire(f"{leader} leads")
+                        return
+                    await channel.drop()
+            next_try, pause = self.clock.now() + pause, min(2 * pause, LONGEST_LEADER_PAUSE)

@@ -1,0 +1,135 @@
+"""Queries that wait: they raised ``NotYet(topic)``, and are asked again after ``StateMachine.notify(topic)``.
+
+A waiter costs nothing until one of its topics is notified.  ``requests/waiting.py`` keeps this server current while
+there are waiters.
+
+House rule: a waiter is added in the step in which its query raised, so that no command is applied in between (Q6).
+"""
+
+from collections import deque
+from collections.abc import Callable, Hashable, Iterable
+
+import attrs
+import trio
+
+WOKEN_AT_ONCE = 256
+"""Waiters that are woken in one turn of the event loop (X5)."""
+
+
+@attrs.define(eq=False)
+class Waiter:
+    """One query that waits."""
+
+    topics: tuple[Hashable, ...]
+    wake: Callable[[Exception | None], object]
+    """Called at most once.  It gets an error if this server may miss commands; else None."""
+
+
+class Waiters:
+    """The waiters of one server, by topic."""
+
+    def __init__(self) -> None:
+        self._all: dict[Waiter, None] = {}
+        self._by_topic: dict[Hashable, dict[Waiter, None]] = {}
+        self._notified: deque[Hashable] = deque()
+        """The only part that the machine's thread changes."""
+        self._due: deque[tuple[list[Waiter], Exception | None]] = deque()
+        """Groups to be woken, each with its first waiter last."""
+        self._due_lot = trio.lowlevel.ParkingLot()
+        self.first_lot = trio.lowlevel.ParkingLot()
+        """Where a task waits until there is a waiter."""
+
+    def __len__(self) -> int:
+        return len(self._all)
+
+    @trio.lowlevel.enable_ki_protection
+    def add(self, waiter: Waiter) -> None:
+        """Wake this waiter when one of its topics is notified."""
+        self._all[waiter] = None
+        for topic in waiter.topics:
+            self._by_topic.setdefault(topic, {})[waiter] = None
+        if self.first_lot:
+            self.first_lot.unpark_all()
+
+    @trio.lowlevel.enable_ki_protection
+    def remove(self, waiter: Waiter) -> bool:
+        """Forget this waiter.  False if it no longer waited."""
+        if waiter not in self._all:
+            return False
+        del self._all[waiter]
+        for topic in waiter.topics:
+            if (group := self._by_topic.get(topic)) is not None:
+                group.pop(waiter, None)
+                if not group:
+                    del self._by_topic[topic]
+        return True
+
+    # Protected: otherwise a task may be registered here that does not wait, and waking it crashes Trio.
+    @trio.lowlevel.enable_ki_protection
+    async def wait(self, topics: tuple[Hashable, ...]) -> bool:
+        """Wait for one of these topics.  False if this server may have missed commands.  Cancelled: no effect."""
+        task, problems = trio.lowlevel.current_task(), list[Exception | None]()
+
+        def wake(problem: Exception | None) -> None:
+            problems.append(problem)
+            trio.lowlevel.reschedule(task)
+
+        def give_up(_: object) -> trio.lowlevel.Abort:
+            self.remove(waiter)
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        self.add(waiter := Waiter(topics, wake))
+        await trio.lowlevel.wait_task_rescheduled(give_up)
+        return problems == [None]
+
+    def notify(self, topic: Hashable) -> None:
+        """``StateMachine.notify``.  Runs where the machine is called."""
+        if topic in self._by_topic:
+            self._notified.append(topic)
+
+    @trio.lowlevel.enable_ki_protection
+    def note_applied(self) -> None:
+        """A batch of commands was applied: wake those whose topics it has notified."""
+        if self._notified:
+            while self._notified:
+                self._queue(self._by_topic.pop(self._notified.popleft(), ()), None)
+            self._wake_some()
+
+    @trio.lowlevel.enable_ki_protection
+    def wake_all(self, problem: Exception | None = None) -> None:
+        """The whole state was replaced; or, with an error, this server may miss commands."""
+        self._queue(self._all, problem)
+        self._wake_some()
+
+    @trio.lowlevel.enable_ki_protection
+    def close(self, problem: Exception) -> None:
+        """This server serves no more calls, and ``run`` may have ended."""
+        self._queue(self._all, problem)
+        while self._due:
+            self._wake_some()
+
+    async def run(self) -> None:
+        """Wake those that are left, until cancelled."""
+        while True:
+            while not self._due:
+                await self._due_lot.park()
+            await trio.lowlevel.checkpoint()
+            self._wake_some()
+
+    def _queue(self, waiters: Iterable[Waiter], problem: Exception | None) -> None:
+        if group := list(waiters):
+            group.reverse()
+            self._due.append((group, problem))
+
+    @trio.lowlevel.enable_ki_protection
+    def _wake_some(self) -> None:
+        for _ in range(WOKEN_AT_ONCE):
+            if not self._due:
+                return
+            group, problem = self._due[0]
+            waiter = group.pop()
+            if not group:
+                self._due.popleft()
+            if self.remove(waiter):
+                waiter.wake(problem)
+        self._due_lot.unpark_all()

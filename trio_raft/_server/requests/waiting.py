@@ -1,0 +1,49 @@
+"""Keeping a server current while queries wait on it (``core/waiters.py``).
+
+A waiter makes no calls, so it cannot notice that its server is cut off, or applies nothing.  One task asks for all of
+them, as a linearizable read does.  If that fails, they are woken with the error (Q6).
+"""
+
+from contextlib import suppress
+
+import trio
+
+from trio_raft._calls.leader_calls import TellCommits
+from trio_raft._errors import RaftError
+from trio_raft._server.core.server import Server
+from trio_raft._server.requests.forwarding import ask_leader, wait_until_current
+
+
+async def serve_waiters(server: Server) -> None:
+    """Runs until cancelled."""
+    waiters = server.waiters
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(waiters.run)
+        while True:
+            while not waiters:
+                await waiters.first_lot.park()
+            async with trio.open_nursery() as while_waiting:
+                while_waiting.start_soon(_hear_of_commits, server)
+                await _confirm_now_and_then(server)
+                while_waiting.cancel_scope.cancel()
+
+
+async def _confirm_now_and_then(server: Server) -> None:
+    """Returns when there are no waiters."""
+    while True:
+        await server.environment.clock.sleep(server.config.timeouts.heartbeat_timeout)
+        if not server.waiters:
+            return
+        try:
+            await wait_until_current(server)
+        except (RaftError, trio.ClosedResourceError) as error:
+            server.waiters.wake_all(error)
+
+
+async def _hear_of_commits(server: Server) -> None:
+    """Ask each leader to tell of every commit at once.  Otherwise the last one is told after ``commit_timeout``."""
+    while True:
+        # ValueError: the leader's version does not know this call.
+        with suppress(RaftError, ValueError, trio.ClosedResourceError):
+            await ask_leader(server, TellCommits())
+        await server.environment.clock.sleep(server.config.timeouts.heartbeat_timeout)
