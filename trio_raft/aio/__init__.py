@@ -1,0 +1,22 @@
+"""Nodes and clients for asyncio programs::
+
+    async with trio_raft.aio.open_client("10.0.0.1:7101", "shop", Store, tls=tls) as client:
+        await client.propose(command)
+
+Each node and client runs on Trio in a thread of its own, so a blocked asyncio loop delays no heartbeat.  The calls have
+the arguments, results and errors of their namesakes in ``trio_raft``.  Use ``asyncio.timeout`` to limit them.
+
+A cancel means the same as there, too.  When a call raises CancelledError, it has ended, and has left behind what its
+docstring says.  If its outcome came first, you get that, and are cancelled at your next wait.
+
+Your state machine, and the functions that you pass to ``read`` and ``wait_for``, run in the node's thread.
+"""
+
+from trio_raft._errors import show_public_names
+from trio_raft.aio._client import Client, Session, open_client
+from trio_raft.aio._node import Feed, LeadershipScope, Node, Ticket, open_node
+
+__all__ = ["open_node", "open_client", "Node", "Client", "Session", "Ticket", "Feed", "LeadershipScope"]
+
+show_public_names(__name__, globals())
+del show_public_names

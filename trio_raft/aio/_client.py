@@ -1,0 +1,85 @@
+"""Clients and sessions for asyncio."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any, Generic, TypeVar, cast
+
+from trio_raft._bridge.from_asyncio import Portal, in_own_thread
+from trio_raft._calls import session as on_trio
+from trio_raft._calls.command_key import CommandKey
+from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.session import SESSION_LIFETIME
+from trio_raft._client import client as trio_client
+from trio_raft._client.client import Addresses
+from trio_raft._config import TLS, Timeouts
+from trio_raft.abc import StateMachine
+
+CommandT = TypeVar("CommandT")
+ResultT = TypeVar("ResultT")
+QuestionT = TypeVar("QuestionT")
+AnswerT = TypeVar("AnswerT")
+MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
+MachineT_co = TypeVar("MachineT_co", covariant=True)
+
+
+class _Keys:
+    """What clients and sessions share."""
+
+    def __init__(self, portal: Portal, inner: on_trio.Session[Any, Any] | trio_client.Client[Any]) -> None:
+        self._portal = portal
+        self._inner: Any = inner
+
+    async def new_key(self, *, lifetime: int = SESSION_LIFETIME) -> CommandKey:
+        """See ``trio_raft.Session.new_key``."""
+        return cast("CommandKey", await self._portal.call(partial(self._inner.new_key, lifetime=lifetime)))
+
+    async def release_key(self, key: CommandKey) -> None:
+        """See ``trio_raft.Session.release_key``."""
+        await self._portal.call(self._inner.release_key, key)
+
+
+class Session(_Keys, Generic[CommandT, ResultT]):
+    """Commands that are applied exactly once.  Created by ``Node.session``.  Many tasks may use one session."""
+
+    async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT:
+        """See ``trio_raft.Session.propose``."""
+        return cast("ResultT", await self._portal.call(partial(self._inner.propose, key=key), command))
+
+
+class Client(_Keys, Generic[MachineT_co]):
+    """A program's way into a cluster.  Created by ``open_client``.  Many tasks may use it."""
+
+    async def propose(
+        self: "Client[StateMachine[CommandT, ResultT]]", command: CommandT, *, key: CommandKey | None = None
+    ) -> ResultT:
+        """See ``trio_raft.Client.propose``."""
+        propose = self._inner.propose if key is None else partial(self._inner.propose, key=key)
+        return cast("ResultT", await self._portal.call(propose, command))
+
+    async def query(self: "Client[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT:
+        """See ``trio_raft.Client.query``."""
+        return cast("AnswerT", await self._portal.call(self._inner.query, question))
+
+    @property
+    def why_not_connected(self) -> str:
+        """See ``trio_raft.Client.why_not_connected``."""
+        return self._portal.call_now(lambda: str(self._inner.why_not_connected))
+
+
+@asynccontextmanager
+async def open_client(
+    members: Addresses,
+    cluster_id: str,
+    machine: type[MachineT],
+    *,
+    tls: TLS | None = None,
+    insecure: bool = False,
+    timeouts: Timeouts | None = None,
+) -> AsyncIterator[Client[MachineT]]:
+    """Use a cluster from outside: see ``trio_raft.open_client``.  Raises RuntimeError under gevent."""
+    opening = partial(
+        trio_client.open_client, members, cluster_id, machine, tls=tls, insecure=insecure, timeouts=timeouts
+    )
+    async with in_own_thread(opening) as (portal, client):
+        yield Client(portal, client)

@@ -1,0 +1,331 @@
+"""Nodes for asyncio."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from functools import partial
+from typing import Any, Generic, Literal, Self, TypeVar, overload
+
+import trio
+
+import trio_raft
+from trio_raft._bridge.from_asyncio import Portal, in_own_thread
+from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.session import SESSION_LIFETIME
+from trio_raft._server.jobs import run_while_leading
+from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
+from trio_raft.aio._client import Session
+from trio_raft.events import Event
+
+T = TypeVar("T")
+CommandT = TypeVar("CommandT")
+ResultT = TypeVar("ResultT")
+QuestionT = TypeVar("QuestionT")
+MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
+MachineT_co = TypeVar("MachineT_co", bound=StateMachine[Any, Any], covariant=True)
+
+
+class Feed(Generic[T]):
+    """An asynchronous iterator.  One task may use it at a time.  Cancelled: nothing is skipped."""
+
+    def __init__(self, portal: Portal, inner: AsyncIterator[T]) -> None:
+        self._portal = portal
+        self._inner = inner
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        return await self._portal.call(self._inner.__anext__)
+
+
+class _Events(Feed[Event]):
+    async def __anext__(self) -> Event:
+        try:
+            return await super().__anext__()
+        except trio.ClosedResourceError:
+            raise StopAsyncIteration from None
+
+
+class Ticket(Generic[ResultT]):
+    """The future result of one command: see ``trio_raft.Ticket``."""
+
+    def __init__(self, portal: Portal, inner: trio_raft.Ticket[ResultT]) -> None:
+        self._portal = portal
+        self._inner = inner
+
+    @property
+    def index(self) -> trio_raft.LogIndex:
+        """Log index of the command; 0 until a leader has appended it."""
+        return self._inner.index
+
+    @property
+    def settled(self) -> bool:
+        """Is the outcome known?"""
+        return self._inner.settled
+
+    async def wait(self) -> ResultT:
+        """See ``trio_raft.Ticket.wait``."""
+        return await self._portal.call(self._inner.wait)
+
+
+class LeadershipScope:
+    """One leadership of this server: see ``trio_raft.LeadershipScope``."""
+
+    def __init__(self, portal: Portal, inner: trio_raft.LeadershipScope) -> None:
+        self._portal = portal
+        self._inner = inner
+
+    @property
+    def token(self) -> tuple[int, int]:
+        """(term, index): a fencing token."""
+        return self._inner.token
+
+    @property
+    def is_over(self) -> bool:
+        """Has the leadership ended, or may it have?"""
+        return self._inner.is_over
+
+    def check(self) -> None:
+        """Raise LeadershipLost if another server may lead by now.  Call it after anything that blocked your loop."""
+        if self._inner.is_over:
+            raise self._inner.lost()
+        self._portal.call_now(self._inner.check)
+
+    async def wait_end_of_leadership(self) -> None:
+        """Wait until this server no longer leads the term of this scope."""
+        await self._portal.call(self._inner.wait_end_of_leadership)
+
+
+class Node(Generic[MachineT_co]):
+    """One server of a cluster.  Created by ``open_node``.  ``trio_raft.Node`` describes each call.
+
+    ``members``, ``statistics``, ``events``, ``changes`` and ``submit_nowait`` block for one turn of the node's event
+    loop.  There is no ``machine``, because another thread changes it: use ``read``.
+    """
+
+    def __init__(self, portal: Portal, inner: trio_raft.Node[MachineT_co]) -> None:
+        self._portal = portal
+        self._call = portal.call
+        self._inner = inner
+
+    def __repr__(self) -> str:
+        return f"<trio_raft.aio.Node {self.node_id}: {self.role} in term {self.term}>"
+
+    # ------------------------------------------------------------------------------------ state
+
+    @property
+    def node_id(self) -> trio_raft.ServerId:
+        """The id of this server."""
+        return self._inner.node_id
+
+    @property
+    def role(self) -> str:
+        """``follower``, ``candidate`` or ``leader``."""
+        return self._inner.role
+
+    @property
+    def leader(self) -> trio_raft.ServerId | None:
+        """The id of the leader, if this server knows one."""
+        return self._inner.leader
+
+    @property
+    def leader_address(self) -> str | None:
+        """The address at which other servers reach the leader, if it is known."""
+        return self._inner.leader_address
+
+    @property
+    def term(self) -> trio_raft.Term:
+        """The current term."""
+        return self._inner.term
+
+    @property
+    def commit_index(self) -> trio_raft.LogIndex:
+        """The highest log index known to be committed."""
+        return self._inner.commit_index
+
+    @property
+    def last_applied(self) -> trio_raft.LogIndex:
+        """The highest log index that this server has applied."""
+        return self._inner.last_applied
+
+    @property
+    def members(self) -> Mapping[str, trio_raft.Member]:
+        """The members of the cluster by id."""
+        return self._portal.call_now(lambda: self._inner.members)
+
+    def statistics(self) -> trio_raft.Statistics:
+        """The state of this server at this moment."""
+        return self._portal.call_now(self._inner.statistics)
+
+    @contextmanager
+    def events(self) -> Iterator[Feed[Event]]:
+        """Subscribe to events: ``with node.events() as events: async for event in events: ...``."""
+        stack = ExitStack()
+        receiver = self._portal.call_now(lambda: stack.enter_context(self._inner.events()))
+        try:
+            yield _Events(self._portal, receiver)
+        finally:
+            with suppress(trio.ClosedResourceError):
+                self._portal.call_now(stack.close)
+
+    # ------------------------------------------------------------------------------------ writes
+
+    async def propose(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT:
+        """Replicate a command, and return the state machine's result for it."""
+        return await self._call(self._inner.propose, command)
+
+    async def submit(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]:
+        """Append a command to the leader's log, and return a ticket."""
+        return Ticket(self._portal, await self._call(self._inner.submit, command))
+
+    def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]:
+        """``submit``, but raises ``trio.WouldBlock`` where that would wait."""
+        return Ticket(self._portal, self._portal.call_now(lambda: self._inner.submit_nowait(command)))
+
+    @asynccontextmanager
+    async def session(
+        self: "Node[StateMachine[CommandT, ResultT]]", *, lifetime: int = SESSION_LIFETIME
+    ) -> AsyncIterator[Session[CommandT, ResultT]]:
+        """A session, whose commands are applied exactly once.  ``lifetime`` is in seconds."""
+        async with self._portal.enter(lambda: self._inner.session(lifetime=lifetime)) as session:
+            yield Session(self._portal, session)
+
+    # ------------------------------------------------------------------------------------ reads
+
+    async def read(
+        self,
+        function: Callable[[MachineT_co], T],
+        *,
+        consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
+    ) -> T:
+        """Call ``function(machine)`` in the node's thread, and return its value.  Return copies of what may change."""
+        return await self._call(lambda: self._inner.read(function, consistency=consistency))
+
+    async def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT) -> T:  # type: ignore[type-var]
+        """Return the answer of the state machine's ``query``.  Waits while that raises NotYet."""
+        return await self._call(self._inner.query, question)
+
+    async def read_index(self) -> trio_raft.LogIndex:
+        """Return a log index that covers every write that completed before this call."""
+        return await self._call(self._inner.read_index)
+
+    async def verify_leader(self) -> trio_raft.ServerId:
+        """Return the id of a server that still led after the call began."""
+        return await self._call(self._inner.verify_leader)
+
+    async def barrier(self) -> None:
+        """Return once this server's state includes every write that completed before this call."""
+        await self._call(self._inner.barrier)
+
+    @overload
+    def changes(
+        self: "Node[StateMachine[CommandT, ResultT]]",
+        *,
+        after: int | trio_raft.Expired | None = None,
+        expiries: Literal[False] = False,
+        require_leader: bool = False,
+    ) -> Feed[Committed[CommandT]]: ...
+
+    @overload
+    def changes(
+        self: "Node[StateMachine[CommandT, ResultT]]",
+        *,
+        after: int | trio_raft.Expired | None = None,
+        expiries: bool,
+        require_leader: bool = False,
+    ) -> Feed[Committed[CommandT] | trio_raft.Expired]: ...
+
+    def changes(
+        self, *, after: int | trio_raft.Expired | None = None, expiries: bool = False, require_leader: bool = False
+    ) -> Feed[Any]:
+        """Follow the committed commands in order: ``async for entry in node.changes(after=index): ...``."""
+        changes = partial(self._inner.changes, after=after, expiries=expiries, require_leader=require_leader)
+        return Feed(self._portal, self._portal.call_now(changes))
+
+    # ------------------------------------------------------------------------------------ members
+
+    async def add_member(
+        self, member: str, address: str, *, voter: bool = True, expected_index: int | None = None
+    ) -> None:
+        """Add a server to the cluster, or change its role."""
+        await self._call(partial(self._inner.add_member, member, address, voter=voter, expected_index=expected_index))
+
+    async def remove_member(self, member: str, *, expected_index: int | None = None) -> None:
+        """Remove a server from the cluster."""
+        await self._call(partial(self._inner.remove_member, member, expected_index=expected_index))
+
+    async def replace_member(self, old: str, new: str, address: str, *, expected_index: int | None = None) -> None:
+        """Put another server in the place of a member."""
+        await self._call(partial(self._inner.replace_member, old, new, address, expected_index=expected_index))
+
+    async def change_members(self, voters: Mapping[str, str], *, expected_index: int | None = None) -> None:
+        """Change to exactly these voters, given with their addresses."""
+        await self._call(partial(self._inner.change_members, dict(voters), expected_index=expected_index))
+
+    # ------------------------------------------------------------------------------------ leadership
+
+    async def run_while_leading(self, job: Callable[[LeadershipScope], Awaitable[object]]) -> None:
+        """Run ``job(leadership)`` in this task during each leadership of this server.  Never returns."""
+        await run_while_leading(self.leadership, job)
+
+    @asynccontextmanager
+    async def leadership(self) -> AsyncIterator[LeadershipScope]:
+        """Wait until this server leads, and run a block.  It is cancelled when the leadership ends."""
+        async with self._portal.enter(self._inner.leadership) as scope:
+            yield LeadershipScope(self._portal, scope)
+
+    async def transfer_leadership(self, to: str | None = None) -> trio_raft.ServerId:
+        """Let another server lead, and return its id."""
+        return await self._call(self._inner.transfer_leadership, to)
+
+    async def step_down(self) -> None:
+        """Give up leadership."""
+        await self._call(self._inner.step_down)
+
+    # ------------------------------------------------------------------------------------ snapshots and waits
+
+    async def snapshot(self) -> StoredSnapshot:
+        """Take a snapshot of this server's state now, and compact its log."""
+        return await self._call(self._inner.snapshot)
+
+    async def wait_leader(self) -> trio_raft.ServerId:
+        """Wait until this server knows a leader, and return its id."""
+        return await self._call(self._inner.wait_leader)
+
+    async def wait_applied(self, index: trio_raft.LogIndex) -> None:
+        """Wait until this server has applied ``index``."""
+        await self._call(self._inner.wait_applied, index)
+
+    async def wait_for(self, predicate: Callable[[trio_raft.Node[MachineT_co]], bool]) -> None:
+        """Wait until ``predicate`` is true.  It runs in the node's thread, and gets the ``trio_raft.Node``."""
+        await self._call(self._inner.wait_for, predicate)
+
+    async def wait_closed(self) -> None:
+        """Wait until the node has ended."""
+        with suppress(trio.ClosedResourceError):
+            await self._call(self._inner.wait_closed)
+
+    async def aclose(self) -> None:
+        """Close the node.  Closing twice does no harm."""
+        with suppress(trio.ClosedResourceError):
+            await self._call(self._inner.aclose)
+
+
+@asynccontextmanager
+async def open_node(
+    config: trio_raft.Config,
+    machine: MachineT,
+    *,
+    log_store: LogStore[Any, Any, Any] | None = None,
+    snapshot_store: SnapshotStore | None = None,
+    transport: Transport | None = None,
+) -> AsyncIterator[Node[MachineT]]:
+    """Run a node while a block runs: see ``trio_raft.open_node``.  Raises RuntimeError under gevent.
+
+    If the node fails, the task that opened it is cancelled, and this raises the node's error.
+    """
+    opening = partial(
+        trio_raft.open_node, config, machine, log_store=log_store, snapshot_store=snapshot_store, transport=transport
+    )
+    async with in_own_thread(opening) as (portal, node):
+        yield Node(portal, node)
