@@ -28,7 +28,7 @@ help:
 	@echo 'make format           sort imports and format the code'
 	@echo 'make bench            measure writes per second, what forwarding and sessions cost, and reads'
 	@echo 'make bench-snapshots  measure starting, catching up and installing snapshots, beside their goals'
-	@echo 'make compare          measure writes beside the systems that benchmarks/peers/install.sh has installed'
+	@echo 'make compare          measure writes and clients beside the systems that benchmarks/peers/install.sh has installed'
 	@echo 'make coverage         run the quick and the slow tests, and report the branches that they do not reach'
 	@echo 'make clean            remove .venv and all caches'
 	@echo 'The first call creates the virtual environment .venv. PYTHON=/path/to/python chooses the interpreter.'
@@ -84,6 +84,7 @@ bench-snapshots: $(WITH)-test
 compare: $(WITH)-test
 	@mkdir -p build
 	@$(RUN) benchmarks/compare.py --plot build/compare.svg
+	@$(RUN) benchmarks/compare.py clients
 
 # Both suites. Tracing makes the longest simulations several times as slow.
 coverage: $(WITH)-dev

@@ -10,6 +10,8 @@ Columns:
   leader_cpu_us_per_command  the same for the leader's process; it includes the callers, but not for etcd, whose callers
                              run in a separate client process
   others_percent             the part of the machine that other programs used meanwhile
+  figure, lowest, highest    for clients: per_second divided by its_per_second within one round, or KiB; the median
+                             and the extremes
 
 Compare only figures of one run on a quiet machine.
 """
@@ -165,8 +167,12 @@ def read_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--callers", type=counts, metavar="C,C,...", help="numbers of callers (default for writes: 1,16,64,256,1024)"
     )
-    parser.add_argument("--rounds", type=count, metavar="N", help="number of rounds (default: 4, failover 10)")
-    parser.add_argument("--seconds", type=positive, metavar="S", help="time of each measurement (default: 2, idle 10)")
+    parser.add_argument(
+        "--rounds", type=count, metavar="N", help="number of rounds (default: 4, clients 5, failover 10)"
+    )
+    parser.add_argument(
+        "--seconds", type=positive, metavar="S", help="time of each measurement (default: 2, clients 1, idle 10)"
+    )
     parser.add_argument("--minutes", type=positive, metavar="M", help="elections (default: 10) and steady (56) only")
     parser.add_argument(
         "--rate", type=count, default=3000, metavar="R", help="steady only: commands per second (default: 3000)"

@@ -22,6 +22,8 @@ from node_program import (
 
 import trio_raft
 
+CLUSTER_ID = "throughput"
+
 BURST = 256
 """Commands that one task submits before it waits for results."""
 
@@ -42,14 +44,38 @@ class Table(trio_raft.StateMachine[bytes, None]):
         self.values[command[:KEY_BYTES]] = command[KEY_BYTES:]
 
 
+class PublicTable(Table):
+    """The table for clients: a query reads a key, and waits until it exists."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.put_off = 0
+        """How often a query had to wait."""
+
+    def apply(self, entry: trio_raft.Committed[bytes]) -> None:
+        command = entry.command
+        key = command[:KEY_BYTES]
+        self.values[key] = command[KEY_BYTES:]
+        self.notify(key)
+
+    def query(self, key: bytes) -> bytes:
+        if key not in self.values:
+            self.put_off += 1
+            raise trio_raft.NotYet(key)
+        return self.values[key]
+
+
 BenchmarkNode = trio_raft.Node[Table]
 
 
 async def serve(config: trio_raft.Config) -> None:
     """Run the node, and answer requests until standard input ends."""
-    async with trio_raft.open_node(config, Table()) as node:
+    table = PublicTable() if config.max_clients else Table()
+    async with trio_raft.open_node(config, table) as node:
 
         async def handle_request(request: Request) -> Answer:
+            if request["do"] == "clients" and isinstance(table, PublicTable):
+                return {"address": config.members[config.node_id], "put_off": table.put_off}
             try:
                 return await handle(node, request)
             except* trio_raft.RaftError as errors:
@@ -162,6 +188,7 @@ def main() -> None:
     parser.add_argument("--heartbeat-timeout", type=float, metavar="SECONDS", help="longer on a busy machine")
     parser.add_argument("--thread", action="store_true", help="has no effect: a thread always writes the log")
     parser.add_argument("--tls", type=Path, metavar="DIR", help="use this node's certificate in this directory")
+    parser.add_argument("--max-clients", type=int, default=0, metavar="N", help="serve so many clients (default: 0)")
     arguments = parser.parse_args()
     timeouts = trio_raft.Timeouts()
     if (patience := arguments.heartbeat_timeout) is not None:
@@ -170,11 +197,12 @@ def main() -> None:
         )
     config = trio_raft.Config(
         node_id=arguments.node_id,
-        cluster_id="throughput",
+        cluster_id=CLUSTER_ID,
         members=dict(member.split("=", 1) for member in arguments.members),
         data_directory=arguments.directory,
         tls=None if arguments.tls is None else trio_raft.TLS.from_directory(arguments.tls / arguments.node_id),
         timeouts=timeouts,
+        max_clients=arguments.max_clients,
     )
     try:
         tune_garbage_collector()

@@ -6,8 +6,9 @@ In reading order:
 * ``machine``: processor time, memory, ports, the file system.
 * ``systems``: the systems that are compared, and how a cluster of each starts.
 * ``interleaving``: rounds, in which all systems take turns.
-* ``writes``, ``submits``, ``sizes``, ``nodes``, ``failover``, ``idle``, ``elections``, ``steady``: one measurement
-  each.
+* ``outside``: clients in their own processes.
+* ``writes``, ``clients``, ``submits``, ``sizes``, ``nodes``, ``failover``, ``idle``, ``elections``, ``steady``: one
+  measurement each.
 * ``measures``: the list of the measurements, with their defaults.
 * ``tables``, ``plot``, ``program``: tables, the picture, options and signals.
 """

@@ -5,9 +5,9 @@ from functools import partial
 
 import attrs
 
-from . import elections, failover, idle, nodes, sizes, steady, submits, writes
+from . import clients, elections, failover, idle, nodes, sizes, steady, submits, writes
 from .interleaving import Plan, Results
-from .systems import IN_THREAD, OVER_TLS, PEER_SYSTEMS, RAW_BYTES, SKELETON, SUBJECT, System
+from .systems import ETCD, IN_THREAD, OVER_TLS, PEER_SYSTEMS, RAW_BYTES, SKELETON, SUBJECT, System
 from .tables import Row, medians
 
 
@@ -47,6 +47,15 @@ MEASURES = {
         systems=(SUBJECT, OVER_TLS, IN_THREAD, SKELETON, *PEER_SYSTEMS),
         callers=(1, 16, 64, 256, 1024),
         finish=writes.finish,
+    ),
+    "clients": Measure(
+        summary="a client in its own process beside embedded callers and etcd's client, with goals; ignores --callers",
+        measure=clients.measure,
+        summarise=clients.summarise,
+        columns=clients.COLUMNS,
+        systems=(SUBJECT, ETCD),
+        rounds=5,
+        seconds=1.0,
     ),
     "submit": Measure(
         summary="commands per second from one task that calls submit_nowait, with --callers commands in flight",

@@ -1,6 +1,6 @@
 """Writes per second, latency and processor time, for each number of callers."""
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 from .children import Answer, BenchmarkFailed
 from .interleaving import Plan, Results, Turn, each_turn, warm_up
@@ -59,11 +59,22 @@ async def measure_load(
 
     The callers run beside the leader, or beside the server that ``beside`` names.
     """
+
+    async def load() -> Answer:
+        return await cluster.load(
+            beside or leader, callers=callers, seconds=seconds, command_bytes=command_bytes, in_session=in_session
+        )
+
+    return await measure_request(cluster, leader, load, callers=callers, command_bytes=command_bytes)
+
+
+async def measure_request(
+    cluster: Cluster, leader: str, load: Callable[[], Awaitable[Answer]], *, callers: int, command_bytes: int
+) -> Row:
+    """Measure any load that is answered as ``propose`` is. Raises BenchmarkFailed."""
     before = await cluster.usage(leader)
     meter = Meter(cluster.processes().values())
-    done = await cluster.load(
-        beside or leader, callers=callers, seconds=seconds, command_bytes=command_bytes, in_session=in_session
-    )
+    done = await load()
     spent = meter.read()
     after = await cluster.usage(leader)
     if before["term"] != after["term"]:

@@ -12,10 +12,11 @@ from pathlib import Path
 import attrs
 import compare
 import pytest
+from comparison import clients
 from comparison.interleaving import Plan, Results
 from comparison.measures import MEASURES
 from comparison.plot import svg
-from comparison.systems import PEER_SYSTEMS, RAW_BYTES, SUBJECT, Cluster, System
+from comparison.systems import ETCD, PEER_SYSTEMS, RAW_BYTES, SUBJECT, Cluster, System
 from comparison.tables import Row, add_ratios, medians, print_table
 
 from tests.processes.programs import COMPARE, run_program, start_program, wait_until_no_process_names
@@ -108,7 +109,44 @@ async def test_compare_measures(tmp_path: Path) -> None:
             rows = measure.summarise(measure.finish(results.rows, SUBJECT.name))
             assert {row["system"] for row in rows} == {system.name for system in plan.systems}
             assert all(float(row[figure] or 0) >= 0 for row in rows), name
-    assert {*FIGURES, "writes"} == set(MEASURES)
+    assert {*FIGURES, "writes", "clients"} == set(MEASURES)
+
+
+async def test_compare_clients(tmp_path: Path) -> None:
+    """Every goal has its row. Without etcd, the rows beside it have no ratio and no verdict."""
+    options = ("--systems=trio_raft", f"--directory={tmp_path}")
+    ended = await run_program(COMPARE, "clients", *options, *TINY)
+    assert ended.status == 0, ended
+    *rates, in_server, in_client, in_both = ended.last_json["table"]
+    assert [row["beside"] for row in rates] == [goal.beside for goal in clients.GOALS]
+    for row in rates:
+        assert row["per_second"] > 0
+        assert (row["figure"] is None) == (row["met"] is None) == (row["beside"] == "etcd")
+    assert in_both["figure"] == pytest.approx(in_server["figure"] + in_client["figure"])
+    await wait_until_no_process_names(tmp_path)
+    assert list(tmp_path.iterdir()) == []
+
+
+async def test_compare_clients_of_etcd(tmp_path: Path) -> None:
+    """etcd's client runs every load that is compared with it."""
+    if why_not := ETCD.missing():
+        pytest.skip(why_not)
+    ended = await run_program(COMPARE, "clients", "--systems=etcd", f"--directory={tmp_path}", *TINY)
+    assert ended.status == 0, ended
+    rows = ended.last_json["table"]
+    assert [row["load"] for row in rows] == [goal.load for goal in clients.GOALS if goal.beside == "etcd"]
+    assert all(row["its_per_second"] > 0 for row in rows)
+
+
+def test_clients_ratio_is_within_a_pair() -> None:
+    """The verdict is on the median of the ratios within each pair of turns. A turn without its partner has no ratio."""
+    rows: list[Row] = [
+        {"load": clients.BESIDE_WAITING, "who": who, "round": 1, "pair": pair, "writes_per_second": rate}
+        for who, rates in {clients.CLIENT: (90, 20, 40, 500), clients.NONE_WAITING: (100, 10, 50)}.items()
+        for pair, rate in enumerate(rates)
+    ]
+    [row] = clients.summarise(rows)
+    assert (row["lowest"], row["figure"], row["highest"], row["met"]) == (0.8, 0.9, 2, "NO")
 
 
 async def test_compare_missing_peer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,6 +24,9 @@ type Request struct {
 	Callers      int     `json:"callers"`
 	Seconds      float64 `json:"seconds"`
 	CommandBytes int     `json:"command_bytes"`
+	Call         string  `json:"call"`
+	Connections  int     `json:"connections"`
+	Count        int     `json:"count"`
 }
 
 // Answer is one line of output.
@@ -88,6 +91,27 @@ func Loop(request Request, write func(caller int, number int64) error) (Answer, 
 		}
 	}
 	return summary(latencies, elapsed), nil
+}
+
+// Each lets the callers make one call with each number below the request's count.
+func Each(request Request, call func(caller int, number int64) error) error {
+	failures := make(chan error, request.Callers)
+	for caller := 0; caller < request.Callers; caller++ {
+		go func(caller int) {
+			var err error
+			for number := caller; number < request.Count && err == nil; number += request.Callers {
+				err = call(caller, int64(number))
+			}
+			failures <- err
+		}(caller)
+	}
+	var first error
+	for caller := 0; caller < request.Callers; caller++ {
+		if err := <-failures; first == nil {
+			first = err
+		}
+	}
+	return first
 }
 
 func summary(latencies [][]time.Duration, elapsed time.Duration) Answer {

@@ -2,7 +2,7 @@
 //
 //	etcd-client --servers=PID,PID,... n1=URL n2=URL ...
 //
-// It writes to the leader through etcd's Go library. The servers are separate programs; when standard input ends, this
+// It calls the leader through etcd's Go library. The servers are separate programs; when standard input ends, this
 // program kills them.
 package main
 
@@ -24,7 +24,7 @@ import (
 
 const (
 	callersPerConnection = 64
-	writeTimeout         = 10 * time.Second
+	callTimeout          = 10 * time.Second
 	lookAgain            = 20 * time.Millisecond
 	syncCounter          = "etcd_disk_wal_fsync_duration_seconds_count "
 )
@@ -34,11 +34,18 @@ type server struct {
 	client *clientv3.Client
 }
 
-// cluster is all servers by name, and the leader.
+// cluster is all servers by name, the leader, and the callers' connections to it.
 type cluster struct {
 	servers map[string]server
 	leader  server
+	clients []*clientv3.Client
 }
+
+// call makes one call. No two calls of a request get the same number.
+type call func(within context.Context, client *clientv3.Client, number int64) error
+
+// calls prepares a call for a request, by name.
+var calls = map[string]func(driven.Request) call{"put": put, "get": get}
 
 func main() {
 	pids := flag.String("servers", "", "the processes to kill when standard input ends")
@@ -70,6 +77,10 @@ func (c *cluster) obey(request driven.Request) (driven.Answer, error) {
 		return c.usage()
 	case "propose":
 		return c.propose(request)
+	case "connect":
+		return driven.Answer{}, c.connect(request.Connections)
+	case "call", "call each":
+		return c.call(request)
 	case "write":
 		return c.writeAnywhere(request)
 	}
@@ -112,25 +123,77 @@ func (c *cluster) usage() (driven.Answer, error) {
 }
 
 func (c *cluster) propose(request driven.Request) (driven.Answer, error) {
-	var clients []*clientv3.Client
-	for number := 0; number*callersPerConnection < request.Callers; number++ {
+	defer c.disconnect()
+	if err := c.connect((request.Callers + callersPerConnection - 1) / callersPerConnection); err != nil {
+		return nil, err
+	}
+	return driven.Loop(request, c.spread(put(request)))
+}
+
+// connect replaces the callers' connections. Each is used once, because the library dials in the background.
+func (c *cluster) connect(connections int) error {
+	c.disconnect()
+	for len(c.clients) < connections {
 		client, err := dial(c.leader.url)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		defer client.Close()
+		c.clients = append(c.clients, client)
 		if _, err := client.Get(context.Background(), "connect"); err != nil {
-			return nil, err
+			return err
 		}
-		clients = append(clients, client)
 	}
-	value := strings.Repeat("v", request.CommandBytes-8)
-	return driven.Loop(request, func(caller int, number int64) error {
-		within, cancel := context.WithTimeout(context.Background(), writeTimeout)
+	return nil
+}
+
+func (c *cluster) disconnect() {
+	for _, client := range c.clients {
+		client.Close()
+	}
+	c.clients = nil
+}
+
+func (c *cluster) call(request driven.Request) (driven.Answer, error) {
+	prepare, known := calls[request.Call]
+	if !known {
+		return nil, errors.New("unknown call " + request.Call)
+	}
+	if request.Do == "call each" {
+		return driven.Answer{}, driven.Each(request, c.spread(prepare(request)))
+	}
+	return driven.Loop(request, c.spread(prepare(request)))
+}
+
+// spread gives each caller one of the connections.
+func (c *cluster) spread(one call) func(caller int, number int64) error {
+	return func(caller int, number int64) error {
+		within, cancel := context.WithTimeout(context.Background(), callTimeout)
 		defer cancel()
-		_, err := clients[caller%len(clients)].Put(within, fmt.Sprintf("%08d", number%driven.DistinctKeys), value)
+		return one(within, c.clients[caller%len(c.clients)], number)
+	}
+}
+
+func key(number int64) string {
+	return fmt.Sprintf("%08d", number%driven.DistinctKeys)
+}
+
+func put(request driven.Request) call {
+	value := strings.Repeat("v", request.CommandBytes-8)
+	return func(within context.Context, client *clientv3.Client, number int64) error {
+		_, err := client.Put(within, key(number), value)
 		return err
-	})
+	}
+}
+
+// get is linearizable, which is the library's default.
+func get(driven.Request) call {
+	return func(within context.Context, client *clientv3.Client, number int64) error {
+		found, err := client.Get(within, key(number))
+		if err == nil && len(found.Kvs) != 1 {
+			return errors.New("the key " + key(number) + " was not written")
+		}
+		return err
+	}
 }
 
 // writeAnywhere starts a new attempt on every server every 20 ms, without waiting for the earlier ones: an attempt that a

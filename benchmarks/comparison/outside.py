@@ -1,0 +1,93 @@
+"""Clients outside the cluster, each in its own process.
+
+``client_program.py`` and ``peers/etcd/main.go`` answer these requests. Each has a table of calls by name::
+
+    {"do": "connect", "connections": 64}       {}, when these connections to the leader have replaced the earlier ones
+    {"do": "call", "call": "put",
+     "callers": 64, "seconds": 1.0,            as for ``propose``; ``writes`` is the number of calls
+     "command_bytes": 100}
+    {"do": "call each", "call": "put",
+     "callers": 64, "count": 4096,             {}, when the call was made once with each number below ``count``
+     "command_bytes": 100}
+
+The callers are spread evenly over the connections. trio_raft's clients also answer::
+
+    {"do": "wait", "call": "get absent",
+     "count": 10000}                           {}, at once; the calls go on, and the process fails if one ends
+    {"do": "stop waiting"}                     {}, when they are cancelled
+"""
+
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import attrs
+
+from .children import Child, run_child
+from .interleaving import Turn
+from .systems import BENCHMARKS, EXTRA_SECONDS, START_SECONDS
+from .tables import Row
+from .writes import measure_request
+
+
+@attrs.frozen
+class Outside:
+    """A client process of the cluster of a turn."""
+
+    turn: Turn
+    child: Child
+    command_bytes: int
+
+    async def connect(self, connections: int) -> None:
+        """Replace the client's connections."""
+        await self.child.ask(do="connect", connections=connections, within=START_SECONDS)
+
+    async def call_each(self, call: str, *, callers: int, count: int) -> None:
+        """Make a call once with each number, for example to fill a table."""
+        await self.child.ask(
+            do="call each",
+            call=call,
+            callers=callers,
+            count=count,
+            command_bytes=self.command_bytes,
+            within=EXTRA_SECONDS,
+        )
+
+    async def measure(self, call: str, *, callers: int, seconds: float) -> Row:
+        """Let callers repeat a call, and return the figures of ``measure_load``. They include the client's CPU time."""
+        cluster = self.turn.cluster
+        return await measure_request(
+            attrs.evolve(cluster, drivers={**cluster.drivers, self.child.name: self.child}),
+            self.turn.leader,
+            lambda: self.child.ask(
+                do="call",
+                call=call,
+                callers=callers,
+                seconds=seconds,
+                command_bytes=self.command_bytes,
+                within=seconds + EXTRA_SECONDS,
+            ),
+            callers=callers,
+            command_bytes=self.command_bytes,
+        )
+
+
+@asynccontextmanager
+async def python_client(
+    turn: Turn, program: str, *, loop: str, directory: Path, command_bytes: int
+) -> AsyncIterator[Outside]:
+    """Run a client program, with one connection to the leader, for the length of a block."""
+    address = (await turn.cluster.servers[turn.leader].ask(do="clients", within=EXTRA_SECONDS))["address"]
+    command = [sys.executable, str(BENCHMARKS / program), f"--loop={loop}", address]
+    async with run_child(f"{loop} client", command, directory / f"{loop}-client.log") as child:
+        client = Outside(turn, child, command_bytes)
+        await client.connect(1)
+        yield client
+
+
+async def etcd_client(turn: Turn, *, command_bytes: int) -> Outside:
+    """The driver of an etcd cluster, with one connection to the leader."""
+    client = Outside(turn, turn.cluster.driver_of(turn.leader), command_bytes)
+    await client.connect(1)
+    return client
