@@ -53,6 +53,13 @@ Your application can run beside the nodes: ``cluster.run_beside(program)`` calls
 member, and ``cluster.serve_web(application)`` serves an ASGI application on each member, without sockets.  A machine
 that stores its state itself keeps it over crashes with ``OwnStorage``.
 
+Programs outside the cluster run the real ``trio_raft.Client``, each on a simulated host that faults can hit::
+
+    async with raft_cluster(Counter, ClusterSettings(max_clients=10)) as cluster, cluster.open_client("app") as client:
+        assert await client.propose(1) == 1
+        cluster.partition(["app"], [(await cluster.wait_leader()).node_id])
+        assert await client.propose(1) == 2
+
 What every run checks:
 
 * The safety properties of Raft, after each change on any node (``Invariants``).

@@ -12,7 +12,9 @@ comes from the seed.  Members are always visited in the order of their names.
 """
 
 import math
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from itertools import permutations
 from typing import Any, Generic, Literal, TypeVar, cast
 
@@ -20,10 +22,11 @@ import trio
 
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
+from trio_raft._client import client as outside
 from trio_raft._config import Config
 from trio_raft._configuration import Configuration
-from trio_raft._environment import Clock
-from trio_raft._messages import ServerId
+from trio_raft._environment import Clock, Environment
+from trio_raft._messages import CLIENT, DONE, ClientReplies, ClientReply, Message, ServerId
 from trio_raft._node import Node
 from trio_raft._server.core.server import Server
 from trio_raft.abc import StateMachine
@@ -35,9 +38,9 @@ from trio_raft.testing._client import Client
 from trio_raft.testing._web import Application, WebServers
 from trio_raft.testing._world.determinism import divide, finish_moment
 from trio_raft.testing._world.disk import SimDisk
-from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorkers, VirtualClock
+from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorkers, VirtualClock, VirtualWorkers
 from trio_raft.testing._world.errors import TooSlow
-from trio_raft.testing._world.member import DIRECTORY, WIPED, Member, run_life
+from trio_raft.testing._world.member import CLUSTER_ID, DIRECTORY, WIPED, Member, run_life
 from trio_raft.testing._world.network import MemoryNetwork
 from trio_raft.testing._world.own_storage import OwnStorage
 from trio_raft.testing._world.settings import ClusterSettings
@@ -89,6 +92,8 @@ class Cluster(Generic[MachineT_co]):
         """The operations of all clients, for ``check_linearizable``."""
         self.acknowledged: list[tuple[int, int]] = []
         """(index, term) of each write that was acknowledged to a client."""
+        self.client_names: tuple[str, ...] = ()
+        """The clients of ``open_client`` that are open: their names in ``network`` and for ``partition``."""
         self.checker = RunChecker(settings.seed, self.members, make_machine=machine, clock=self.clock, trace=trace)
         self.scope = self.clock.move_on_after(settings.time_limit)
         """Contains the test's block; the first failure cancels it."""
@@ -96,11 +101,14 @@ class Cluster(Generic[MachineT_co]):
         self.make_machine = machine
         """Makes a state machine: one for each start of a member, and some to compare states with."""
         self.checker.refuses = self.network.refuses
+        self.checker.watchers.append(self._note_acknowledged)
         self.invariants.nursery = nursery
         self._nursery = nursery
         self._on_storage: dict[str, Callable[[], MachineT_co]] = {}
         """With ``OwnStorage``: makes a machine on the storage of this member."""
         self._clients = 0
+        self._opened: list[str] = []
+        """The name of each client that ``open_client`` has opened."""
         self._programs: list[Program[MachineT_co]] = []
         self._founders = tuple(map(ServerId, self.ids))
 
@@ -133,6 +141,7 @@ class Cluster(Generic[MachineT_co]):
             limits=self.settings.limits,
             snapshots=self.settings.snapshots,
             forwarding=self.settings.forwarding,
+            max_clients=self.settings.max_clients,
         )
         transport = WatchedTransport(self.network.transport(node_id), node_id, self.checker.watch_send)
         # The machine is on, and its process is not stopped.
@@ -247,9 +256,11 @@ class Cluster(Generic[MachineT_co]):
     def partition(self, *groups: Iterable[str], one_way: bool = False) -> None:
         """Cut the links between members of different groups.  A single group is cut off from all other members.
 
+        A group may also name clients of ``open_client``.  A client that no group names keeps all its links.
+
         ``one_way``: only messages from an earlier group to a later one are lost.  Cuts add up until ``heal``.
         """
-        cut = [[member.id for member in self._named(list(group))] for group in groups]
+        cut = [self._hosts(list(group)) for group in groups]
         if len(cut) == 1:
             cut.append([node_id for node_id in self.ids if node_id not in cut[0]])
         self.trace.note("sim", f"cuts {' from '.join(' '.join(group) for group in cut)}{' one way' if one_way else ''}")
@@ -258,6 +269,12 @@ class Cluster(Generic[MachineT_co]):
                 for source in one:
                     for target in other:
                         self.network.cut(source, target)
+
+    def _hosts(self, names: Sequence[str]) -> list[str]:
+        """These members and clients.  Raises the errors of ``_named``."""
+        clients = [name for name in names if name in self._opened]
+        ids = [name for name in names if name not in clients]
+        return [member.id for member in self._named(ids)] + clients if ids or not clients else clients
 
     def heal(self) -> None:
         """Undo every cut, blocked link and refused connection.  Messages that were held up are delivered."""
@@ -324,7 +341,7 @@ class Cluster(Generic[MachineT_co]):
         self.resume()
         self.heal()
         self.slow_restores(0.0)
-        for source, target in permutations(self.ids, 2):
+        for source, target in permutations(dict.fromkeys((*self.ids, *self._opened)), 2):
             self.network.set_latency(source, target, self.settings.link)
             self.network.set_bandwidth(source, target, math.inf)
         for member in self.members.values():
@@ -470,6 +487,51 @@ class Cluster(Generic[MachineT_co]):
             any_member=any_member,
             session_lifetime=session_lifetime,
         )
+
+    @asynccontextmanager
+    async def open_client(
+        self, name: str = "", *, members: Sequence[str] = ()
+    ) -> AsyncIterator[outside.Client[MachineT_co]]:
+        """Run a real ``trio_raft.Client`` on a simulated host: ``async with cluster.open_client("app") as client``.
+
+        ``name`` is its host, for ``partition`` and ``network``; default: client1, client2 and so on.  ``members`` are
+        the ids that it knows at first; default: the present members.
+
+        The final check looks for every write that a member has acknowledged to it.  ``history`` does not record its
+        calls: use ``history.begin``.  The block begins at once, as that of ``trio_raft.open_client`` does.
+
+        Raises ValueError if ``settings.max_clients`` is 0, if the name is taken, or if a member is unknown.
+        """
+        name = name or f"client{len(self._opened) + 1}"
+        if not self.settings.max_clients:
+            raise ValueError(f"seed {self.seed}: the members serve no clients: pass ClusterSettings(max_clients=...)")
+        if name in self.client_names or re.fullmatch(r"n\d+", name):
+            raise ValueError(f"seed {self.seed}: {name} is the name of an open client, or of a member")
+        known = self._named(members or list(self.configuration.members))
+        draws = divide(self.seed, "outside client", name, self._opened.count(name))
+        self._opened.append(name)
+        self.network.certificates[name] = CLIENT
+        self.client_names += (name,)
+        try:
+            async with outside.open_client(
+                {member.id: member.address or f"{member.id}:1" for member in known},
+                CLUSTER_ID,
+                type(self.make_machine()),
+                timeouts=self.settings.timeouts,
+                transport=self.network.transport(name),
+                environment=Environment(clock=self.clock, random=draws, run_blocking=VirtualWorkers(latency=0.0)),
+            ) as client:
+                yield client
+        finally:
+            self.client_names = tuple(each for each in self.client_names if each != name)
+
+    def _note_acknowledged(self, _sender: str, _receiver: str, message: Message) -> None:
+        """A member has promised a write once it sends the reply, whether that arrives or not.  Queries have index 0."""
+        if isinstance(message, ClientReplies):
+            done = [(index, term) for _, status, index, term, _ in message.replies if status == DONE and index]
+            self.acknowledged.extend(done)
+        elif isinstance(message, ClientReply) and message.index and not message.failed:
+            self.acknowledged.append((message.index, message.term))
 
     def _encode(self, command: object) -> bytes:
         return CommandCodec[Any](command_type(self.make_machine())).encode(command)

@@ -61,6 +61,9 @@ TASKS_PER_LINK = 48
 """Bound for one direction between two members: replication, heartbeats, votes, and the connections for these.  Some of
 them may not have noticed yet that their peer is gone."""
 
+TASKS_PER_CLIENT = 8
+"""Bound for a member's side of the connection of one client, without the commands that wait for a leader."""
+
 AnyCall = Callable[..., Any]
 
 UserInvariant = Callable[[Mapping[str, Any]], object]
@@ -321,6 +324,8 @@ class Invariants:
                 self._violations.guard(node_id, self._checks[node_id].snapshots.check_index_order)
         size = max(len(self._shared.servers), 1)
         bound = TASKS_PER_MEMBER * size + TASKS_PER_LINK * size * (size - 1)
+        lives = [observed.life for observed in self._shared.servers.values() if observed.life is not None]
+        bound += TASKS_PER_CLIENT * sum(life.server.clients for life in lives)
         tasks = 0 if self.nursery is None else count_tasks(self.nursery)
         if tasks > bound:
             self._violations.fail(
@@ -342,7 +347,8 @@ def count_tasks(nursery: trio.Nursery) -> int:
     count = 0
     while waiting:
         task = waiting.pop()
-        count += 1
+        # The client decides how many of its commands wait, up to a limit that its connection enforces.
+        count += not task.name.endswith("_Commands._submit_later")
         for nursery in task.child_nurseries:
             waiting += nursery.child_tasks
     return count

@@ -39,14 +39,17 @@ class ClusterSettings:
     forwarding: bool = True
     """Do members pass calls on to the leader?  If not, clients must find the leader by themselves."""
 
+    max_clients: int = 0
+    """``Config.max_clients`` of each member.  ``Cluster.open_client`` needs it; ``Cluster.client`` does not."""
+
     link: Latency = attrs.field(default=Latency(0.0005))
-    """One-way latency between two nodes."""
+    """One-way latency between two nodes, and for the clients of ``Cluster.open_client``."""
 
     disk: Latency = attrs.field(default=Latency(0.0002))
     """Latency of one blocking call: a read, or a write with its sync."""
 
     client: Latency = attrs.field(default=Latency(0.0002))
-    """One-way latency between a client and a node."""
+    """One-way latency between a client of ``Cluster.client`` and a node."""
 
     drift: float = 0.0
     """The rate of each node's clock is drawn from [1 - drift, 1 + drift]."""
