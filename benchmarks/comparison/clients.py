@@ -162,13 +162,18 @@ async def _measure_memory(client: Outside) -> None:
 async def _measure_beside_waiting(client: Outside, seconds: float) -> None:
     """The queries wait on the writers' own connection. The order within a pair alternates, which cancels a drift."""
     waiting = False
+    turns: list[tuple[Row, str, int]] = []
     for pair in range(PAIRS):
         for second in (False, True):
             if second:
                 await (_stop_waiting if waiting else _start_waiting)(client)
                 waiting = not waiting
             figures = await client.measure("put", callers=MANY, seconds=seconds)
-            client.turn.record(figures, who=CLIENT if waiting else NONE_WAITING, load=BESIDE_WAITING, pair=pair)
+            turns.append((figures, CLIENT if waiting else NONE_WAITING, pair))
+    # One turn is too short for the kernel's ticks, and would make a quiet machine look busy.
+    others = round(statistics.mean(float(figures["others_percent"] or 0) for figures, _, _ in turns), 1)
+    for figures, who, pair in turns:
+        client.turn.record({**figures, "others_percent": others}, who=who, load=BESIDE_WAITING, pair=pair)
     if waiting:
         await _stop_waiting(client)
 
