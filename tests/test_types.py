@@ -16,6 +16,7 @@ SECONDS = 300
 PROGRAM = """
 import attrs
 import trio_raft
+import trio_raft.aio
 import trio_raft.testing
 
 
@@ -67,6 +68,43 @@ async def use_node(config: trio_raft.Config) -> None:
         await node.submit(3)  # wrong: Put
         node.submit_nowait(None)  # wrong: Put
         text: str = await node.propose(Put("a", 1))  # wrong: str
+
+        value = await node.query("a")
+        await node.query(3)  # wrong: str
+        number = await node.query("a")  # wrong: int
+
+
+async def use_aio_client() -> None:
+    async with trio_raft.aio.open_client("127.0.0.1:7101", "shop", Store) as client:
+        number: int = await client.propose(Put("a", 1), key=await client.new_key())
+        value: int | None = await client.query("a")
+
+        await client.propose("text")  # wrong: Put
+        await client.query(3)  # wrong: str
+        number = await client.query("a")  # wrong: int
+
+
+async def use_aio_node(config: trio_raft.Config) -> None:
+    async def job(leadership: trio_raft.aio.LeadershipScope) -> None:
+        leadership.check()
+
+    async with trio_raft.aio.open_node(config, Store()) as node, node.session() as session:
+        number: int = await node.propose(Put("a", 1))
+        number = await (await node.submit(Remove("a"))).wait()
+        number = await session.propose(Remove("a"))
+        value: int | None = await node.read(lambda store: store.values.get("a"))
+        value = await node.query("a")
+        await node.run_while_leading(job)
+        async for entry in node.changes():
+            command: Put | Remove = entry.command
+            number = entry.command  # wrong: int
+
+        await node.read(lambda store: store.vlaues)  # wrong: vlaues
+        await node.propose("text")  # wrong: Put
+        await session.propose("text")  # wrong: Put
+        await node.query(3)  # wrong: str
+        number = await node.query("a")  # wrong: int
+        node.machine  # wrong: machine
 
 
 async def use_any_store(node: trio_raft.Node[trio_raft.StateMachine[Put | Remove, int]]) -> None:

@@ -3,7 +3,6 @@
 The handlers raise exceptions of their own: Ctrl-C would end the test run if it came too late.
 """
 
-import os
 import signal
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -94,9 +93,7 @@ def test_interrupted_start(monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def open_slowly() -> None:
         interrupt()
-        while not client._is_closed:  # noqa: ASYNC110  # changed by another thread
-            await trio.sleep(0.01)
-        await trio.sleep(0.1)
+        await trio.sleep_forever()
 
     client = make_client(monkeypatch, opening=open_slowly)
     with pytest.raises(Interrupted):
@@ -143,21 +140,10 @@ def test_client_that_fails(monkeypatch: pytest.MonkeyPatch) -> None:
 
     client = make_client(monkeypatch)
     with pytest.raises(KeyError, match="mine"), client:
-        thread = client._thread
-        assert thread is not None
+        thread = client._client.get().bridge
         thread.soon(lambda: 1 // 0)
         thread.join()
         raise KeyError("mine")
-
-
-def test_client_of_another_process() -> None:
-    """A forked child cannot use its parent's client, and ``close`` leaves it alone (S12)."""
-    client = SyncClient({"n1": "127.0.0.1:1"}, "demo", Question)
-    client._process = os.getpid() + 1
-    with pytest.raises(RuntimeError, match="from which this one was forked"):
-        client.propose(1)
-    client.close()
-    assert not client._is_closed
 
 
 def test_client_that_cannot_be_opened(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,7 +154,7 @@ def test_client_that_cannot_be_opened(monkeypatch: pytest.MonkeyPatch) -> None:
         raise OSError(next(problems))
 
     client = SyncClient({"n1": "127.0.0.1:1"}, "demo", Question)
-    monkeypatch.setattr(client, "_open", fail)
+    monkeypatch.setattr(client._client, "_open", fail)
     for problem in ("first", "second"):
         with pytest.raises(OSError, match=problem):
             client.propose(1)

@@ -15,7 +15,7 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, cast
 
 import trio
 
-from trio_raft._bridge.thread import Block, Bridge, Call
+from trio_raft._bridge.thread import Block, Bridge, Call, refuse_green_threads
 
 T = TypeVar("T")
 ValueT = TypeVar("ValueT")
@@ -62,11 +62,8 @@ class Opened(Generic[ValueT]):
 
     def __init__(self, open_one: Callable[[], AbstractAsyncContextManager[ValueT]]) -> None:
         self._process = os.getpid()
-        self.problem: BaseException | None = None
-        """What the context manager raised at its end."""
         self.bridge = bridge = Bridge()
         self._block = Block(bridge, open_one, self.end)
-        self._is_ending = False
         try:
             self.value = call(bridge, self._block.enter)
         except BaseException:
@@ -75,10 +72,14 @@ class Opened(Generic[ValueT]):
         # The thread ends with the program; but first, the context manager may end in order.
         atexit.register(self.close)
 
+    @property
+    def problem(self) -> BaseException | None:
+        """What the context manager raised at its end."""
+        return self._block.error
+
     def end(self) -> None:
-        """Close soon.  Any thread may call this, at any moment."""
-        if os.getpid() == self._process and not self._is_ending:
-            self._is_ending = True
+        """Close soon.  Any thread may call this, at any moment, and again."""
+        if os.getpid() == self._process:
             self.bridge.submit([Call(self._block.leave, (), self._note_left)])
 
     def close(self) -> None:
@@ -87,8 +88,7 @@ class Opened(Generic[ValueT]):
             self.end()
             self.bridge.join()
 
-    def _note_left(self, left: Call) -> None:
-        self.problem = self.problem or left.error
+    def _note_left(self, _: Call) -> None:
         atexit.unregister(self.close)
         self.bridge.stop()
 
@@ -108,6 +108,7 @@ class OpenOnDemand(Generic[ValueT]):
 
     def get(self) -> Opened[ValueT]:
         """Raises what opening raises, and ``trio.ClosedResourceError``."""
+        refuse_green_threads()  # The patch may have come after the thread.
         process = os.getpid()
         opened = self._opened.get(process)
         if opened is None:

@@ -9,6 +9,7 @@ House rule: no wait here ends before Trio's side has.
 """
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any, TypeVar, TypeVarTuple, cast
@@ -31,12 +32,13 @@ class Portal:
         self._ended = asyncio.Event()
         self._bridge = Bridge(lambda: self._on_loop(self._ended.set))
 
-    async def call(self, function: Callable[[*Ts], Awaitable[T]], /, *arguments: *Ts) -> T:
-        """Await ``function(*arguments)`` on Trio."""
+    async def call(self, function: Callable[[*Ts], Awaitable[T]], /, *arguments: *Ts, must_begin: bool = False) -> T:
+        """Await ``function(*arguments)`` on Trio.  ``must_begin``: see ``Call``."""
         loop = self._loop
         if asyncio.get_running_loop() is not loop:
             raise RuntimeError("a node or client of trio_raft.aio belongs to the event loop that opened it")
-        call = Call(function, arguments, self._finish, waiter := loop.create_future())
+        call = Call(function, arguments, self._finish, waiter := loop.create_future(), must_begin)
+        cancels_before = _current_task().cancelling()
         if not self._outgoing:
             loop.call_soon(self._hand_over)
         self._outgoing.append(call)
@@ -44,13 +46,16 @@ class Portal:
             await waiter
         except asyncio.CancelledError as cancelled:
             self._bridge.cancel(call)
+            cancels = [cancelled]
             while call.waiter is not None:
                 call.waiter = loop.create_future()
-                with suppress(asyncio.CancelledError):
+                try:
                     await call.waiter
+                except asyncio.CancelledError as another:
+                    cancels.append(another)
             if call.was_cancelled:
-                raise
-            _cancel_at_next_wait(cancelled)
+                raise _plain_cancel(cancels) or cancelled from None
+            _cancel_at_next_wait(cancels, cancels_before)
         return cast("T", call.outcome())
 
     def call_now(self, function: Callable[[], T]) -> T:
@@ -66,35 +71,49 @@ class Portal:
         body.begin()
         try:
             yield value
-        except asyncio.CancelledError:
-            is_own = body.end()
-            if not is_own:
-                self._bridge.soon(block.cancel)
-            await self.call(block.leave)
-            if not is_own:
-                raise
         except BaseException as error:
-            body.end()
-            await self.call(block.leave, error)
+            is_cancel, is_own = isinstance(error, asyncio.CancelledError), body.end()
+            from_outside = is_cancel and not is_own
+            if from_outside:
+                self._bridge.soon(block.cancel)
+            try:
+                await self.call(block.leave, None if is_cancel else error, must_begin=True)
+            except Exception:
+                # The caller may catch this error, as ``run_while_leading`` does, and must still be cancelled.
+                body.keep_cancel(error)
+                raise
+            if from_outside:
+                raise
         else:
             body.end()
-            await self.call(block.leave)
+            await self.call(block.leave, None, must_begin=True)
 
     async def aclose(self) -> None:
         """End the thread, and the calls that other tasks still make."""
         self._bridge.stop()
-        cancelled: asyncio.CancelledError | None = None
+        cancels: list[asyncio.CancelledError] = []
+        cancels_before = _current_task().cancelling()
         while not self._ended.is_set():
             try:
                 await self._ended.wait()
-            except asyncio.CancelledError as error:
-                cancelled = error
-        if cancelled is not None:
-            _cancel_at_next_wait(cancelled)
+            except asyncio.CancelledError as cancelled:
+                cancels.append(cancelled)
+        _cancel_at_next_wait(cancels, cancels_before)
         self._bridge.join()
 
     def _hand_over(self) -> None:
         calls, self._outgoing = self._outgoing, []
+        if len(calls) == 1:
+            self._submit(calls)
+        else:
+            # A cancel that was due before one of the later calls is still in the loop's queue.
+            self._loop.call_soon(self._submit, calls)
+
+    def _submit(self, calls: list[Call]) -> None:
+        # As on Trio, a call of a cancelled task does not begin.  Otherwise quick calls could outrun a cancel for ever.
+        for call in calls:
+            if call.waiter.cancelled():
+                call.must_end = True
         self._bridge.submit(calls)
 
     def _finish(self, call: Call) -> None:
@@ -132,7 +151,7 @@ class _Body:
     """The body of a block, which Trio's side may cancel, as ``asyncio.timeout`` does."""
 
     def __init__(self) -> None:
-        self._task = cast("asyncio.Task[Any]", asyncio.current_task())
+        self._task = _current_task()
         self._cancels_before = self._task.cancelling()
         self._runs = self._must_end = self._is_cancelled = False
 
@@ -151,6 +170,12 @@ class _Body:
         self._runs = False
         return self._is_cancelled and self._task.uncancel() <= self._cancels_before
 
+    def keep_cancel(self, error: BaseException) -> None:
+        """If the body has ended by a cancel from outside, or by an error in its place, deliver that cancel again."""
+        cancels = [each for each in (error, error.__context__) if isinstance(each, asyncio.CancelledError)]
+        if self._task.cancelling() > self._cancels_before:
+            _cancel_at_next_wait(cancels, self._cancels_before)
+
 
 def _wake(calls: list[Call]) -> None:
     for call in calls:
@@ -159,13 +184,25 @@ def _wake(calls: list[Call]) -> None:
             waiter.set_result(None)
 
 
-def _cancel_at_next_wait(cancelled: asyncio.CancelledError) -> None:
-    """Deliver a cancel again, unless its source has withdrawn it by then, as a timeout does at the end of its block."""
-    task = cast("asyncio.Task[Any]", asyncio.current_task())
-    cancels = task.cancelling()
+def _current_task() -> "asyncio.Task[Any]":
+    return cast("asyncio.Task[Any]", asyncio.current_task())
+
+
+def _plain_cancel(cancels: list[asyncio.CancelledError]) -> asyncio.CancelledError | None:
+    """One that is not from a scope of AnyIO, which repeats its cancels itself, and knows them by this message."""
+    return next((each for each in cancels if not re.match(r"Cancelled \w+ cancel scope ", str(each))), None)
+
+
+def _cancel_at_next_wait(cancels: list[asyncio.CancelledError], cancels_before: int) -> None:
+    """Deliver a cancel again, unless all sources have withdrawn theirs by then, as a timeout does at its end."""
+    task, cancelled = _current_task(), _plain_cancel(cancels)
+    if cancelled is None:
+        return
+    # A cancel that is delivered again was counted before.
+    least = max(1, min(task.cancelling(), cancels_before + 1))
 
     def again() -> None:
-        if cancels and task.cancelling() >= cancels and task.cancel(*cancelled.args[:1]):
+        if task.cancelling() >= least and task.cancel(*cancelled.args[:1]):
             task.uncancel()  # It is the same cancel, so it counts once.
 
     task.get_loop().call_soon(again)

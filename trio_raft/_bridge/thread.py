@@ -20,6 +20,9 @@ T = TypeVar("T")
 IDLE_WORKERS = 1024
 """Tasks that are kept for later calls.  Starting a task and its cancel scope costs as much as a whole write."""
 
+LAST_SECONDS = 1.0
+"""At the end, calls get so long to end by themselves: only their own error says whether a command may be applied."""
+
 
 @attrs.define(eq=False)
 class Call:
@@ -31,6 +34,8 @@ class Call:
     """Called when the call has ended; usually in Trio's thread."""
     waiter: Any = None
     """For the caller's side."""
+    must_begin: bool = False
+    """Run it even if it is cancelled before its first step, as ``Block.leave`` needs."""
     must_end: bool = False
     was_cancelled: bool = False
     """Has it ended by its cancellation?  Then the function's docstring says what is left behind."""
@@ -55,7 +60,7 @@ class Bridge(threading.Thread):
     def __init__(self, note_end: Callable[[], object] = bool) -> None:
         """``note_end`` is this thread's last call.  Raises RuntimeError where Trio cannot run."""
         super().__init__(name="trio_raft", daemon=True)
-        _refuse_green_threads()
+        refuse_green_threads()
         self._note_end = note_end
         self._is_ready = threading.Event()
         self._problem: BaseException | None = None
@@ -92,7 +97,7 @@ class Bridge(threading.Thread):
         self.soon(lambda: call.scope and call.scope.cancel())
 
     def stop(self) -> None:
-        """Cancel all calls and blocks, and end the thread.  Later calls raise ``trio.ClosedResourceError``."""
+        """End all blocks and calls, and the thread.  Later calls raise ``trio.ClosedResourceError``."""
         self._is_stopped = True
         self.soon(self._cancel_all)
 
@@ -140,9 +145,13 @@ class Bridge(threading.Thread):
             self._after_turn.pop()()
 
     def _cancel_all(self) -> None:
-        self.nursery.cancel_scope.cancel()
+        scope = self.nursery.cancel_scope
+        scope.deadline = min(scope.deadline, trio.current_time() + LAST_SECONDS)
+        self._after_turn_lot.unpark_all()
         for block in self.blocks:
-            block.left.set()
+            block.cancel()
+        while self._idle:
+            trio.lowlevel.reschedule(self._idle.popitem()[0])
 
     def _begin(self, calls: Sequence[Call]) -> None:
         for call in calls:
@@ -165,8 +174,10 @@ class Bridge(threading.Thread):
 
         try:
             with trio.CancelScope() as scope:
-                while call is not None and not call.must_end:
+                while call is not None and (call.must_begin or not call.must_end):
                     call.scope = scope
+                    if call.must_end:
+                        scope.cancel()
                     try:
                         call.result = await call.function(*call.arguments)
                     except BaseException as error:
@@ -176,10 +187,10 @@ class Bridge(threading.Thread):
                     call.scope = None
                     call.finish(call)
                     call = None
-                    if len(idle) < IDLE_WORKERS and not scope.cancel_called:
+                    if len(idle) < IDLE_WORKERS and not scope.cancel_called and not self._is_stopped:
                         idle[task] = None
                         await trio.lowlevel.wait_task_rescheduled(leave)
-                        call = self._next_calls.pop(task)
+                        call = self._next_calls.pop(task, None)
         finally:
             if call is not None:
                 self._end_cancelled(call)
@@ -192,7 +203,7 @@ class Bridge(threading.Thread):
 
 
 class Block(Generic[T]):
-    """Holds a context manager open in a task of its own.  Run ``enter`` and ``leave`` as calls."""
+    """Holds a context manager open in a task of its own.  Run ``enter`` and ``leave`` (``must_begin``) as calls."""
 
     def __init__(
         self, bridge: Bridge, open_one: Callable[[], AbstractAsyncContextManager[T]], interrupt: Callable[[], object]
@@ -204,17 +215,20 @@ class Block(Generic[T]):
         self._scope = trio.CancelScope()
         self._values: list[T] = []
         self._body_error: BaseException | None = None
-        self._error: BaseException | None = None
+        self.error: BaseException | None = None
+        """What the context manager has raised."""
         self._entered, self.left, self._ended = trio.Event(), trio.Event(), trio.Event()
 
     async def enter(self) -> T:
         """Return the value, or raise the error.  Cancelled: the context manager has ended."""
         await trio.lowlevel.checkpoint_if_cancelled()
+        if not self._bridge.is_serving:
+            raise trio.ClosedResourceError("the node or client is closed")
         self._bridge.blocks.add(self)
         self._bridge.nursery.start_soon(self._hold)
         await self._wait_for(self._entered)
-        if not self._values:
-            raise self._error or trio.ClosedResourceError("the node or client is closed")
+        if self.error is not None or not self._values:
+            raise self.error or trio.ClosedResourceError("the node or client is closed")
         return self._values.pop()
 
     async def leave(self, body_error: BaseException | None = None) -> None:
@@ -222,8 +236,8 @@ class Block(Generic[T]):
         self._body_error = body_error
         self.left.set()
         await self._wait_for(self._ended)
-        if self._error is not None:
-            raise self._error
+        if self.error is not None:
+            raise self.error
 
     def cancel(self) -> None:
         """The body was cancelled from outside, or will never run.  Call this in Trio's thread."""
@@ -237,7 +251,8 @@ class Block(Generic[T]):
             self.cancel()
             with trio.CancelScope(shield=True):
                 await self._ended.wait()
-            raise
+            if self.error is None:  # A cancel must not hide an error.
+                raise
 
     async def _hold(self) -> None:
         try:
@@ -249,7 +264,7 @@ class Block(Generic[T]):
         except BaseException as error:
             if _is_cancellation(error):
                 raise
-            self._error = error
+            self.error = error
         finally:
             self._bridge.blocks.discard(self)
             self._entered.set()
@@ -277,9 +292,10 @@ def _is_cancellation(error: BaseException) -> bool:
     return isinstance(error, trio.Cancelled)
 
 
-def _refuse_green_threads() -> None:
+def refuse_green_threads() -> None:
+    """Raise RuntimeError if monkey patching has taken away what the bridge needs."""
     monkey: Any = sys.modules.get("gevent.monkey")
-    lacks_selector = sys.platform != "win32" and not any(hasattr(select, name) for name in ("epoll", "kqueue"))
+    lacks_selector = sys.platform != "win32" and not hasattr(select, "epoll") and not hasattr(select, "kqueue")
     if lacks_selector or (monkey is not None and monkey.is_module_patched("threading")):
         raise RuntimeError(
             "trio_raft needs a real thread and the system's selector, which gevent or eventlet has replaced in this "

@@ -14,9 +14,19 @@ Your state machine, and the functions that you pass to ``read`` and ``wait_for``
 
 from trio_raft._errors import show_public_names
 from trio_raft.aio._client import Client, Session, open_client
-from trio_raft.aio._node import Feed, LeadershipScope, Node, Ticket, open_node
+from trio_raft.aio._node import EventReceiver, Feed, LeadershipScope, Node, Ticket, open_node
 
-__all__ = ["open_node", "open_client", "Node", "Client", "Session", "Ticket", "Feed", "LeadershipScope"]
+__all__ = [
+    "open_node",
+    "open_client",
+    "Node",
+    "Client",
+    "Session",
+    "Ticket",
+    "Feed",
+    "EventReceiver",
+    "LeadershipScope",
+]
 
 show_public_names(__name__, globals())
 del show_public_names

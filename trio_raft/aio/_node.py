@@ -38,7 +38,18 @@ class Feed(Generic[T]):
         return await self._portal.call(self._inner.__anext__)
 
 
-class _Events(Feed[Event]):
+class EventReceiver(Feed[Event]):
+    """The events of one node.  The iteration ends when the node is closed."""
+
+    def __init__(self, portal: Portal, inner: trio_raft.EventReceiver) -> None:
+        super().__init__(portal, inner)
+        self._receiver = inner
+
+    @property
+    def dropped(self) -> int:
+        """Events that this reader lost because its buffer was full."""
+        return self._receiver.dropped
+
     async def __anext__(self) -> Event:
         try:
             return await super().__anext__()
@@ -158,12 +169,12 @@ class Node(Generic[MachineT_co]):
         return self._portal.call_now(self._inner.statistics)
 
     @contextmanager
-    def events(self) -> Iterator[Feed[Event]]:
+    def events(self) -> Iterator[EventReceiver]:
         """Subscribe to events: ``with node.events() as events: async for event in events: ...``."""
         stack = ExitStack()
         receiver = self._portal.call_now(lambda: stack.enter_context(self._inner.events()))
         try:
-            yield _Events(self._portal, receiver)
+            yield EventReceiver(self._portal, receiver)
         finally:
             with suppress(trio.ClosedResourceError):
                 self._portal.call_now(stack.close)
