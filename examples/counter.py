@@ -15,7 +15,7 @@ On three machines, each node needs a certificate::
     python -m trio_raft certificates tls n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
     python examples/counter.py n1 --hosts 10.0.0.1 10.0.0.2 10.0.0.3 --tls tls/n1
 
-client.py and sync_client.py add to the counter from outside the cluster.
+client.py, sync_client.py and fastapi_app.py add to the counter from outside the cluster.
 """
 
 import argparse
@@ -45,7 +45,9 @@ class Add:
 
 @attrs.frozen
 class Value:
-    """The only question of programs outside the cluster: what is the value now?"""
+    """The only question of programs outside the cluster: what is the value? It may wait for a high one."""
+
+    at_least: int | None = None
 
 
 class Counter(trio_raft.StateMachine[Add, int]):
@@ -56,10 +58,13 @@ class Counter(trio_raft.StateMachine[Add, int]):
 
     def apply(self, entry: trio_raft.Committed[Add]) -> int:
         self.value += entry.command.amount
+        self.notify("value")
         return self.value
 
     # Only for programs outside the cluster: see client.py.
-    def query(self, _: Value) -> int:
+    def query(self, question: Value) -> int:
+        if question.at_least is not None and self.value < question.at_least:
+            raise trio_raft.NotYet("value")
         return self.value
 
     # With these two methods a node takes snapshots. Then the log stays short, and a restart is fast.

@@ -42,7 +42,7 @@ async def main(node_id: str, directory: Path, ports: list[int]) -> None:
         cluster_id="served",
         members=members_at(ports),
         data_directory=directory / node_id,
-        max_clients=5,
+        max_clients=10,
     )
     async with trio_raft.open_node(config, Journal()) as node:
         with node.events() as events:
