@@ -35,7 +35,7 @@ class Counter(trio_raft.StateMachine[int, int]):
 
 
 async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster) -> None:
-    """Commands on the leader and on a follower really pass through every function that the reading routes name."""
+    """Commands on the leader, on a follower and of a client pass through every function that the routes name."""
     route = re.findall(
         r"^\| \d+ \| `([^`]+)`: `([^`]+)` \|", ARCHITECTURE.read_text(encoding="utf-8"), flags=re.MULTILINE
     )
@@ -46,7 +46,8 @@ async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster)
             file = Path(frame.f_code.co_filename).relative_to(PACKAGE)
             called.add((str(file), frame.f_code.co_qualname))
 
-    async with raft_cluster(Counter) as cluster:
+    settings = trio_raft.testing.ClusterSettings(max_clients=1)
+    async with raft_cluster(Counter, settings) as cluster, cluster.open_client() as client:
         leader = await cluster.wait_leader()
         follower = next(node for node in cluster.nodes.values() if node not in (leader, None))
         assert follower is not None
@@ -56,6 +57,7 @@ async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster)
             await leader.propose(1)
             for _ in range(2):
                 await follower.propose(1)
+            await client.propose(1)
         finally:
             sys.setprofile(None)
     assert len(route) > 10

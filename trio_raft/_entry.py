@@ -215,6 +215,12 @@ encode_command_id: Callable[[int, int, int, int], bytes] = _COMMAND_ID.pack
 """What ``in_session`` puts before the command.  It takes the fields of a ``CommandId``, and saves a call."""
 
 
+def sequence_of(data: bytes) -> int:
+    """The ``sequence`` of a command from ``in_session``.  No ``CommandId``, because that takes longer."""
+    sequence: int = _COMMAND_ID.unpack_from(data)[2]
+    return sequence
+
+
 def split_session_command(data: bytes) -> tuple[CommandId, bytes]:
     """The two arguments of ``in_session``."""
     return CommandId._make(_COMMAND_ID.unpack_from(data)), data[COMMAND_ID_BYTES:]

@@ -562,7 +562,7 @@ class ClientCalls:
     cancelled: tuple[int, ...] = ()
     """Numbers of queries for which the reply was WAITS.  They need no other."""
     data: tuple[bytes, ...] | list[bytes] = attrs.field(factory=tuple)
-    """As in ClientCall, for each call.  They are the body of the frame."""
+    """As in ClientCall, for each call."""
 
 
 DONE, FAILED, WAITS = range(3)
@@ -577,7 +577,6 @@ class ClientReplies:
     """The outcomes of several calls, in any order."""
 
     replies: tuple[Reply, ...] | list[Reply] = attrs.field(factory=tuple)
-    """They are the body of the frame."""
 
 
 # -------------------------------------------------------------------------------------- unknown messages

@@ -226,7 +226,7 @@ MESSAGES: dict[str, Message] = {
     "client_reply_members": ClientReply(members={ServerId("n1"): "10.0.0.1:7101"}),
     "client_reply_failed": ClientReply(failed=True, data=b"why"),
     "client_reply_leader": ClientReply(members={ServerId("n1"): "10.0.0.1:7101"}, leader=ServerId("n1")),
-    "client_calls": ClientCalls(first=41, asks=b"\0\1", cancelled=(7, 9), data=[bytes(range(40)), b"\x03"]),
+    "client_calls": ClientCalls(first=41, asks=b"\0\1", cancelled=(7, 9), data=(bytes(range(40)), b"\x03")),
     "client_replies": ClientReplies(
         (
             (41, 0, LogIndex(45), Term(7), b"\0\1"),

@@ -321,6 +321,14 @@ async def test_calls_travel_together(autojump_clock: object, monkeypatch: pytest
                 assert leader._server.leadership.reads.current <= rounds + 1
 
 
+async def test_lone_caller_on_a_slow_link(autojump_clock: object) -> None:
+    """Its calls leave without the sending task, which still sends what the connection does not take at once."""
+    async with running_stores() as cluster, client_of(cluster, (await cluster.elected()).node_id) as client:
+        for number in range(1, 2 * link.LONE_CALLS):
+            with trio.fail_after(0.3):
+                assert await client.propose(bytes(1_000_000 if number > link.LONE_CALLS + 3 else 1)) == number
+
+
 async def test_client_moves_to_the_leader(autojump_clock: object) -> None:
     """A client follows the leadership while it writes, and stays where it is while it cannot reach the leader."""
     async with running_stores() as cluster:

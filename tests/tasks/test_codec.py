@@ -818,3 +818,28 @@ def test_compact_header_cannot_forge_log_lines() -> None:
     message = decode_message(raw_frame(25, compact_header(3, 5, 2, 4) + b"n1\nERROR"))
     assert isinstance(message, AppendEntries)
     assert message.leader == "n1?ERROR"
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [
+        (27, [0, b"\0", [], [b"a"]]),
+        (27, [True, b"\0", [], [b"a"]]),
+        (27, [1, b"\2", [], [b"a"]]),
+        (27, [1, b"\0\0", [], [b"a"]]),
+        (27, [1, b"\0", [[1]], [b"a"]]),
+        (27, [1, b"\0", [], ["a"]]),
+        (27, [1, b"\0", [], [bytes(129 << 10)]]),
+        (27, [1, bytes(1025), [], [b""] * 1025]),
+        (27, [1, b"\0", []]),
+        (28, [[[1, 3, 0, 0, b""]]]),
+        (28, [[[1, 0, -1, 0, b""]]]),
+        (28, [[[1, 0, 0, 0, "text"]]]),
+        (28, [[[1, 0, 0, 0]]]),
+        (28, [{}]),
+    ],
+)
+def test_malformed_batch_of_a_client(kind, fields):
+    """A batch with a field of a wrong type, or beyond its bounds, is refused (W5)."""
+    with pytest.raises(ProtocolError, match="malformed Client"):
+        decode(raw_frame(kind, b"", msgpack.packb(fields)))

@@ -82,13 +82,13 @@ class Ticket(Generic[ResultT]):
             self.is_abandoned = True
             raise
 
-    def begin_wait(self) -> None:
-        """Register this task as the first that waits.  ``wait_task_rescheduled(ticket.abort_wait)`` must follow.
+    def begin_wait(self, task: trio.lowlevel.Task | None = None) -> None:
+        """Register a task, by default this one, as the first that waits.
 
-        Protect both steps together against Ctrl-C.  Otherwise a task may be registered here that does not wait, and
-        rescheduling it crashes Trio.
+        It must be in ``wait_task_rescheduled(ticket.abort_wait)``, or go there next.  Protect both steps together
+        against Ctrl-C.  Otherwise a task may be registered here that does not wait, and rescheduling it crashes Trio.
         """
-        self._waiter = trio.lowlevel.current_task()
+        self._waiter = task or trio.lowlevel.current_task()
 
     def abort_wait(self, _: object) -> trio.lowlevel.Abort:
         """The abort function for Trio: the waiting task is cancelled, so the ticket must not reschedule it as well."""

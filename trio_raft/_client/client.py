@@ -96,12 +96,15 @@ class Client(Generic[MachineT_co]):
         Cancelled: if the command has not left yet, it is not applied.  Otherwise it may be, once.
         """
         # This is ``_until_served``, without another coroutine for each of many callers.
-        began = self._members.clock.now()
+        began: float | None = None
         while True:
             try:
-                return cast("ResultT", await self._session.propose(command, key=key))
+                result: ResultT = await self._session.propose(command, key=key)
             except NoLeader as error:
+                began = self._members.clock.now() - error.waited if began is None else began
                 self._members.give_up_if_late(began, error)
+            else:
+                return result
 
     async def new_key(self, *, lifetime: int = SESSION_LIFETIME) -> CommandKey:
         """Return a key for a command that must be applied once even if this program restarts: see ``CommandKey``.

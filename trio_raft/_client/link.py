@@ -42,10 +42,10 @@ from trio_raft._transport.codec import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, MAX
 PROBE_INTERVAL, PATIENCE = 0.4, 1.5
 """In heartbeat timeouts.  After a probe, the member's event loop may be blocked for one of them (K1)."""
 
-CANCELLED_AT_ONCE = 256
-"""Numbers that the header of a frame has room for."""
+LONE_CALLS = 8
+"""After so many calls that each had the connection to itself, the next one does not wait for others to join it."""
 
-_NOWHERE = LogIndex(0), Term(0)
+_NO_INDEX, _NO_TERM = LogIndex(0), Term(0)
 
 
 @attrs.define(eq=False)
@@ -102,6 +102,7 @@ class Link:
         self._cancelled: list[int] = []
         """Waiting queries that the member must forget."""
         self._last_number = 0
+        self._lone_calls = 0
         self._probe_is_due = True
         self._answered_at = clock.now()
         """When the member last answered a call, or when calls began to wait."""
@@ -120,14 +121,17 @@ class Link:
     @trio.lowlevel.enable_ki_protection
     def call(self, asks: int, data: bytes) -> Call | None:
         """Queue a call.  None if there is no room.  Raises ValueError if it is too large for this member."""
-        limit = self._channel.max_frame_body
-        if len(data) > limit:
-            raise ValueError(f"{len(data)} bytes are too many: limits.max_frame_body of {self.member} is {limit}")
-        if self.problem or len(self._sent) + len(self._unsent) >= MOST_CLIENT_CALLS or self._size + len(data) > limit:
+        limit, size = self._channel.max_frame_body, len(data)
+        if size > limit:
+            raise ValueError(f"{size} bytes are too many: limits.max_frame_body of {self.member} is {limit}")
+        under_way = len(self._sent) + len(self._unsent)
+        if self.problem or under_way >= MOST_CLIENT_CALLS or self._size + size > limit:
             return None
-        self._unsent.append(call := Call(*_NOWHERE, asks=asks, data=data))
-        self._size += len(data)
-        if self.work_lot:
+        self._unsent.append(call := Call(_NO_INDEX, _NO_TERM, asks=asks, data=data))
+        self._size += size
+        if self._lone_calls >= LONE_CALLS and not under_way:
+            self._tasks.send_now()
+        elif len(self._unsent) == 1:
             self.work_lot.unpark_all()
         return call
 
@@ -197,15 +201,17 @@ class Link:
         if self._probe_is_due:
             self._probe_is_due = False
             return encode_frame(ClientCall(ClientAsks.MEMBERS), request_id=0)
-        first, calls = self._last_number + 1, self._next_calls()
-        if calls and len(calls[0].data) + BATCH_ITEM_BYTES > self._batch_bytes:
-            return encode_frame(ClientCall(BATCHED_ASKS[calls[0].asks], calls[0].data), request_id=first)
-        cancelled = tuple(self._cancelled[:CANCELLED_AT_ONCE])
-        if not calls and not cancelled:
+        first = self._last_number + 1
+        if cancelled := tuple(self._cancelled[: min(MAX_CLIENT_BATCH, self._batch_bytes // BATCH_ITEM_BYTES)]):
+            del self._cancelled[: len(cancelled)]
+            return encode_frame(ClientCalls(first, cancelled=cancelled), request_id=0)
+        if not self._unsent or not (calls := self._next_calls()):
             return b""
-        del self._cancelled[:CANCELLED_AT_ONCE]
-        batch = ClientCalls(first, bytes([call.asks for call in calls]), cancelled, [call.data for call in calls])
-        return encode_frame(batch, request_id=first)
+        self._lone_calls = self._lone_calls + 1 if len(self._sent) == 1 else 0
+        if len(calls[0].data) + BATCH_ITEM_BYTES > self._batch_bytes:
+            return encode_frame(ClientCall(BATCHED_ASKS[calls[0].asks], calls[0].data), request_id=first)
+        batch = ClientCalls(first, bytes([call.asks for call in calls]), (), [call.data for call in calls])
+        return encode_frame(batch, request_id=0)
 
     def _next_calls(self) -> list[Call]:
         """Number as many calls as fit into a batch, or else one."""

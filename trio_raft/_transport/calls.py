@@ -72,6 +72,13 @@ class CallTasks:
             failure = next(error for error in leaves(group) if isinstance(error, ChannelBroken | ProtocolError))
         return failure
 
+    def send_now(self) -> None:
+        """Send in the caller's step, as far as the connection takes it.  That saves a turn of the event loop."""
+        while frames := self._outbox.next_frames():
+            if not self._channel.send_soon(frames):
+                self._outbox.work_lot.unpark_all()
+                return
+
     def stop(self) -> None:
         """Let ``run`` return."""
         self._scope.cancel()
@@ -85,6 +92,8 @@ class CallTasks:
         while True:
             if frames := self._outbox.next_frames():
                 await self._channel.send_frames(frames)
+            elif self._channel.has_unsent:
+                await self._channel.flush()
             else:
                 await self._outbox.work_lot.park()
 

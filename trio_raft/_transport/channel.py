@@ -209,6 +209,11 @@ class Channel:
         self._unsent = frames[sent:]
         return not self._unsent
 
+    @property
+    def has_unsent(self) -> bool:
+        """Has ``send_soon`` left something for ``flush``?"""
+        return bool(self._unsent)
+
     async def flush(self) -> None:
         """Send what ``send_soon`` left.  Raises as ``send_frames`` does."""
         while self._unsent or self._closed:

@@ -8,9 +8,8 @@ A frame is a fixed header, a header and a body.  The fixed header has 32 bytes, 
 The checksum covers the 28 bytes before it and the header.  Flags and group are reserved: they must be zero.  The header
 is a msgpack map of the message's fields by name, without those that have their default value.  Some messages have a
 body.  AppendEntries carries its entries as the same records that are in the log files (``_entry.py``), and
-InstallSnapshot carries a piece of the snapshot file; both have checksums of their own.  ForwardedCommands and
-ClientCalls carry a msgpack array of byte strings, and ClientReplies one of arrays.  A single call or reply of a client
-carries its data.
+InstallSnapshot carries a piece of the snapshot file; both have checksums of their own.  ForwardedCommands carries a
+msgpack array of byte strings, and a single call or reply of a client carries its data.
 
 Every write needs an AppendEntries and its success reply.  So these two also have a *compact* header, under a type of
 its own.  It is sent only to a peer that has announced ``Feature.COMPACT_HEADERS`` in the handshake::
@@ -19,6 +18,8 @@ its own.  It is sent only to a peer that has announced ``Feature.COMPACT_HEADERS
     type 26, success reply   term i64 · match_index i64
 
 A compact header never changes.  A message that needs another field must use the map.
+
+ClientCalls and ClientReplies are as frequent.  They have no header; the body is a msgpack array of their fields.
 
 Evolution: unknown keys of a header are ignored, and missing keys take the field's default.  A frame of an unknown type
 is no error; it is answered by ``Unsupported``.  The version counts this framing.  Hello and HelloReply keep version 1
@@ -76,7 +77,6 @@ from trio_raft._messages import (
     LossNotice,
     LossNoticeReply,
     Message,
-    Reply,
     RequestVote,
     RequestVoteReply,
     ServerId,
@@ -114,8 +114,8 @@ MAX_CLIENT_BATCH = MAX_FORWARDED_COMMANDS
 CLIENT_BATCH_BYTES = 128 << 10
 """Bytes of the body of a ClientCalls or ClientReplies.  A server decodes these commands in one turn of its loop."""
 
-BATCH_ITEM_BYTES = 40
-"""Bytes that a call or a reply takes there beside its data, at most."""
+BATCH_ITEM_BYTES = 48
+"""Bytes that a call, a reply or a cancellation takes there beside its data, at most, with its share of the rest."""
 
 _LARGE_BODY_BYTES = 32 << 10
 """A body of this size or more is collected in parts."""
@@ -175,6 +175,9 @@ def encode_message(message: Message, *, compact: bool = False) -> EncodedMessage
         return EncodedMessage(COMPACT_REQUEST, _unstructure_request(message), records, sum(map(len, records)))
     if compact and type(message) is AppendEntriesReply and message.success:
         return EncodedMessage(COMPACT_SUCCESS, _unstructure_success(message), (), 0)
+    if type(message) is ClientCalls or type(message) is ClientReplies:
+        message_type, pack = _BATCH_ENCODERS[type(message)]
+        return EncodedMessage(message_type, b"", (packed := pack(message),), len(packed))
     message_type, unstructure = _ENCODERS[type(message)]
     header = msgpack.packb(unstructure(message))
     if len(header) > MAX_HEADER_BYTES:
@@ -188,10 +191,6 @@ def encode_message(message: Message, *, compact: bool = False) -> EncodedMessage
         body = (message.data,)
     elif type(message) is ForwardedCommands:
         body = (msgpack.packb(message.commands),)
-    elif type(message) is ClientCalls:
-        body = (msgpack.packb(message.data),)
-    elif type(message) is ClientReplies:
-        body = (msgpack.packb(message.replies),)
     return EncodedMessage(message_type, header, body, sum(map(len, body)))
 
 
@@ -465,25 +464,6 @@ def _read_commands(body: bytes) -> list[bytes]:
     return cast("list[bytes]", commands)
 
 
-def _check_asks(request: ClientCalls) -> None:
-    """Raise ValueError unless each call says what it asks, and the batch is within its bound."""
-    if len(request.asks) != len(request.data) or max(request.asks, default=0) >= len(BATCHED_ASKS):
-        raise ValueError(f"it has {len(request.data)} calls, which do not each ask for a command or a query")
-    if (size := sum(map(len, request.data))) > CLIENT_BATCH_BYTES:
-        raise ValueError(f"its calls have {size} bytes, but the limit is {CLIENT_BATCH_BYTES}")
-
-
-def _read_replies(body: bytes) -> tuple[Reply, ...]:
-    replies: Any = msgpack.unpackb(body, use_list=False, max_array_len=CLIENT_BATCH_BYTES // BATCH_ITEM_BYTES)
-    require(replies, tuple)
-    for number, status, index, term, data in replies:
-        if not (type(number) is type(status) is type(index) is type(term) is int and type(data) is bytes):
-            raise ValueError("a reply has a field of another type")
-        if not 0 <= status <= WAITS or number < 0 or index < 0 or term < 0:
-            raise ValueError("a reply has a number out of range")
-    return cast("tuple[Reply, ...]", replies)
-
-
 @attrs.frozen
 class _Body:
     """How the body of a message is read."""
@@ -501,8 +481,6 @@ _BODIES: Mapping[type[Message], _Body] = {
     ForwardedCommands: _Body("commands", _read_commands, _check_kinds),
     ClientCall: _Body("data"),
     ClientReply: _Body("data"),
-    ClientCalls: _Body("data", _read_commands, _check_asks),
-    ClientReplies: _Body("replies", _read_replies),
 }
 
 
@@ -585,6 +563,47 @@ def _unpack_success(parts: _Parts, _: object) -> AppendEntriesReply:
     return AppendEntriesReply(term, True, match_index)
 
 
+def _pack_calls(request: ClientCalls) -> bytes:
+    return msgpack.packb((request.first, request.asks, request.cancelled, request.data))
+
+
+def _unpack_calls(parts: _Parts, _: object) -> ClientCalls:
+    first, asks, cancelled, data = _fields_in_body(parts, MAX_CLIENT_BATCH)
+    if (type(first), type(asks), type(cancelled), type(data)) != (int, bytes, tuple, tuple):
+        raise ValueError("it has a field of another type")
+    if not 0 < first < 1 << 63 or {*map(type, cancelled)} - {int} or {*map(type, data)} - {bytes}:
+        raise ValueError("it has a wrong number, or data that is not bytes")
+    if len(asks) != len(data) or (asks and max(asks) >= len(BATCHED_ASKS)):
+        raise ValueError(f"it has {len(data)} calls, which do not each ask for a command or a query")
+    return ClientCalls(first, asks, cancelled, data)
+
+
+def _pack_replies(reply: ClientReplies) -> bytes:
+    return msgpack.packb((reply.replies,))
+
+
+def _unpack_replies(parts: _Parts, _: object) -> ClientReplies:
+    [replies] = _fields_in_body(parts, CLIENT_BATCH_BYTES // BATCH_ITEM_BYTES)
+    require(replies, tuple)
+    for number, status, index, term, data in replies:
+        if not (type(number) is type(status) is type(index) is type(term) is int and type(data) is bytes):
+            raise ValueError("a reply has a field of another type")
+        if not 0 <= status <= WAITS or number < 0 or index < 0 or term < 0:
+            raise ValueError("a reply has a number out of range")
+    return ClientReplies(replies)
+
+
+def _fields_in_body(parts: _Parts, most_items: int) -> Any:
+    header, body = parts
+    if header or len(body) > CLIENT_BATCH_BYTES:
+        raise ValueError(f"it has a header, or more than {CLIENT_BATCH_BYTES} bytes")
+    return msgpack.unpackb(body, use_list=False, max_array_len=most_items, max_map_len=0)
+
+
+_CONVERTER.register_unstructure_hook(ClientCalls, _pack_calls)
+_CONVERTER.register_structure_hook(ClientCalls, _unpack_calls)
+_CONVERTER.register_unstructure_hook(ClientReplies, _pack_replies)
+_CONVERTER.register_structure_hook(ClientReplies, _unpack_replies)
 _CONVERTER.register_unstructure_hook(_CompactRequest, _pack_request)
 _CONVERTER.register_structure_hook(_CompactRequest, _unpack_request)
 _CONVERTER.register_unstructure_hook(_CompactSuccess, _pack_success)
@@ -593,9 +612,13 @@ _CONVERTER.register_structure_hook(_CompactSuccess, _unpack_success)
 # All hooks are looked up once, and not for each message.
 _unstructure_request = _CONVERTER.get_unstructure_hook(_CompactRequest)
 _unstructure_success = _CONVERTER.get_unstructure_hook(_CompactSuccess)
-_ENCODERS = {message_class: (number, _encoder(message_class)) for number, message_class in MESSAGE_TYPES.items()}
+_BATCHES = {number: kind for number, kind in MESSAGE_TYPES.items() if kind in (ClientCalls, ClientReplies)}
+_WITH_MAPS = {number: kind for number, kind in MESSAGE_TYPES.items() if number not in _BATCHES}
+_BATCH_ENCODERS = {kind: (number, _CONVERTER.get_unstructure_hook(kind)) for number, kind in _BATCHES.items()}
+_ENCODERS = {kind: (number, _encoder(kind)) for number, kind in _WITH_MAPS.items()}
 _DECODERS: Mapping[int, tuple[type[Message], Callable[[_Parts, Any], Message]]] = {
-    **{number: (message_class, _decoder(message_class)) for number, message_class in MESSAGE_TYPES.items()},
+    **{number: (kind, _decoder(kind)) for number, kind in _WITH_MAPS.items()},
+    **{number: (kind, _CONVERTER.get_structure_hook(kind)) for number, kind in _BATCHES.items()},
     COMPACT_REQUEST: (AppendEntries, _CONVERTER.get_structure_hook(_CompactRequest)),
     COMPACT_SUCCESS: (AppendEntriesReply, _CONVERTER.get_structure_hook(_CompactSuccess)),
 }

@@ -31,7 +31,7 @@ from trio_raft._calls.command_encoder import QUICK_BYTES, Turns
 from trio_raft._calls.leader_calls import encode_error
 from trio_raft._calls.machine_types import MOST_CLIENT_CALLS, MOST_WAITING_QUERIES, CallCodecs
 from trio_raft._calls.tickets import Ticket
-from trio_raft._entry import COMMAND_ID_BYTES, EntryKind, LogIndex, Term, split_session_command
+from trio_raft._entry import COMMAND_ID_BYTES, EntryKind, LogIndex, Term, sequence_of
 from trio_raft._environment import sleep_until_due
 from trio_raft._errors import (
     IncarnationRefused,
@@ -225,15 +225,15 @@ class _Commands:
         self._nursery = nursery
         self._submitted: deque[tuple[int, int, bool, Ticket[Any]]] = deque()
         """Number, size, whether it has a result, and ticket; in the order of the log."""
-        self._lot = trio.lowlevel.ParkingLot()
+        self._idle: trio.lowlevel.Task | None = None
+        """The task ``run``, while there is no ticket for it to wait for."""
 
     def take(self, number: int, data: bytes) -> None:
         """Submit a command.  Only one that must wait for a leader, for the log or for its turn gets a task."""
         size, has_result = len(data), False
         try:
-            command_id, command = split_session_command(data)
             # What opens or closes a session has none.
-            has_result = bool(command_id.sequence)
+            has_result, command = bool(sequence_of(data)), data[COMMAND_ID_BYTES:]
             if len(command) > self._server.config.limits.max_command_bytes:
                 command = self._fit(command)
                 data = data[:COMMAND_ID_BYTES] + command
@@ -250,9 +250,19 @@ class _Commands:
         if ticket is None:
             self._nursery.start_soon(self._submit_later, number, size, has_result, data, None)
         else:
-            self._submitted.append((number, size, has_result, ticket))
-            if self._lot:
-                self._lot.unpark_all()
+            self._add(number, size, has_result, ticket)
+
+    @trio.lowlevel.enable_ki_protection
+    def _add(self, number: int, size: int, has_result: bool, ticket: Ticket[Any]) -> None:
+        self._submitted.append((number, size, has_result, ticket))
+        if (task := self._idle) is not None:
+            self._idle = None
+            # Without waking the task only to let it wait for the ticket.
+            trio.lowlevel.reschedule(task) if ticket.settled else ticket.begin_wait(task)
+
+    def _stop_waiting(self, _: object) -> trio.lowlevel.Abort:
+        self._idle = None
+        return self._submitted[0][3].abandon(None) if self._submitted else trio.lowlevel.Abort.SUCCEEDED
 
     def _fit(self, command: bytes) -> bytes:
         limit = self._server.config.limits.max_command_bytes
@@ -267,22 +277,21 @@ class _Commands:
             ticket = await submit(self._server, data, _KIND)
         except Exception as error:
             ticket = _failed(error)
-        self._submitted.append((number, size, has_result, ticket))
-        self._lot.unpark_all()
+        self._add(number, size, has_result, ticket)
 
     # Protected: see ``Ticket.begin_wait``.
     @trio.lowlevel.enable_ki_protection
     async def run(self) -> None:
         submitted = self._submitted
         while True:
-            while not submitted:
-                await self._lot.park()
-            oldest = submitted[0][3]
-            if oldest.settled:
+            if submitted and submitted[0][3].settled:
                 await trio.lowlevel.checkpoint()
             else:
-                oldest.begin_wait()
-                await trio.lowlevel.wait_task_rescheduled(oldest.abandon)
+                if submitted:
+                    submitted[0][3].begin_wait()
+                else:
+                    self._idle = trio.lowlevel.current_task()
+                await trio.lowlevel.wait_task_rescheduled(self._stop_waiting)
             replies: list[Reply] = []
             room, sizes = CLIENT_BATCH_BYTES, 0
             while submitted and submitted[0][3].settled and room > 0:
