@@ -400,7 +400,7 @@ class _Queries:
 
     async def _answer_some(self, queries: list[_Query]) -> int:
         """Answer the first of these queries, and return how many."""
-        outcomes: Sequence[bytes | Exception]
+        outcomes: Sequence[Reply | Exception]
         try:
             if queries[0].problem is not None:
                 await trio.lowlevel.checkpoint()
@@ -415,31 +415,37 @@ class _Queries:
             await self._connection.send(replies)
         return len(outcomes)
 
-    def _ask_machine(self, queries: list[_Query], machine: Any) -> list[bytes | Exception]:
+    def _ask_machine(self, queries: list[_Query], machine: Any) -> list[Reply | NotYet]:
         """The outcomes of the first queries.  Runs where the machine is called."""
-        outcomes: list[bytes | Exception] = []
+        outcomes: list[Reply | NotYet] = []
+        connection, answers = self._connection, self._answers
         stopwatch, room = self._server.environment.clock.stopwatch, CLIENT_BATCH_BYTES
         ends = stopwatch() + ANSWERING_SECONDS
         for query in queries:
+            outcome: Reply | NotYet
             try:
-                answer = self._answers.encode(machine.query(self._codec.decode(query.data)))
+                data = answers.encode(machine.query(self._codec.decode(query.data)))
+                data = data if connection.reads_exact else answers.for_old_client(data)
             except NotYet as wait:
-                outcomes.append(wait)
+                outcome = wait
             except (Rejected, *_NOT_HERE) as error:
-                outcomes.append(error)
-                room -= len(error_text(error))
+                # Encoded here, because only its bytes tell its size, and its fields may be a part of the state.
+                outcome = connection.failure(query.number, error)
             except Exception as error:
                 problem = f"{self._server.node_id} cannot answer the question: {error_text(error)}"
-                outcomes.append(ValueError(problem))
-                room -= len(problem)
+                outcome = connection.failure(query.number, ValueError(problem))
             else:
-                outcomes.append(answer)
-                room -= len(answer)
+                outcome = query.number, DONE, *_NOWHERE, data
+                if len(data) > connection.longest:
+                    outcome = connection.failure(query.number, connection.too_large(answers.subject, data))
+            outcomes.append(outcome)
+            if not isinstance(outcome, NotYet):
+                room -= len(outcome[4])
             if room < 0 or stopwatch() > ends:
                 break
         return outcomes
 
-    def _reply(self, query: _Query, outcome: bytes | Exception) -> Reply | None:
+    def _reply(self, query: _Query, outcome: Reply | Exception) -> Reply | None:
         """None if the query goes on waiting, or was cancelled."""
         connection, number, has_waited = self._connection, query.number, query.waiter is not None
         if not has_waited:
@@ -453,11 +459,7 @@ class _Queries:
             if problem is None:
                 return None if has_waited else (number, WAITS, *_NOWHERE, b"")
             outcome = problem
-        elif isinstance(outcome, bytes) and len(outcome) > connection.longest:
-            outcome = connection.too_large(self._answers.subject, outcome)
-        if isinstance(outcome, Exception):
-            return connection.failure(number, outcome)
-        return number, DONE, *_NOWHERE, outcome if connection.reads_exact else self._answers.for_old_client(outcome)
+        return connection.failure(number, outcome) if isinstance(outcome, Exception) else outcome
 
     def _begin_wait(self, query: _Query, topics: tuple[Hashable, ...]) -> Exception | None:
         """Let the query wait, or return why it cannot.  Raises ProtocolError."""
