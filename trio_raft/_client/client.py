@@ -129,7 +129,7 @@ class Client(Generic[MachineT_co]):
         It includes every write that completed before this call (linearizable), and writes nothing to the log.
 
         While ``query`` raises NotYet, this waits: without a time limit, through failovers, and without delaying other
-        calls.  One client may have 16,384 such queries, with ``limits.max_frame_body`` bytes together.
+        calls.  One client may have 16,384 such queries, with ``limits.max_frame_body`` bytes and 65,536 topics in all.
 
         Raises Rejected if the state machine refuses the query; NoLeader and HandshakeRefused as ``propose`` does;
         TypeError and ValueError if the query or the answer does not have the declared type, or if ``query`` fails; and

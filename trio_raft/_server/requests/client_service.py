@@ -72,6 +72,9 @@ _NOT_HERE = (NotLeader, NoLeader, ProposalDropped, StorageFull, IncarnationRefus
 ANSWERING_SECONDS = 0.005
 """Other tasks run after queries have been answered for this long."""
 
+MOST_TOPICS = 4 * MOST_WAITING_QUERIES
+"""Of the waiting queries of one client together.  A few bytes of a query may name a topic, which takes hundreds."""
+
 _KIND, _COMMAND = EntryKind.SESSION_COMMAND, ClientAsks.COMMAND
 _NOWHERE = LogIndex(0), Term(0)
 
@@ -351,7 +354,7 @@ class _Queries:
         self._new_lot = trio.lowlevel.ParkingLot()
         self._waiting: dict[int, _Query] = {}
         """By number, until they are answered or cancelled."""
-        self._waiting_bytes = 0
+        self._waiting_bytes = self._topics = 0
         self._woken: dict[_Query, None] = {}
         self._woken_lot = trio.lowlevel.ParkingLot()
 
@@ -364,6 +367,7 @@ class _Queries:
         """Forget a waiting query."""
         if (query := self._waiting.pop(number, None)) is not None and query.waiter is not None:
             self._waiting_bytes -= len(query.data)
+            self._topics -= len(query.waiter.topics)
             self._server.waiters.remove(query.waiter)
             self._woken.pop(query, None)
 
@@ -468,12 +472,13 @@ class _Queries:
         if query.number in self._waiting:
             raise ProtocolError(self._connection.peer, f"it used the number {query.number} for two calls")
         count, size = len(self._waiting), self._waiting_bytes + len(query.data)
-        if count >= MOST_WAITING_QUERIES or size > self._connection.longest:
+        all_topics = self._topics + len(topics)
+        if count >= MOST_WAITING_QUERIES or size > self._connection.longest or all_topics > MOST_TOPICS:
             return ValueError(
-                f"this client has {count} waiting queries, with {size} bytes; the limits are {MOST_WAITING_QUERIES} "
-                f"and limits.max_frame_body. Cancel some, or open another client"
+                f"this client has {count} waiting queries, with {size} bytes and {all_topics} topics; the limits are "
+                f"{MOST_WAITING_QUERIES}, limits.max_frame_body and {MOST_TOPICS}. Cancel some, or open another client"
             )
         query.waiter = Waiter(topics, partial(self._wake, query))
-        self._waiting[query.number], self._waiting_bytes = query, size
+        self._waiting[query.number], self._waiting_bytes, self._topics = query, size, all_topics
         self._server.waiters.add(query.waiter)
         return None
