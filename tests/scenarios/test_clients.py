@@ -353,6 +353,42 @@ async def test_client_moves_to_the_leader(autojump_clock: object) -> None:
                 assert served_by() == [expected]
 
 
+class Unique(Store):
+    """Its ``check`` refuses a command that was applied, so a copy that is sent again has an unknown outcome."""
+
+    def check(self, command: bytes) -> None:
+        if command in self.commands:
+            raise Refused(1)
+
+
+@pytest.mark.parametrize("transfers", [False, True])
+async def test_move_to_the_leader_repeats_no_command(autojump_clock: object, transfers: bool) -> None:
+    """The client waits for the replies that are due before it moves (C1, C4)."""
+    async with running_cluster(start=False) as cluster:
+        cluster.machine = Unique
+        await cluster.start()
+        leader = await cluster.elected()
+        first, second = cluster.others(leader)
+        for name in cluster.ids:
+            cluster.network.set_delay(name, "client", 0.02)
+
+        async def write(writer: int) -> None:
+            await trio.sleep(writer / 200)
+            for number in range(60):
+                await client.propose(b"%d.%d" % (writer, number))
+
+        async with client_of(cluster, leader.node_id if transfers else first) as client:
+            async with trio.open_nursery() as nursery:
+                for writer in range(8):
+                    nursery.start_soon(write, writer)
+                if transfers:
+                    await trio.sleep(0.3)
+                    await leader.transfer_leadership(second)
+            assert cluster.node(second if transfers else leader.node_id).statistics().clients == 1
+        await cluster.converged()
+        assert len(leader.machine.commands) == 8 * 60
+
+
 @pytest.mark.parametrize("seed", range(3))
 async def test_silent_member_is_left_within_two_seconds(autojump_clock: object, seed: int) -> None:
     """Also by a client that has no call under way (W3)."""

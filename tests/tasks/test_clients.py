@@ -2,11 +2,12 @@
 
 import random
 from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
 import attrs
+import msgpack
 import pytest
 import trio
 from trio.testing import MockClock
@@ -15,19 +16,34 @@ import trio_raft
 from tests.support.ports import held_ports
 from tests.support.tls import Authority
 from tests.tasks.connecting import ADDRESSES, N1, N2, make_handshake
-from trio_raft import Committed, Config, ConfigurationError, HandshakeRefused, NoLeader, Rejected
+from trio_raft import Committed, Config, ConfigurationError, HandshakeRefused, NoLeader, NotYet, Rejected
 from trio_raft._calls.leader_calls import decode_outcome
+from trio_raft._calls.machine_types import MOST_CLIENT_CALLS, MOST_WAITING_QUERIES
 from trio_raft._calls.session_table import encode_lifetime
 from trio_raft._client.client import settings_of
-from trio_raft._client.members import handshake_of
+from trio_raft._client.members import COMMAND, QUERY, handshake_of
 from trio_raft._entry import OPEN_SESSION, CommandId, in_session
-from trio_raft._messages import CLIENT, ClientAsks, ClientCall, ClientReply, Feature, Purpose
+from trio_raft._messages import (
+    CLIENT,
+    DONE,
+    FAILED,
+    WAITS,
+    ClientAsks,
+    ClientCall,
+    ClientCalls,
+    ClientReplies,
+    ClientReply,
+    Feature,
+    Purpose,
+)
+from trio_raft._transport import codec
 from trio_raft._transport.channel import Channel, ChannelBroken, dial
-from trio_raft._transport.codec import encode_frame
+from trio_raft._transport.codec import CLIENT_BATCH_BYTES, MAX_CLIENT_BATCH, encode_frame
 from trio_raft._transport.handshake import Handshake
 from trio_raft.testing._world.environment import VirtualWorkers
 from trio_raft.testing._world.environment import test_environment as make_environment
 from trio_raft.testing._world.network import MemoryNetwork
+from trio_raft.testing._world.streams import BUFFER_BYTES
 
 MachineT = TypeVar("MachineT", bound=trio_raft.StateMachine[Any, Any])
 
@@ -133,9 +149,11 @@ def test_settings_of_clients(tmp_path: Path) -> None:
 
 
 @asynccontextmanager
-async def single_node(network: MemoryNetwork, machine: MachineT) -> AsyncIterator[trio_raft.Node[MachineT]]:
+async def single_node(
+    network: MemoryNetwork, machine: MachineT, max_frame_body: int = 4000
+) -> AsyncIterator[trio_raft.Node[MachineT]]:
     """A cluster of one node, which accepts only small messages."""
-    limits = trio_raft.Limits(max_command_bytes=1000, max_batch_bytes=1000, max_frame_body=4000)
+    limits = trio_raft.Limits(max_command_bytes=1000, max_batch_bytes=1000, max_frame_body=max_frame_body)
     config = Config(
         node_id="n1", cluster_id="demo", members=MEMBERS, data_directory="/nowhere", max_clients=3, limits=limits
     )
@@ -259,6 +277,241 @@ async def test_answers_do_not_collect(autojump_clock: MockClock) -> None:
             await channel.send(ClientCall(ClientAsks.QUESTION, b"\xcd\x0e\x00"), request_id=number)
         await trio.sleep(1)
         assert 0 < node.machine.answers < 500
+
+
+# ---------------------------------------------------------------------------------------------- batches
+
+LARGE, FRAME = 50_000, 1 << 20
+
+
+class Conflict(Rejected):
+    """Its text says nothing about its size."""
+
+    def __init__(self, found):
+        super().__init__("conflict")
+        self.found = found
+
+
+class Gate(trio_raft.StateMachine[Add, int]):
+    """A query is a word, and then anything.  With ``later`` before it, it waits until the total is not 0."""
+
+    total = large = 0
+
+    def apply(self, entry):
+        self.total += entry.command.amount
+        if self.total:
+            self.notify("open")
+        return self.total
+
+    def query(self, question: bytes) -> bytes:
+        if question.startswith(b"later") and not self.total:
+            raise NotYet("open")
+        word, _, rest = question.removeprefix(b"later ").partition(b" ")
+        if word == b"topics":
+            raise NotYet(*range(int(rest)))
+        if word == b"small":
+            return b"ok"
+        self.large += 1
+        if word == b"rejection":
+            raise Conflict("x" * LARGE)
+        if word == b"failure":
+            raise KeyError("x" * LARGE)
+        return bytes(LARGE)
+
+
+@asynccontextmanager
+async def beside_a_good_client():
+    """A node, a bare connection with batches, and a real client, whose calls must stay quick during the block."""
+    network = MemoryNetwork()
+    opening = trio_raft.open_client(
+        MEMBERS, "demo", Gate, transport=network.transport("good"), environment=make_environment(3)
+    )
+
+    async def call_often():
+        while True:
+            with trio.fail_after(0.1):
+                await client.propose(Add(0))
+                assert await client.query(b"small") == b"ok"
+            await trio.sleep(0.5)
+
+    async with single_node(network, Gate(), FRAME) as node, opening as client, trio.open_nursery() as nursery:
+        nursery.start_soon(call_often)
+        with trio.fail_after(60):
+            yield node, await connect(network, Handshake), client
+        await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+
+
+async def send_calls(channel, first, data, asks=QUERY):
+    await channel.send(ClientCalls(first, bytes([asks] * len(data)), (), data), request_id=0)
+
+
+async def replies_to(channel, first, data, asks=QUERY):
+    """Status and data of the first reply to each call."""
+    await send_calls(channel, first, data, asks)
+    replies = {}
+    while len(replies) < len(data):
+        frame = await channel.receive()
+        if isinstance(message := frame.message, ClientReplies):
+            replies |= {number: (status, body) for number, status, _, _, body in message.replies}
+        else:
+            replies[frame.request_id] = FAILED if message.failed else DONE, message.data
+    return [replies[first + place] for place in range(len(data))]
+
+
+async def assert_dropped(node, within):
+    await trio.sleep(within)
+    assert node.statistics().clients == 1
+    assert not node._server.waiters
+
+
+@pytest.mark.parametrize("woken", [False, True])
+@pytest.mark.parametrize("word", [b"answer", b"rejection", b"failure"])
+async def test_client_that_stops_reading(autojump_clock, word, woken):
+    """The server makes one batch of replies more than the connection takes, and then closes it (A2)."""
+    async with beside_a_good_client() as (node, channel, client):
+        if woken:
+            for first in (1, 501):
+                assert await replies_to(channel, first, [b"later " + word] * 500) == [(WAITS, b"")] * 500
+            await client.propose(Add(1))
+        else:
+            await send_calls(channel, 1, [word] * 1000)
+        await assert_dropped(node, trio_raft.Timeouts().frame_timeout + 0.5)
+        assert 0 < node.machine.large * LARGE <= BUFFER_BYTES + CLIENT_BATCH_BYTES + LARGE
+
+
+@pytest.mark.parametrize("asks", [COMMAND, QUERY])
+@pytest.mark.parametrize(("calls", "size"), [(MAX_CLIENT_BATCH, 10), (1, 100_000)])
+async def test_client_that_sends_too_much(autojump_clock, asks, calls, size):
+    """It loses its connection at twice the limit of calls or bytes (A2)."""
+    async with beside_a_good_client() as (node, channel, _):
+        # The replies to these fill the connection, so that later calls stay under way.
+        await send_calls(channel, 1, [b"answer"] * 20)
+        await trio.sleep(0.1)
+        batches = min(2 * MOST_CLIENT_CALLS // calls, 2 * FRAME // (calls * size))
+        # The replies to one more are made, and wait.
+        with suppress(ChannelBroken):
+            for batch in range(batches + 2):
+                await send_calls(channel, 21 + batch * calls, [b"x" * size] * calls, asks)
+                await trio.sleep(0.01)
+        assert batch >= batches - 1
+        await assert_dropped(node, 0.1)
+
+
+async def test_client_that_reuses_numbers(autojump_clock):
+    """That confuses only itself, unless the number is that of a waiting query: then it loses its connection (A2)."""
+    async with beside_a_good_client() as (node, channel, _):
+        for number in (1, 1, (1 << 63) - 1):
+            assert [status for status, _ in await replies_to(channel, number, [b"small"] * 2)] == [DONE] * 2
+        assert await replies_to(channel, 1, [b"later small"]) == [(WAITS, b"")]
+        await send_calls(channel, 1, [b"later small"])
+        await assert_dropped(node, 0.1)
+
+
+async def test_highest_number_in_a_frame_of_its_own(autojump_clock):
+    """Every number that a batch may have fits into the request id of a single reply (A5)."""
+    async with served() as (_, channel):
+        assert await replies_to(channel, (1 << 63) - 1, [b"\x03"] * 3) == [(DONE, b"\0\0")] * 3
+
+
+async def test_client_that_cancels_nonsense(autojump_clock):
+    """Only its own waiting queries are cancelled, each once (A2)."""
+    async with beside_a_good_client() as (node, channel, client), trio.open_nursery() as nursery:
+        nursery.start_soon(client.query, b"later small")
+        await replies_to(channel, 1, [b"later small"] * 2)
+        nonsense = (-1, 0, 1, 1, (1 << 64) - 1, *range(3, 1000))
+        await channel.send(ClientCalls(3, cancelled=nonsense), request_id=0)
+        await trio.sleep(0.1)
+        assert len(node._server.waiters) == 2
+        await client.propose(Add(1))
+        assert [reply[:2] for reply in (await channel.receive()).message.replies] == [(2, DONE)]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        b"",
+        b"\xc1",
+        b"\x91" * 5000,
+        b"\xdd\xff\xff\xff\xff",
+        b"\xc7\x0c\xff" + b"\xff" * 12,
+        *map(
+            msgpack.packb,
+            [
+                7,
+                {"first": 1},
+                (0, b"", (), ()),
+                (1 << 63, b"", (), ()),
+                (1, b"\x01", (), ()),
+                (1, b"\x09", (), (b"",)),
+                (1, b"\x01", (), ("text",)),
+                (1, b"", ([1],), ()),
+                (1, b"", (1,) * (MAX_CLIENT_BATCH + 1), ()),
+                (1, b"\x01", (), (bytes(CLIENT_BATCH_BYTES),)),
+            ],
+        ),
+    ],
+    ids=lambda body: body[:8].hex(),
+)
+async def test_malformed_batch(autojump_clock, monkeypatch, body):
+    """It closes only the connection that sent it (W1, W5)."""
+    async with beside_a_good_client() as (node, channel, _):
+        with monkeypatch.context() as patch:
+            patch.setitem(codec._BATCH_ENCODERS, ClientCalls, (codec._BATCH_ENCODERS[ClientCalls][0], lambda _: body))
+            frame = encode_frame(ClientCalls(1), request_id=0)
+        await channel.send_frames(frame)
+        await assert_dropped(node, 0.1)
+
+
+@pytest.mark.parametrize(
+    ("question", "most"),
+    [(b"later small", MOST_WAITING_QUERIES), (b"later small ".ljust(FRAME // 16), 16), (b"topics 16384", 4)],
+    ids=["number", "bytes", "topics"],
+)
+async def test_client_that_waits_for_too_much(autojump_clock, question, most):
+    """The query beyond a limit gets an error, and a cancel makes room again (A2)."""
+    async with beside_a_good_client() as (node, channel, _):
+        step = MAX_CLIENT_BATCH if most > MAX_CLIENT_BATCH else 1
+        for first in range(1, most + 1, step):
+            assert await replies_to(channel, first, [question] * step) == [(WAITS, b"")] * step
+        [(status, data)] = await replies_to(channel, most + 1, [question])
+        assert status == FAILED
+        assert "Cancel some, or open another client" in str(decode_outcome(data))
+        await channel.send(ClientCalls(most + 2, cancelled=(1,)), request_id=0)
+        assert await replies_to(channel, most + 2, [question]) == [(WAITS, b"")]
+        assert len(node._server.waiters) == most
+        await channel.drop()
+        await assert_dropped(node, 0.1)
+
+
+@pytest.mark.parametrize("has_called", [False, True])
+async def test_client_that_says_nothing(autojump_clock, has_called):
+    """It loses its place and its waiting queries; sooner if it is silent from the handshake on (A2)."""
+    timeouts = trio_raft.Timeouts()
+    async with beside_a_good_client() as (node, channel, _):
+        if has_called:
+            await replies_to(channel, 1, [b"later small"])
+        await trio.sleep((2 * timeouts.replication_stall_timeout if has_called else timeouts.request_timeout) - 0.5)
+        assert node.statistics().clients == 2
+        await assert_dropped(node, 1)
+
+
+async def test_real_client_keeps_to_the_limits(autojump_clock):
+    """With more calls and bytes than it may have under way, all are answered over one connection (A2)."""
+
+    async def ask(question):
+        assert await client.query(question) == b"ok"
+
+    async with beside_a_good_client() as (_, _, client):
+        await ask(b"small")
+        link = client._members.link
+        async with trio.open_nursery() as nursery:
+            for question in [b"small"] * 3 * MOST_CLIENT_CALLS + [b"small ".ljust(FRAME)] * 3:
+                nursery.start_soon(ask, question)
+        with pytest.raises(Conflict) as caught:
+            await client.query(b"rejection")
+        assert len(caught.value.found) == LARGE
+        assert client._members.link is link
 
 
 # ---------------------------------------------------------------------------------------------- the client
