@@ -147,6 +147,23 @@ def test_mutant_is_caught_in_runs_with_locks(name, faults):
     assert any(MUTANTS[name].is_caught_by(run_seed(seed, mutant=name, overrides=overrides).check) for seed in seeds)
 
 
+@pytest.mark.parametrize(
+    ("name", "faults"),
+    [
+        ("no-wake-after-restore", "left behind,client link"),
+        ("client-query-unconfirmed", "isolate leader,client link"),
+        ("cut-off-member-keeps-waiters", "isolate leader,client link"),
+        ("woken-client-query-dropped", "client link"),
+        ("cancelled-query-kept", "client link"),
+    ],
+)
+def test_mutant_is_caught_in_runs_with_outside_clients(name, faults):
+    """Mistakes about clients and waiting queries show in runs that have them (Q1, Q6)."""
+    overrides = attrs.evolve(OVERRIDES, faults=tuple(faults.split(",")), snapshots=True)
+    seeds = (seed for seed in range(ENOUGH) if plan.draw_plan(seed).outside)
+    assert any(MUTANTS[name].is_caught_by(run_seed(seed, mutant=name, overrides=overrides).check) for seed in seeds)
+
+
 def test_mutant_is_gone_afterwards() -> None:
     """After its run, a mutant has left no changes."""
     before = Server.answer_vote

@@ -238,6 +238,17 @@ def test_error_of_the_kit_is_a_failed_run(monkeypatch: pytest.MonkeyPatch) -> No
     assert report.trace
 
 
+def test_most_runs_have_outside_clients() -> None:
+    """Real clients write, query, wait and cancel; and queries wait on nodes (C1, Q1, Q6)."""
+    assert 210 < sum(draw_plan(seed).outside is not None for seed in range(300)) < 270
+    report = run_seed(0, overrides=Overrides(size=3, faults=("client link",)))
+    assert report.violation == ""
+    for what in ("writes", "queries", "calls cancelled"):
+        assert report.counts[f"outside {what}"]
+    for what in ("answered to clients", "answered on nodes", "cancelled"):
+        assert report.counts[f"waiting queries {what}"]
+
+
 def test_every_run_has_a_session_on_any_member() -> None:
     """If the clients of a seed use no sessions or only the leader, one more client makes up for that."""
     plans = [draw_plan(seed) for seed in range(50)]

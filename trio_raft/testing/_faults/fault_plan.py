@@ -57,6 +57,7 @@ FAULTS: Final = (
     "wrong certificate",
     "false claim",
     "wrong date",
+    "client link",
     "wandering dates",
     "pause all",
     "firewall",
@@ -97,6 +98,7 @@ WEIGHTS: Final = {
     "transfer": 5,
     "wrong certificate": 2,
     "false claim": 4,
+    "client link": 4,
     "replace member": 2,
     "change members": 2,
 }

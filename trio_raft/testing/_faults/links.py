@@ -86,14 +86,12 @@ def _arrows(links: Iterable[tuple[str, str]]) -> str:
 # ------------------------------------------------------------------------------------ one link
 
 
-@on_link
 async def half_open(nemesis: Nemesis, source: str, target: str) -> None:
     """One side loses its connections, and the other side is not notified."""
     nemesis.record("half open", f"{target} forgets {source}")
     nemesis.cluster.network.half_open(source, target)
 
 
-@on_link
 async def reset(nemesis: Nemesis, source: str, target: str) -> None:
     """Reset all connections between two members."""
     nemesis.record("reset", f"between {source} and {target}")
@@ -130,7 +128,6 @@ async def firewall(nemesis: Nemesis) -> None:
             network.stop_refusing(target, source=source)
 
 
-@on_link
 async def torn_frame(nemesis: Nemesis, source: str, target: str) -> None:
     """Deliver a part of a message, then reset the connection."""
     times = nemesis.random.choice((1, 1, 5))
@@ -138,7 +135,6 @@ async def torn_frame(nemesis: Nemesis, source: str, target: str) -> None:
     nemesis.cluster.network.tear(source, target, times=times)
 
 
-@on_link
 async def clog(nemesis: Nemesis, source: str, target: str) -> None:
     """Block a link for a while; then everything arrives at once."""
     seconds = nemesis.draw_duration()
@@ -146,7 +142,6 @@ async def clog(nemesis: Nemesis, source: str, target: str) -> None:
     nemesis.cluster.network.clog(source, target, seconds)
 
 
-@on_link
 async def slow_link(nemesis: Nemesis, source: str, target: str) -> None:
     """Make a link much slower, with varying latency."""
     latency = Latency(nemesis.random.choice((0.05, 0.2, 0.8)), jitter=0.9, tail=0.05, longest=3.0)
@@ -157,7 +152,6 @@ async def slow_link(nemesis: Nemesis, source: str, target: str) -> None:
     nemesis.cluster.network.set_latency(source, target, nemesis.plan.settings.link)
 
 
-@on_link
 async def narrow_link(nemesis: Nemesis, source: str, target: str) -> None:
     """Limit the bandwidth of a link, to anything between a telephone line and a local network."""
     bandwidth = 10 ** nemesis.random.uniform(2.7, 7.0)
@@ -168,7 +162,6 @@ async def narrow_link(nemesis: Nemesis, source: str, target: str) -> None:
     nemesis.cluster.network.set_bandwidth(source, target, float("inf"))
 
 
-@on_link
 async def middlebox(nemesis: Nemesis, source: str, target: str) -> None:
     """Between two members, silently forget connections that are idle."""
     after, rest = nemesis.random.choice((0.05, 0.5, 2.0)), nemesis.draw_duration()
@@ -195,6 +188,9 @@ async def name_server(nemesis: Nemesis) -> None:
         nemesis.cluster.network.mend_names(member)
 
 
+LINK_HARMS = (half_open, reset, torn_frame, clog, slow_link, narrow_link, middlebox)
+"""What can happen to one link, whichever hosts it connects."""
+
 LINK_FAULTS: dict[str, FaultFunction] = {
     "firewall": firewall,
     "isolate": isolate,
@@ -203,13 +199,13 @@ LINK_FAULTS: dict[str, FaultFunction] = {
     "bridge": bridge,
     "ring": ring,
     "one way": one_way,
-    "half open": half_open,
-    "reset": reset,
+    "half open": on_link(half_open),
+    "reset": on_link(reset),
     "lost connections": lost_connections,
-    "torn frame": torn_frame,
-    "clog": clog,
-    "slow link": slow_link,
-    "narrow link": narrow_link,
+    "torn frame": on_link(torn_frame),
+    "clog": on_link(clog),
+    "slow link": on_link(slow_link),
+    "narrow link": on_link(narrow_link),
     "name server": name_server,
-    "middlebox": middlebox,
+    "middlebox": on_link(middlebox),
 }

@@ -10,6 +10,7 @@ House rule: a mutant makes one mistake that a developer could make, and changes 
 from collections.abc import Mapping
 
 from trio_raft.testing._mutants.admission import ADMISSION
+from trio_raft.testing._mutants.clients import CLIENTS
 from trio_raft.testing._mutants.durability import DURABILITY
 from trio_raft.testing._mutants.elections import ELECTIONS
 from trio_raft.testing._mutants.forwarding import FORWARDING
@@ -29,7 +30,7 @@ __all__ = ["MUTANTS", "Mutant"]
 
 _GROUPS = (
     *(ELECTIONS, REPLICATION, DURABILITY, READS, SNAPSHOTS),
-    *(TRANSFERS, JOBS, LEASES, MEMBERSHIP, ADMISSION, SESSIONS, FORWARDING, MACHINES, FOUNDERS),
+    *(TRANSFERS, JOBS, LEASES, MEMBERSHIP, ADMISSION, SESSIONS, FORWARDING, MACHINES, FOUNDERS, CLIENTS),
 )
 
 MUTANTS: Mapping[str, Mutant] = {mutant.name: mutant for group in _GROUPS for mutant in group}

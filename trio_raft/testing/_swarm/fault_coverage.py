@@ -62,6 +62,8 @@ def obstacle(fault: str, plan: Plan) -> str:
         return "no disk may be damaged"
     if fault in NEED_SNAPSHOTS and plan.settings.snapshots == NO_SNAPSHOTS:
         return "no snapshots are taken"
+    if fault == "client link" and plan.outside is None:
+        return "there are no outside clients"
     return ""
 
 
@@ -84,6 +86,8 @@ def warnings(overrides: Overrides, seed: int) -> list[str]:
     plan = draw_plan(seed, attrs.evolve(overrides, size=size, snapshots=overrides.snapshots is not False, faults=()))
     if overrides.damaged_disks is None:
         plan = attrs.evolve(plan, damaged_disks=(size - 1) // 2)
+    if overrides.profile == "swarm":
+        plan = attrs.evolve(plan, outside=plan.workload)  # Most seeds draw them.
     reasons: dict[str, list[str]] = {}
     for fault in overrides.faults or ():
         reason = obstacle(fault, plan)

@@ -59,6 +59,9 @@ FOCUSED: Mapping[str, Overrides] = {
     "removal-never-told": _only("remove member"),
     "wiped-member-votes": _only("wiped disk", "isolate leader", "kill"),
     "vote-counted-by-id": _only("missed readmission"),
+    "no-wake-after-restore": _only("left behind", "client link"),
+    "client-query-unconfirmed": _only("isolate leader", "client link"),
+    "cut-off-member-keeps-waiters": _only("isolate leader", "client link"),
 }
 """These mutants need a situation that few random plans reach.  They run with these options, unless the command line
 has others than ``--snapshots on``."""

@@ -15,6 +15,7 @@ import attrs
 from trio_raft._config import Limits, Snapshots, Timeouts
 from trio_raft.testing._faults.fault_plan import FAULTS, IN_TURNS, FaultPlan
 from trio_raft.testing._swarm.lock_machines import LockMachine
+from trio_raft.testing._swarm.outside import CALLERS
 from trio_raft.testing._swarm.workload import Workload
 from trio_raft.testing._world.determinism import Latency, Random, divide
 from trio_raft.testing._world.settings import ClusterSettings
@@ -28,7 +29,7 @@ LATER: Final = (
 )
 """Faults that were added later.  They use a generator of their own, so that the plans of older seeds stay the same."""
 
-NEWEST: Final = ("transfer", "strangers", "wrong certificate", "false claim", "wrong date")
+NEWEST: Final = ("transfer", "strangers", "wrong certificate", "false claim", "wrong date", "client link")
 """Faults that were added after those.  For the same reason, each has its own generator."""
 
 MEMBERSHIP: Final = (
@@ -43,6 +44,12 @@ MEMBERSHIP_SHARE = 0.4
 
 LOCKS_SHARE = 0.5
 """Share of the seeds with a ``LockStore`` and its ``Programs``, except those of ``UNDISTURBED``."""
+
+OUTSIDE_SHARE = 0.8
+"""Share of the seeds with real clients and waiting queries."""
+
+OUTSIDE_LOAD = 0.25
+"""In these, the share of the calls that the real clients take over."""
 
 UNDISTURBED: Final = ("former leader", "overtaken", "restored disk")
 """Faults with several steps, which other faults usually interrupt.  So in some runs, one of them is the only kind."""
@@ -82,6 +89,8 @@ class Plan(FaultPlan):
     """The workload of one more client, which uses a session on any member.  None if the other clients do that."""
     locks: LockMachine | None = None
     """None: the machine is a plain ``KeyedStore``."""
+    outside: Workload | None = None
+    """The workload of the real clients.  None: there are none, and no query waits."""
 
     def __str__(self) -> str:
         timeouts, limits = _differences(self.settings.timeouts), _differences(self.settings.limits)
@@ -97,6 +106,7 @@ class Plan(FaultPlan):
                 f"  links:    {self.settings.link}",
                 f"  disks:    {self.settings.disk}, clocks drift by {self.settings.drift:.3g}",
                 f"  clients:  {self.workload}",
+                f"  outside:  {self.outside or 'none'}",
                 f"  locks:    {self.locks or 'none'}",
                 f"  faults:   {', '.join(self.faults) or 'none'}; {rhythm}",
             ]
@@ -157,6 +167,8 @@ def draw_plan(seed: int, overrides: Overrides = Overrides()) -> Plan:
     # A run that aims at other faults needs the full load of the plain clients.
     if overrides.profile == "swarm" and (overrides.faults is None or set(overrides.faults) & set(IN_TURNS)):
         plan = _draw_locks(plan)
+    if overrides.profile == "swarm" and (overrides.faults is None or "client link" in overrides.faults):
+        plan = _draw_outside(plan)
     size = plan.settings.size if overrides.size is None else overrides.size
     snapshots = plan.settings.snapshots
     if overrides.snapshots is not None:
@@ -235,6 +247,21 @@ def _draw_locks(plan: Plan) -> Plan:
         # The programs take over a part of the load.  And only in a quiet log is an expiry often the last change.
         workload=attrs.evolve(workload, pause=workload.pause * random.choice((2, 10)), jobs=True),
         faults=plan.faults + tuple(fault for fault in IN_TURNS if plan.faults and random.random() < 0.8),
+    )
+
+
+def _draw_outside(plan: Plan) -> Plan:
+    random, workload = divide(plan.seed, "outside"), plan.workload
+    if random.random() >= OUTSIDE_SHARE:
+        return plan
+    clients = random.choice((1, 2))
+    pause = workload.pause / workload.clients / OUTSIDE_LOAD * clients * CALLERS
+    return attrs.evolve(
+        plan,
+        # With few places, a dead connection keeps a client out for a while.
+        settings=attrs.evolve(plan.settings, max_clients=random.choice((clients, 10, 10))),
+        workload=attrs.evolve(workload, pause=workload.pause / (1 - OUTSIDE_LOAD)),
+        outside=attrs.evolve(workload, clients=clients, pause=pause, read_share=0.5),
     )
 
 

@@ -2,7 +2,8 @@
 
 1. Draw the plan, start the cluster, and run clients and faults for the planned time.
 2. Repair everything, and run the final check of the cluster.
-3. Read every key once more, and check that the whole history is linearizable.
+3. Check that each waiting query has got the answer that is due.
+4. Read every key once more, and check that the whole history is linearizable.
 
 House rule: a report is ``ok`` only after all of this.  Any other end is a failed run, also an error in the simulation
 itself.
@@ -22,6 +23,7 @@ from trio_raft.testing._checks.history import History
 from trio_raft.testing._checks.linearizability import check_linearizable
 from trio_raft.testing._checks.models import Model
 from trio_raft.testing._cluster import Cluster
+from trio_raft.testing._faults.clients import CLIENT_FAULTS
 from trio_raft.testing._faults.clocks import CLOCK_FAULTS
 from trio_raft.testing._faults.disks import DISK_FAULTS
 from trio_raft.testing._faults.founders import FOUNDER_FAULTS
@@ -38,6 +40,7 @@ from trio_raft.testing._running_cluster import running_cluster
 from trio_raft.testing._swarm.counters import Counter
 from trio_raft.testing._swarm.leader_jobs import JobLog, JobRunner
 from trio_raft.testing._swarm.lease_lengths import LeaseLengths
+from trio_raft.testing._swarm.outside import Outside
 from trio_raft.testing._swarm.plan import Overrides, Plan, draw_plan
 from trio_raft.testing._swarm.programs import Programs, RegisterModel
 from trio_raft.testing._swarm.workload import KeyedStore, LocalReader, SlowStore, Workload, WorkloadClient, run_clients
@@ -57,6 +60,7 @@ FAULT_FUNCTIONS = (
     | STRANGER_FAULTS
     | CLOCK_FAULTS
     | MACHINE_FAULTS
+    | CLIENT_FAULTS
 )
 """Kind of fault → the function that injects it."""
 
@@ -205,18 +209,20 @@ class _Run:
             write_now=write_now.unpark_all,
         )
         self._leases.watch(cluster, nemesis.injected)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(nemesis.run)
-            with cluster.clock.move_on_after(plan.seconds):
-                await run_clients([*clients, *local_readers, *self._make_job_runners(cluster), *programs])
-            nemesis.stop()
-        for fault, times in nemesis.injected.items():
-            self.counter.add(f"fault: {fault}", times)
-        self.trace.note("sim", "stops all faults")
-        nemesis.use_typical_latencies()
-        await repair_and_check(cluster)
-        cluster.invariants.finish()
-        self._compare_states(cluster)
+        outside = Outside(cluster, plan.outside, numbers=numbers, write_now=write_now, count=self.counter.add)
+        async with outside.running() as callers:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(nemesis.run)
+                with cluster.clock.move_on_after(plan.seconds):
+                    await run_clients([*clients, *local_readers, *self._make_job_runners(cluster), *programs, *callers])
+                nemesis.stop()
+            for fault, times in nemesis.injected.items():
+                self.counter.add(f"fault: {fault}", times)
+            self.trace.note("sim", "stops all faults")
+            nemesis.use_typical_latencies()
+            await repair_and_check(cluster)
+            cluster.invariants.finish()
+            self._compare_states(cluster)
         reader = make_client("reader")
         for key in plan.workload.names:
             await reader.read(key, within=FINAL_READ_SECONDS)

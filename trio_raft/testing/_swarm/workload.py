@@ -9,7 +9,6 @@ House rule: a client only records its calls and their results.  ``check_lineariz
 
 import itertools
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from functools import partial
 from typing import Any, Literal, Protocol
 
 import attrs
@@ -17,12 +16,12 @@ import msgpack
 import trio
 
 from trio_raft._environment import Clock
-from trio_raft._errors import OutcomeUnknown, Rejected, SessionExpired
+from trio_raft._errors import NotYet, OutcomeUnknown, Rejected, SessionExpired
 from trio_raft._node import Node
 from trio_raft.abc import Committed, SavedState, StateMachine
 from trio_raft.testing._checks.history import History
 from trio_raft.testing._checks.models import Append, AppendList, CompareAndSwap, Delete, Get, KeyValue, Model, Put, Read
-from trio_raft.testing._client import NOT_TAKEN, Client
+from trio_raft.testing._client import NOT_TAKEN
 from trio_raft.testing._world.determinism import Random
 from trio_raft.testing._world.errors import Unanswered
 from trio_raft.testing._world.member import Member
@@ -86,6 +85,27 @@ class Remove:
     key: str
 
 
+@attrs.frozen
+class Look:
+    """A query, and a function for ``read``: the content of ``key``.  With ``after``, it waits for a later write."""
+
+    key: str
+    shape: Shape
+    after: int = -1
+    """A log index."""
+
+    @property
+    def action(self) -> Hashable:
+        """The operation in the history."""
+        return Read() if self.shape == "lists" else Get()
+
+    def __call__(self, machine: "KeyedStore") -> tuple[int, ...] | int | None:
+        if machine.written_at.get(self.key, 0) <= self.after:
+            # Nothing notifies the second topic.  It tells the checks what a waiter waits for.
+            raise NotYet(self.key, self)
+        return tuple(machine.lists.get(self.key, ())) if self.shape == "lists" else machine.values.get(self.key)
+
+
 class KeyedStore(StateMachine[Add | Set | Swap | Remove, bool]):
     """A state machine with lists and values by key."""
 
@@ -96,11 +116,15 @@ class KeyedStore(StateMachine[Add | Set | Swap | Remove, bool]):
         self.values: dict[str, int] = self.tables.setdefault("values", {})
         self.paddings: dict[str, bytes] = self.tables.setdefault("paddings", {})
         """Padding of the last command on each key; makes snapshots longer."""
+        self.written_at: dict[str, int] = self.tables.setdefault("written at", {})
+        """Index of the last command on each key."""
 
     def apply(self, entry: Committed[Add | Set | Swap | Remove]) -> bool:
         command = entry.command
         if command.key == KEY_REFUSED:
             raise Rejected(f"{command} is refused on every server")
+        self.written_at[command.key] = entry.index
+        self.notify(command.key)
         if isinstance(command, Add | Set):
             self.paddings[command.key] = command.padding[:PADDING_KEPT]
         match command:
@@ -115,6 +139,9 @@ class KeyedStore(StateMachine[Add | Set | Swap | Remove, bool]):
             case Remove(key):
                 self.values.pop(key, None)
         return True
+
+    def query(self, question: Look) -> tuple[int, ...] | int | None:
+        return question(self)
 
     def snapshot(self) -> Iterator[bytes]:
         # Encode now and not in the generator, so that later commands cannot change the snapshot.
@@ -180,11 +207,23 @@ class Workload:
         return AppendList() if self.shape == "lists" else KeyValue()
 
 
+class Caller(Protocol):
+    """The calls of ``trio_raft.testing.Client``, which record themselves in the history."""
+
+    async def propose(self, command: Any, *, key: Hashable, action: Hashable, within: float) -> object:
+        """See there."""
+        ...
+
+    async def read(self, function: Look, *, key: Hashable, action: Hashable, within: float) -> object:
+        """See there."""
+        ...
+
+
 @attrs.define(eq=False, repr=False)
 class WorkloadClient:
     """A client that reads and writes until it is cancelled."""
 
-    _client: Client[Any]
+    _client: Caller
     _workload: Workload
     clock: Clock
     random: Random
@@ -224,9 +263,8 @@ class WorkloadClient:
 
     async def read(self, key: str, *, within: float) -> None:
         """Make one linearizable read."""
-        shape = self._workload.shape
-        action = Read() if shape == "lists" else Get()
-        value = await self._client.read(partial(read_key, shape=shape, key=key), key=key, action=action, within=within)
+        look = Look(key, self._workload.shape)
+        value = await self._client.read(look, key=key, action=look.action, within=within)
         if isinstance(value, int | None):
             self._last[key] = value or NOTHING
         self.count("reads")
@@ -286,23 +324,17 @@ class LocalReader:
                 await self._read(life.node, self.random.choice(self._workload.names))
 
     async def _read(self, node: Node[Any], key: str) -> None:
-        shape = self._workload.shape
-        call = self.history.begin(f"beside {self._home.id}", key, Read() if shape == "lists" else Get())
+        look = Look(key, self._workload.shape)
+        call = self.history.begin(f"beside {self._home.id}", key, look.action)
         try:
             with self.clock.move_on_after(self._workload.call_timeout):
-                function = partial(read_key, shape=shape, key=key)
-                call.complete(await node.read(function, consistency="lease" if self.leases else "linearizable"))
+                call.complete(await node.read(look, consistency="lease" if self.leases else "linearizable"))
                 self.count("lease reads" if self.leases else "local reads")
                 return
         except NOT_TAKEN:
             pass
         # Reads have no effect, so a read without an answer can be removed from the history.
         call.fail()
-
-
-def read_key(machine: KeyedStore, *, shape: Shape, key: str) -> tuple[int, ...] | int | None:
-    """What a read of ``key`` returns."""
-    return tuple(machine.lists.get(key, ())) if shape == "lists" else machine.values.get(key)
 
 
 class Runs(Protocol):

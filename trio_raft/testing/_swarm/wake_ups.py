@@ -1,0 +1,95 @@
+"""No waiter misses its wake-up (Q6).
+
+House rule: a waiter is judged by the state of the machine, not by the topics that were notified.
+"""
+
+from typing import Any
+
+from trio_raft._entry import LogIndex
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.waiters import Waiter
+from trio_raft.testing._cluster import Cluster
+from trio_raft.testing._swarm.workload import KeyedStore, Look
+from trio_raft.testing._world.member import Life
+
+LOOK_SECONDS = 0.1
+"""Virtual seconds between two checks.  A run has so few waiters that a server wakes all that are due in one step."""
+
+WOKEN = "No waiter misses its wake-up (Q6)"
+
+NOT_KEPT = "A server without a leader keeps no waiter (Q6)"
+
+
+class WakeUps:
+    """Checks the waiters of all servers.  Each waits for a ``Look``."""
+
+    def __init__(self, cluster: Cluster[Any]) -> None:
+        self._cluster = cluster
+        self._alone: dict[Waiter, tuple[object, float]] = {}
+        """Waiters whose server knows no leader: its situation, and since when that is unchanged."""
+        for member in cluster.members.values():
+            if member.life is not None and member.life.server is not None:
+                self._observe(member.id, member.life, member.life.server)
+        cluster.checker.observers.append(self._observe)
+
+    def _observe(self, _member: str, life: Life[Any], server: Server) -> None:
+        """Also check right after a restore: the next command on the key would hide a missed wake-up."""
+        note_restored = server.note_restored
+
+        def check_restored(index: LogIndex) -> None:
+            note_restored(index)
+            for waiter in _waiters_of(server):
+                self._check_due(waiter, server, life.machine)
+
+        vars(server)["note_restored"] = check_restored
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await self._cluster.clock.sleep(LOOK_SECONDS)
+            before, self._alone = self._alone, {}
+            for member in self._cluster.members.values():
+                life = member.life
+                if life is None or life.server is None or life.is_ending or member.paused:
+                    continue
+                server = life.server
+                for waiter in _waiters_of(server):
+                    self._check_due(waiter, server, life.machine)
+                    if server.state.leader is None:
+                        situation = server.state.current_term, member.clock.disturbed_at
+                        earlier, since = before.get(waiter, (None, 0.0))
+                        since = since if earlier == situation else member.clock.now()
+                        self._alone[waiter] = situation, since
+                        self._check_alone(waiter, server, since)
+
+    def _check_due(self, waiter: Waiter, server: Server, machine: KeyedStore) -> None:
+        look = _look_of(waiter)
+        # A machine in a thread is ahead of its server for a moment.
+        if look.after < (written_at := machine.written_at.get(look.key, 0)) <= server.state.last_applied:
+            self._cluster.invariants.fail(
+                WOKEN,
+                server.node_id,
+                expected=f"that {look} is asked again, because its key was written at {written_at}",
+                seen=f"it still waits, with entry {server.state.last_applied} applied",
+            )
+
+    def _check_alone(self, waiter: Waiter, server: Server, since: float) -> None:
+        timeouts = server.config.timeouts
+        # The pause between two confirmations, the search for a leader, and a margin.
+        limit = timeouts.heartbeat_timeout + 2 * timeouts.election_timeout + LOOK_SECONDS
+        alone = server.environment.clock.now() - max(since, server.election_timer.silent_until)
+        if alone > limit:
+            self._cluster.invariants.fail(
+                NOT_KEPT,
+                server.node_id,
+                expected=f"that {_look_of(waiter)} is woken within {limit:.2f} s",
+                seen=f"it has waited for {alone:.2f} s without a leader",
+            )
+
+
+def _waiters_of(server: Server) -> list[Waiter]:
+    return list(server.waiters._all)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+
+
+def _look_of(waiter: Waiter) -> Look:
+    return next(topic for topic in waiter.topics if isinstance(topic, Look))
