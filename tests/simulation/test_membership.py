@@ -183,7 +183,6 @@ CAUGHT = {
 """Mutant → faults that make it show."""
 
 FIRST_SEED = {
-    "leaving-leader-counts-itself": 6,
     "progress-of-the-old-directory": 9,
     "configuration-survives-truncation": 1,
 }

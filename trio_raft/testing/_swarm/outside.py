@@ -41,6 +41,9 @@ WAITER_PAUSE = 0.5
 ENTRIES_AHEAD = (0, 0, 10, 40)
 """A query waits for a write at least so far beyond the commit index.  Earlier writes wake it in vain."""
 
+ENTRIES_BEHIND = 2
+"""A server that has applied so many entries fewer than are committed is only a little late."""
+
 ANSWER_SECONDS = 30.0
 """Virtual seconds after the final check within which a query must have ended, if its answer is due."""
 
@@ -137,6 +140,7 @@ class Outside:
                     nursery.start_soon(self._repeat, name, workload, partial(self._wait_in_client, client))
                 for number in range(1, NODE_WAITERS + 1):
                     nursery.start_soon(self._repeat, f"waiter {number}", workload, self._wait_on_node)
+                nursery.start_soon(self._wait_where_behind, workload)
                 try:
                     yield [
                         self._caller(f"{name}.{number}", client, workload)
@@ -191,9 +195,28 @@ class Outside:
             if random.random() < 0.5:
                 await self._record(name, look, life.node.query)
             else:
-                # Only a stale read stays on a server that is cut off, until a snapshot brings what it waits for.
                 await life.node.read(look, consistency="stale")
             self.count("waiting queries answered on nodes")
+
+    async def _wait_where_behind(self, workload: Workload) -> None:
+        """Wait on a server that has missed a write, because a snapshot may bring it.  Only a stale read stays there."""
+        cluster, random = self._cluster, divide(self._cluster.seed, "waiter", "behind")
+        while True:
+            await cluster.clock.sleep(random.expovariate(2 / WAITER_PAUSE))
+            committed = cluster.invariants.truth.committed[-1].index
+            lives = [member.life for member in cluster.members.values() if not member.paused]
+            behind = [
+                (life, life.node)
+                for life in lives
+                if life and life.node and not life.is_ending and life.node.last_applied + ENTRIES_BEHIND < committed
+            ]
+            if behind:
+                life, node = random.choice(behind)
+                look = Look(random.choice(workload.names), workload.shape, node.last_applied)
+                with trio.CancelScope() as scope, suppress(*NOT_TAKEN):
+                    life.programs.append(scope)
+                    await node.read(look, consistency="stale")
+                    self.count("waiting queries answered after a lag")
 
     async def _record(self, name: str, look: Look, query: Callable[[Look], Awaitable[object]]) -> None:
         call, is_answered = self._cluster.history.begin(name, look.key, look.action), False
