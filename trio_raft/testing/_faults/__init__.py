@@ -1,6 +1,6 @@
 """The faults of the random runs: which there are, when they start, and how each one works.
 
 ``fault_plan`` lists the kinds of faults.  ``nemesis`` starts them at random times.  ``nodes``, ``links``, ``disks``,
-``snapshots``, ``transfers``, ``members``, ``founders``, ``clocks``, ``machines`` and ``strangers`` hold one function
-for each kind.
+``snapshots``, ``transfers``, ``members``, ``founders``, ``clocks``, ``machines``, ``strangers`` and ``clients`` hold
+one function for each kind.
 """
