@@ -514,6 +514,46 @@ async def test_real_client_keeps_to_the_limits(autojump_clock):
         assert client._members.link is link
 
 
+@pytest.mark.parametrize(("callers", "size"), [(MOST_CLIENT_CALLS + 100, 0), (2, FRAME)])
+async def test_calls_wait_for_room_in_their_order(autojump_clock, callers, size):
+    """Callers that call again at once do not overtake one that waits for room, however large its call is (X5)."""
+    network, answered = MemoryNetwork(), []
+    network.set_delay("n1", "client", 0.01)
+    opening = trio_raft.open_client(
+        MEMBERS, "demo", Gate, transport=network.transport("client"), environment=make_environment(2)
+    )
+
+    async def ask_often(caller):
+        await trio.sleep(caller % 2 * 0.005)
+        while True:
+            await client.query(b"small")
+            answered.append(caller)
+
+    async with single_node(network, Gate(), FRAME), opening as client, trio.open_nursery() as nursery:
+        await client.query(b"small")
+        for caller in range(callers):
+            nursery.start_soon(ask_often, caller)
+        await trio.sleep(0.007)
+        with trio.fail_after(0.05):
+            await client.query(b"small ".ljust(size))
+        nursery.cancel_scope.cancel()
+    assert len(set(answered)) >= min(callers, MOST_CLIENT_CALLS)
+
+
+async def test_long_queue_is_no_outage(autojump_clock):
+    """A query that was queued behind others for long does not raise NoLeader when its connection ends (X3)."""
+    network = MemoryNetwork()
+    network.set_delay("n1", "client", 0.25)
+    opening = trio_raft.open_client(
+        MEMBERS, "demo", Gate, transport=network.transport("client"), environment=make_environment(2)
+    )
+    async with single_node(network, Gate()), opening as client, trio.open_nursery() as nursery:
+        for _ in range(60):
+            nursery.start_soon(client.query, b"small ".ljust(3000))
+        await trio.sleep(trio_raft.Timeouts().replication_stall_timeout + 1)
+        client._members.link.retire("another member leads")
+
+
 # ---------------------------------------------------------------------------------------------- the client
 
 

@@ -144,8 +144,9 @@ class Client(Generic[MachineT_co]):
             try:
                 return cast("AnswerT_co", await call.wait())
             except (NoLeader, OutcomeUnknown, ProposalDropped) as error:
-                # It does no harm to ask again.
-                began = members.clock.now() if call.has_waited else began
+                # It does no harm to ask again.  The time in which a member served it, or those before it, is no outage.
+                was_queued = not call.number and link is not None and link.has_answered_since(began)
+                began = members.clock.now() if call.has_waited or was_queued else began
                 members.give_up_if_late(began, error)
             finally:
                 if not call.settled and link is not None:

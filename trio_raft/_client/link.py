@@ -1,6 +1,7 @@
 """A client's connection to one member, and the calls that wait there.
 
 The calls of one turn of the event loop leave in one frame.  A member of an earlier version gets a frame for each.
+Beyond the limits of calls under way, they stay queued here, in their order (X5).
 
 A query that must wait gets two replies: that it waits, and later its answer.  In between it counts neither for the
 limit of calls nor for their timeout, so it holds up no other call.
@@ -70,7 +71,6 @@ class Link:
         clock: Clock,
         timeouts: Timeouts,
         decoders: tuple[Callable[[bytes], Any], ...],
-        note_room: Callable[[], object],
     ) -> None:
         """``decoders``: for the replies to each of ``BATCHED_ASKS``."""
         self.member, self.origin = channel.peer, channel.peer_origin
@@ -91,14 +91,13 @@ class Link:
         self._clock = clock
         self._timeouts = timeouts
         self._decoders = decoders
-        self._note_room = note_room
         reads_batches = channel.peer_features & Feature.CLIENT_BATCHES
         self._batch_bytes = min(CLIENT_BATCH_BYTES, channel.max_frame_body) if reads_batches else 0
         self._unsent: deque[Call] = deque()
         self._sent: dict[int, Call] = {}
         self._waiting: dict[int, Call] = {}
         self._size = 0
-        """Bytes of the unsent and the sent calls."""
+        """Bytes of the sent calls."""
         self._cancelled: list[int] = []
         """Waiting queries that the member must forget."""
         self._last_number = 0
@@ -117,22 +116,21 @@ class Link:
 
     # ------------------------------------------------------------------------------------ for callers
 
-    # Protected, so that Ctrl-C cannot leave a call that is counted but not queued.
+    # Protected, so that Ctrl-C cannot leave a call that is queued but never sent.
     @trio.lowlevel.enable_ki_protection
     def call(self, asks: int, data: bytes) -> Call | None:
-        """Queue a call.  None if there is no room.  Raises ValueError if it is too large for this member."""
+        """Queue a call.  None if the link takes no more.  Raises ValueError if it is too large for this member."""
         limit, size = self._channel.max_frame_body, len(data)
         if size > limit:
             raise ValueError(f"{size} bytes are too many: limits.max_frame_body of {self.member} is {limit}")
-        under_way = len(self._sent) + len(self._unsent)
-        if self.problem or under_way >= MOST_CLIENT_CALLS or self._size + size > limit:
+        if self.problem:
             return None
         self._unsent.append(call := Call(_NO_INDEX, _NO_TERM, asks=asks, data=data))
-        self._size += size
-        if self._lone_calls >= LONE_CALLS and not under_way:
-            self._tasks.send_now()
-        elif len(self._unsent) == 1:
-            self.work_lot.unpark_all()
+        if len(self._unsent) == 1:
+            if self._lone_calls >= LONE_CALLS and not self._sent:
+                self._tasks.send_now()
+            else:
+                self.work_lot.unpark_all()
         return call
 
     @trio.lowlevel.enable_ki_protection
@@ -143,6 +141,10 @@ class Link:
             del self._waiting[call.number]
             self._cancelled.append(call.number)
             self.work_lot.unpark_all()
+
+    def has_answered_since(self, time: float) -> bool:
+        """Has the member served a call, and kept up with them after this time?"""
+        return self.binds and self._answered_at > time
 
     @trio.lowlevel.enable_ki_protection
     def retire(self, reason: str) -> None:
@@ -214,20 +216,22 @@ class Link:
         return encode_frame(batch, request_id=0)
 
     def _next_calls(self) -> list[Call]:
-        """Number as many calls as fit into a batch, or else one."""
+        """Number as many calls as fit into a batch, or else one; within the limits of calls under way."""
         calls: list[Call] = []
-        unsent, room = self._unsent, self._batch_bytes
+        unsent, room, limit = self._unsent, self._batch_bytes, self._channel.max_frame_body
+        most = min(MAX_CLIENT_BATCH, MOST_CLIENT_CALLS - len(self._sent))
         if not self._sent:
             self._answered_at = self._clock.now()
-        while unsent and len(calls) < MAX_CLIENT_BATCH and not self.problem:
+        while unsent and len(calls) < most and not self.problem:
             call = unsent[0]
             if call.is_abandoned:
-                self._size -= len(unsent.popleft().data)
-                self._note_room()
+                unsent.popleft()
                 continue
-            room -= len(call.data) + BATCH_ITEM_BYTES
-            if calls and room < 0:
+            size = len(call.data)
+            room -= size + BATCH_ITEM_BYTES
+            if (calls and room < 0) or self._size + size > limit:
                 break
+            self._size += size
             call.number = self._last_number = self._last_number + 1
             self._sent[call.number] = unsent.popleft()
             calls.append(call)
@@ -253,7 +257,8 @@ class Link:
                 self.leader_lot.unpark_all()
         if len(self._sent) < sent:
             self._answered_at = self._clock.now()
-            self._note_room()
+            if self._unsent:
+                self.work_lot.unpark_all()
         self._stop_if_retired()
 
     def _note_reply(self, number: int, status: int, index: LogIndex, term: Term, data: bytes) -> None:

@@ -81,7 +81,7 @@ class Members:
         self._leader: Channel | None = None
         """A connection to the leader, which is used next."""
         self._lot = trio.lowlevel.ParkingLot()
-        """Calls that wait for a connection, or for room on it."""
+        """Calls that wait for a connection."""
         self._problems: dict[str, str] = {}
         """Why each member, or each address without an id, does not serve this client."""
         self._bound: Link | None = None
@@ -93,7 +93,7 @@ class Members:
     # ------------------------------------------------------------------------------------ for callers
 
     def submit_now(self, asks: int, data: bytes, _kind: object = None) -> Call | None:
-        """Make a call.  None if there is no connection, or no room on it."""
+        """Make a call.  None if no connection takes it."""
         if self.link is None:
             return None
         if member := self.link.old_member:
@@ -122,20 +122,15 @@ class Members:
         return matches
 
     async def _when_possible(self, attempt: Callable[[], T | None]) -> T:
-        """Repeat an attempt that needs a connection, or room on it, until it returns something."""
+        """Repeat an attempt that needs a connection, until it returns something."""
         clock, timeout = self.clock, self.timeouts.replication_stall_timeout
         began = clock.now()
         while not self._closed:
             result = attempt()
             if result is not None:
-                self._lot.unpark(count=2)  # There may be room for more.  Two, so that they soon leave in batches.
                 return result
             if self._is_replaced:
                 raise HandshakeRefused(", ".join(sorted(self._problems)), _OTHER_CLUSTER, code="cluster")
-            if self.link is not None and not self.link.problem:
-                await self._lot.park()
-                began = clock.now()
-                continue
             with clock.move_on_at(began + timeout) as scope:
                 await self._lot.park()
             if scope.cancelled_caught:
@@ -246,7 +241,7 @@ class Members:
     async def _use(self, channel: Channel, name: str) -> bool:
         """Use this connection until it ends.  True if the member has answered."""
         decoders = self._codecs.results.decode, self._codecs.answers.decode
-        link = self.link = Link(channel, self.clock, self.timeouts, decoders, self._lot.unpark)
+        link = self.link = Link(channel, self.clock, self.timeouts, decoders)
         self._is_replaced = False
         reason = "the client was closed"
         try:
