@@ -40,6 +40,7 @@ from trio_raft._transport import codec
 from trio_raft._transport.channel import Channel, ChannelBroken, dial
 from trio_raft._transport.codec import CLIENT_BATCH_BYTES, MAX_CLIENT_BATCH, encode_frame
 from trio_raft._transport.handshake import Handshake
+from trio_raft._transport.names import host_name
 from trio_raft.testing._world.environment import VirtualWorkers
 from trio_raft.testing._world.environment import test_environment as make_environment
 from trio_raft.testing._world.network import MemoryNetwork
@@ -643,6 +644,32 @@ async def test_client_with_a_certificate(port: int, tmp_path: Path) -> None:
         async with trio_raft.open_client(members, "demo", Total, timeouts=timeouts) as client:
             with pytest.raises(NoLeader, match="n1: "):
                 await client.propose(Add(2))
+
+
+@pytest.mark.parametrize("name", ["n1", "n2", "client"])
+async def test_certificate_at_an_address_without_an_id(autojump_clock, monkeypatch, name):
+    """The certificate must still be that of the member that answers (A1)."""
+    network = MemoryNetwork()
+    transport = network.transport("client")
+    monkeypatch.setattr(type(transport), "proven_names", lambda self, _: {name} if self is transport else None)
+    opening = trio_raft.open_client("n1:1", "demo", Total, transport=transport, environment=make_environment(2))
+    async with single_node(network, Total()), opening as client:
+        if name == "n1":
+            assert await client.query(1) == 0
+        else:
+            with pytest.raises(NoLeader, match="its certificate is"):
+                await client.query(1)
+
+
+async def test_name_with_several_addresses(autojump_clock):
+    """Each address that the name had at its last lookup is tried as a server of its own."""
+    network = MemoryNetwork()
+    host_name("all:1").found = ("n9", "n1")
+    opening = trio_raft.open_client(
+        "all:1", "demo", Total, transport=network.transport("client"), environment=make_environment(2)
+    )
+    async with single_node(network, Total()), opening as client:
+        assert await client.query(1) == 0
 
 
 # ------------------------------------------------------------------------------------ rare cases
