@@ -126,3 +126,16 @@ def test_seed_repeats_the_run():
             return cluster.trace.digest()
 
     assert run(main, seed=5) == run(main, seed=5)
+
+
+async def test_cancel_does_not_replace_the_error_of_the_block(raft_cluster):
+    async def fail_while_cancelled(cluster):
+        with trio.CancelScope() as scope:
+            async with cluster.open_client() as client:
+                await client.propose(1)
+                scope.cancel()
+                raise KeyError("of the block")
+
+    async with raft_cluster(Total, SETTINGS) as cluster:
+        with pytest.raises(KeyError, match="of the block"):
+            await fail_while_cancelled(cluster)

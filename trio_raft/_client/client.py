@@ -10,7 +10,7 @@ What happens to a call when the connection ends:
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
@@ -223,10 +223,9 @@ async def open_client(
         try:
             yield client
         finally:
-            try:
+            # A cancel must not replace an error of the block.  The next checkpoint raises it again.
+            with closing(connection), suppress(trio.Cancelled):
                 await client.end_session()
-            finally:
-                connection.close()
 
 
 def settings_of(members: Addresses, cluster_id: str, tls: TLS | None, timeouts: Timeouts, *, insecure: bool) -> Config:
