@@ -78,6 +78,11 @@ FEATURES = int(Feature.LOG_TIME | Feature.COMPACT_HEADERS | Feature.EXACT_VALUES
 
 _KINDS = tuple(sorted(int(kind) for kind in ENTRY_KINDS))
 
+_SECOND_PROCESS = (
+    "If the other one has just crashed, this ends within seconds. If it lasts, stop this one; and if it uses a copy of "
+    "the data directory, delete the copy"
+)
+
 
 @attrs.frozen(kw_only=True)
 class Handshake:
@@ -283,8 +288,8 @@ class Handshake:
             "incarnation": f"it knows {own} with another data directory",
             "removed": f"{own} is no member of the cluster any more",
             "unknown": f"{own} is no member yet. Call add_member({own!r}, {address!r}) on any member",
-            "process": f"{own} runs in two processes at the same time, and it already talks to the other one. Stop "
-            f"this one. If it uses a copy of the data directory, delete the copy",
+            "process": f"{own} runs in two processes at the same time, and it already talks to the other one. "
+            f"{_SECOND_PROCESS}",
             "purpose": "it does not accept this kind of connection",
             "limits": "limits.max_frame_body of one server is smaller than the largest batch of the other",
             "clients": "it serves no clients, or has as many as it serves. Raise max_clients in its settings",
@@ -414,7 +419,7 @@ class Handshake:
             return None
         return "process", (
             f"{peer} runs in two processes at the same time, and {self.config.node_id} already talks to the other one. "
-            f"Stop this one. If it uses a copy of the data directory, delete the copy"
+            f"{_SECOND_PROCESS}"
         )
 
     def _incarnation_objection(
