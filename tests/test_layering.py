@@ -50,7 +50,8 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
     },
     "server": ("_server", "_server.*"),
     "node": ("_node", ""),
-    "asyncio": ("aio", "aio.*"),
+    "store": ("store", "store.*"),
+    "without Trio": ("aio", "aio.*", "sync"),
     "tools": ("_tools", "_tools.*", "recovery", "__main__"),
     "simulated world": ("testing._world", "testing._world.*"),
     "simulation checks": ("testing._checks", "testing._checks.*"),
@@ -76,7 +77,7 @@ MAY_IMPORT = {
     "replication": (*CORE, "reads", "snapshots"),
     "membership": (*CORE, "reads", "snapshots", "replication"),
     **dict.fromkeys(("requests", "server"), (*CORE, *TOPICS, "replication", "membership", "requests")),
-    "tools": (*CORE, "storage", "client", "node"),
+    "tools": (*CORE, "storage", "client", "node", "store"),
     "simulated world": tuple(set(LAYERS) - {"tools"}),
 }
 """Of the lower layers, these may import only the vocabulary and the ones named."""
@@ -116,6 +117,8 @@ SEAM = (
     "_transport.names",
     # For programs without Trio, which no simulation runs.
     *("_bridge.thread", "_bridge.from_asyncio", "_bridge.blocking"),
+    # Built on public names, as a user's program is.
+    *("store._holding", "store._opening"),
     # Calls a user's machine in a real thread, outside any simulation.
     "testing._checks.machine_restarts",
     *(
@@ -181,7 +184,15 @@ NEVER = (
 
 # These catch every exception, Cancelled too, and raise it later: the node after all its tasks have ended, and a
 # worker thread in its caller's task.
-KEEPS_EXCEPTIONS = ("_node", "_client.client", "_bridge.thread", "_bridge.from_asyncio", "_server.services", "_threads")
+KEEPS_EXCEPTIONS = (
+    "store._opening",
+    "_node",
+    "_client.client",
+    "_bridge.thread",
+    "_bridge.from_asyncio",
+    "_server.services",
+    "_threads",
+)
 
 BUILTINS = frozenset(dir(builtins))
 
@@ -221,7 +232,8 @@ class Module:
             if isinstance(node, ast.Import):
                 for alias in node.names:
                     yield node.lineno, alias.name
-            elif isinstance(node, ast.ImportFrom):
+            # The package shows type checkers the subpackages that it imports on demand.
+            elif isinstance(node, ast.ImportFrom) and (self.name or node in self.tree.body):
                 for alias in node.names:
                     yield node.lineno, self.origins[alias.asname or alias.name]
 
@@ -445,6 +457,16 @@ CHECKS: dict[str, Callable[[Module, frozenset[str]], list[str]]] = {
 def test_package_passes(check: str) -> None:
     """Every module of the package passes every check; in particular, no data is run as code (W5)."""
     assert [complaint for module in PACKAGE_MODULES.values() for complaint in CHECKS[check](module, KNOWN)] == []
+
+
+def test_store_uses_only_public_names() -> None:
+    """So users can build whatever the store does."""
+    for name, module in PACKAGE_MODULES.items():
+        if layer_of(name) == "store":
+            assert {layer_of(other) if other else "public" for _, other in own_imports(module, KNOWN)} <= {
+                "store",
+                "public",
+            }
 
 
 def test_package_has_no_circle() -> None:

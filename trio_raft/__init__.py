@@ -69,6 +69,9 @@ To learn more:
 * README.md and docs/ in the source: guarantees, limits, operations; docs/architecture.md explains the code.
 """
 
+import importlib
+from typing import TYPE_CHECKING
+
 from trio_raft import events as events
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.session import Session
@@ -77,6 +80,7 @@ from trio_raft._client.client import Client, open_client
 from trio_raft._client.sync import SyncClient
 from trio_raft._config import TLS, Config, Limits, Snapshots, Timeouts
 from trio_raft._deprecated import add_old_names
+from trio_raft._environment import lease_clock
 from trio_raft._errors import (
     ConfigurationChangeInProgress,
     ConfigurationError,
@@ -306,11 +310,25 @@ __all__ = [
     "Transport",
     "WaitsForAdmission",
     "certificate_names",
+    "lease_clock",
     "open_client",
     "open_node",
     "serve_node",
 ]
 
+if TYPE_CHECKING:
+    from trio_raft import aio as aio
+    from trio_raft import store as store
+    from trio_raft import sync as sync
+else:
+
+    def __getattr__(name: str) -> object:
+        """``trio_raft.store`` and its kin are imported at their first use."""
+        if name not in ("aio", "store", "sync"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return importlib.import_module(f"{__name__}.{name}")
+
+
 show_public_names(__name__, globals())
 add_old_names(node=Node, ticket=Ticket, file_log_store=FileLogStore)
-del add_old_names, show_public_names
+del TYPE_CHECKING, add_old_names, show_public_names

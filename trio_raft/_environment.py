@@ -163,6 +163,15 @@ class Environment:
     """Called with each new ``Server`` before it runs; a simulation attaches its invariant checks here."""
 
 
+def lease_clock() -> Callable[[], float]:
+    """A clock for the holder of a lease: seconds on Trio's clock, plus those for which the machine was suspended.
+
+    Call this in a Trio task.  Any thread may call the function that it returns.
+    """
+    now = trio.lowlevel.current_clock().current_time
+    return lambda: now() + seconds_suspended()
+
+
 def seeded_by_the_system() -> random.Random:
     """A new generator for each node, so that two nodes in one process do not draw the same numbers (E9)."""
     return random.Random()

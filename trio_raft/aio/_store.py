@@ -1,0 +1,146 @@
+"""The store for asyncio."""
+
+import os
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
+from typing import Any
+
+from trio_raft import store as on_trio
+from trio_raft._bridge.from_asyncio import Portal, in_own_thread
+from trio_raft._client.client import Addresses
+from trio_raft._config import TLS, Config, Timeouts
+from trio_raft.aio._node import Feed, Node
+from trio_raft.store import Add, Batch, Delete, Holder, Item, Job, Lease, Lock, Page, Push, Put, Usage
+from trio_raft.store._store import Expect
+
+
+class Watch(Feed[Batch]):
+    """See ``trio_raft.store.Watch``."""
+
+    def __init__(self, portal: Portal, inner: on_trio.Watch) -> None:
+        super().__init__(portal, inner)
+        self._watch = inner
+
+    @property
+    def revision(self) -> str | None:
+        """Pass it as ``after`` to resume."""
+        return self._watch.revision
+
+
+class Store:
+    """Keys, leases, locks and queues.  ``trio_raft.store.Store`` describes each call."""
+
+    def __init__(self, portal: Portal, inner: on_trio.Store) -> None:
+        self._portal = portal
+        self._call = portal.call
+        self._inner = inner
+        self.node = None if inner.node is None else Node(portal, inner.node)
+        """The server in this program.  None for a client."""
+
+    @property
+    def why_not_connected(self) -> str:
+        """Why calls must wait now; empty if nothing is known against them."""
+        return self._portal.call_now(lambda: self._inner.why_not_connected)
+
+    async def get(self, key: str) -> Item | None:
+        """Return the key's item, or None."""
+        return await self._call(self._inner.get, key)
+
+    async def put(
+        self,
+        key: str,
+        value: Any,
+        *,
+        ttl: float | None = None,
+        lease: Lease | None = None,
+        expect: Expect = ...,
+        holding: Lease | None = None,
+    ) -> str:
+        """Set a key, and return its revision."""
+        return await self._call(
+            partial(self._inner.put, key, value, ttl=ttl, lease=lease, expect=expect, holding=holding)
+        )
+
+    async def delete(self, key: str, *, expect: Expect = ..., holding: Lease | None = None) -> bool:
+        """Delete a key.  Returns whether it existed."""
+        return await self._call(partial(self._inner.delete, key, expect=expect, holding=holding))
+
+    async def add(self, key: str, amount: int = 1, *, holding: Lease | None = None) -> int:
+        """Add to a counter, and return the sum."""
+        return await self._call(partial(self._inner.add, key, amount, holding=holding))
+
+    async def commit(
+        self,
+        changes: Iterable[Put | Delete | Add | Push],
+        *,
+        expect: Mapping[str, str | None] | None = None,
+        holding: Lease | None = None,
+        finish: Job | None = None,
+    ) -> str:
+        """Make all changes, or none.  Returns the store's revision after them."""
+        return await self._call(partial(self._inner.commit, changes, expect=expect, holding=holding, finish=finish))
+
+    async def list(self, prefix: str = "", *, start: str | None = None, limit: int = 1000) -> Page:
+        """Return a page of the items whose keys begin with the prefix."""
+        return await self._call(partial(self._inner.list, prefix, start=start, limit=limit))
+
+    def watch(self, prefix: str = "", *, after: str | None = None) -> Watch:
+        """Follow the keys that begin with the prefix."""
+        return Watch(self._portal, self._inner.watch(prefix, after=after))
+
+    def lease(self, ttl: float = 10) -> AbstractAsyncContextManager[Lease]:
+        """Hold a lease during a block.  If it is lost, the block is cancelled, and raises LeaseLost."""
+        return self._portal.enter(partial(self._inner.lease, ttl))
+
+    def lock(
+        self, name: str, *, ttl: float = 10, limit: int = 1, value: Any = None, wait: bool = True
+    ) -> AbstractAsyncContextManager[Lock]:
+        """Wait for a lock, and hold it during a block, with a lease."""
+        return self._portal.enter(partial(self._inner.lock, name, ttl=ttl, limit=limit, value=value, wait=wait))
+
+    async def holders(self, name: str) -> tuple[Holder, ...]:
+        """Return who has the lock now."""
+        return await self._call(self._inner.holders, name)
+
+    async def push(self, queue: str, value: Any, *, holding: Lease | None = None) -> str:
+        """Add a job to a queue, and return its id."""
+        return await self._call(partial(self._inner.push, queue, value, holding=holding))
+
+    def take(self, queue: str, *, ttl: float = 30) -> AbstractAsyncContextManager[Job]:
+        """Wait for the oldest job, and work on it during a block, with a lease.  A normal end acknowledges it."""
+        return self._portal.enter(partial(self._inner.take, queue, ttl=ttl))
+
+    async def queue_length(self, queue: str) -> int:
+        """Return how many jobs wait in a queue."""
+        return await self._call(self._inner.queue_length, queue)
+
+    async def usage(self) -> Usage:
+        """Return what the store holds."""
+        return await self._call(self._inner.usage)
+
+    async def set_quota(self, size: int) -> None:
+        """Let keys and jobs take so many bytes."""
+        await self._call(self._inner.set_quota, size)
+
+
+@asynccontextmanager
+async def open_store(place: Config | str | os.PathLike[str]) -> AsyncIterator[Store]:
+    """Run a member of a store during a block: see ``trio_raft.store.open_store``."""
+    async with in_own_thread(partial(on_trio.open_store, place)) as (portal, store):
+        yield Store(portal, store)
+
+
+@asynccontextmanager
+async def connect_store(
+    members: Addresses = "127.0.0.1:7101",
+    cluster_id: str = "store",
+    *,
+    tls: TLS | None = None,
+    insecure: bool = False,
+    timeouts: Timeouts | None = None,
+) -> AsyncIterator[Store]:
+    """Use a store from outside its cluster during a block: see ``trio_raft.store.connect_store``."""
+    opening = partial(on_trio.connect_store, members, cluster_id, tls=tls, insecure=insecure, timeouts=timeouts)
+    async with in_own_thread(opening) as (portal, store):
+        yield Store(portal, store)

@@ -1,0 +1,48 @@
+"""A ready-made replicated store: keys, leases, locks and queues::
+
+    async with trio_raft.store.open_store("data") as store:    # one node; with a Config, a member of a cluster
+        async with store.lock("report", ttl=10) as lock:       # cancelled if the lease is lost
+            await store.put("report/owner", "worker-1", holding=lock)
+
+``connect_store`` gives the same ``Store`` to programs outside the cluster.  ``trio_raft.aio`` and ``trio_raft.sync``
+have both functions for asyncio and for plain Python.
+
+The package uses only public names of ``trio_raft``, so it is also a model for your own state machine.  Reading order:
+``_commands`` (the format and its limits), ``_machine`` with ``_keys``, ``_history`` and ``_leases`` (the replicated
+state), then ``_store`` with ``_holding``, ``_watch``, ``_values`` and ``_opening`` (the caller's side).
+"""
+
+from trio_raft.store._errors import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreFull
+from trio_raft.store._holding import Job, Lease, Lock
+from trio_raft.store._machine import StoreMachine
+from trio_raft.store._opening import connect_store, open_store, use_store
+from trio_raft.store._store import Store
+from trio_raft.store._values import Add, Batch, Change, Delete, Holder, Item, Page, Push, Put, Usage
+from trio_raft.store._watch import Watch
+
+__all__ = [
+    "open_store",
+    "connect_store",
+    "use_store",
+    "Store",
+    "StoreMachine",
+    "Put",
+    "Delete",
+    "Add",
+    "Push",
+    "Item",
+    "Page",
+    "Watch",
+    "Batch",
+    "Change",
+    "Lease",
+    "Lock",
+    "Holder",
+    "Job",
+    "Usage",
+    "Conflict",
+    "LeaseLost",
+    "HistoryGone",
+    "StoreFull",
+    "InvalidArgument",
+]

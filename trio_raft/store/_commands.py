@@ -1,0 +1,314 @@
+"""The store's commands and queries, format 1, and their limits.
+
+Callers and servers both call ``validate``: the caller for a quick error, and the server because no client may stop it.
+
+House rule: the names of these classes and fields are in users' logs.  They never change; a new layout is a new class.
+Revisions and tokens are 16 bytes, a term and a count, so that they sort as bytes.  Values are packed by the caller.
+"""
+
+import struct
+
+import attrs
+
+from trio_raft.store._errors import InvalidArgument
+
+KEY_BYTES = 1 << 10
+"""Of a key, and of the name of a lock or queue, in UTF-8."""
+VALUE_BYTES = 1 << 20
+LOCK_VALUE_BYTES = 4 << 10
+COMMIT_BYTES = 3 << 20
+"""Of all keys and values of one commit, which then fits the default of ``limits.max_command_bytes``."""
+MOST_ITEMS = 1000
+"""Changes or expectations in a commit, items in a page, and holders of a lock."""
+ANSWER_BYTES = 2 << 20
+"""A page or an answer to a watch ends when it has this many."""
+SHORTEST_LEASE, LONGEST_TTL = 5.0, 1e9
+"""Seconds.  A lease must outlast an election."""
+
+FAILED = "/failed"
+"""Ends the name of a dead-letter queue."""
+
+STAMP = struct.Struct(">QQ")
+ABSENT = b""
+"""In place of a revision: the key does not exist."""
+
+# ---------------------------------------------------------------------------------------------- changes
+
+
+@attrs.frozen
+class PutV1:
+    key: str
+    value: bytes
+    ttl: float | None
+    lease: str
+
+    def validate(self) -> int:
+        _check_name("key", self.key)
+        _check_size("value", len(self.value), VALUE_BYTES)
+        if self.ttl is not None:
+            _check_ttl(self.ttl, 0.001)
+            if self.lease:
+                raise InvalidArgument("a key has either a ttl or a lease: pass one of them")
+        return len(self.key) + len(self.value)
+
+
+@attrs.frozen
+class DeleteV1:
+    key: str
+
+    def validate(self) -> int:
+        _check_name("key", self.key)
+        return len(self.key)
+
+
+@attrs.frozen
+class AddV1:
+    key: str
+    amount: int
+
+    def validate(self) -> int:
+        _check_name("key", self.key)
+        check_integer("amount", self.amount)
+        return len(self.key)
+
+
+@attrs.frozen
+class PushV1:
+    queue: str
+    value: bytes
+
+    def validate(self) -> int:
+        _check_queue(self.queue)
+        _check_size("value", len(self.value), VALUE_BYTES)
+        return len(self.queue) + len(self.value)
+
+
+ChangeV1 = PutV1 | DeleteV1 | AddV1 | PushV1
+
+# ---------------------------------------------------------------------------------------------- commands
+
+
+@attrs.frozen
+class StoreCommitV1:
+    """Make all changes, or none."""
+
+    changes: list[ChangeV1]
+    expect: dict[str, bytes]
+    holding: str
+    """A lease that must last, and have its lock or job; or empty."""
+    finish: str
+    """A lease whose job is done; or empty."""
+
+    def validate(self) -> None:
+        if len(self.changes) > MOST_ITEMS or len(self.expect) > MOST_ITEMS:
+            raise InvalidArgument(f"a commit has at most {MOST_ITEMS} changes and as many expectations: split it")
+        size = sum([change.validate() for change in self.changes])
+        for key in self.expect:
+            _check_name("key", key)
+            size += len(key)
+        _check_size("commit", size, COMMIT_BYTES)
+
+
+@attrs.frozen
+class StoreLeaseV1:
+    """Grant a lease.  The caller chooses its id, so that it can release one whose grant it never saw."""
+
+    lease: str
+    ttl: float
+
+    def validate(self) -> None:
+        _check_lease(self.lease, self.ttl)
+
+
+@attrs.frozen
+class StoreLockV1:
+    """Grant a lease, and queue it for a lock."""
+
+    lease: str
+    ttl: float
+    name: str
+    limit: int
+    value: bytes
+    wait: bool
+
+    def validate(self) -> None:
+        _check_lease(self.lease, self.ttl)
+        _check_name("name", self.name)
+        _check_limit(self.limit)
+        _check_size("value of a lock", len(self.value), LOCK_VALUE_BYTES)
+
+
+@attrs.frozen
+class StoreTakeV1:
+    """Grant a lease, and queue it for a job."""
+
+    lease: str
+    ttl: float
+    queue: str
+
+    def validate(self) -> None:
+        _check_lease(self.lease, self.ttl)
+        _check_queue(self.queue)
+
+
+@attrs.frozen
+class StoreRenewV1:
+    lease: str
+
+    def validate(self) -> None:
+        _check_name("lease", self.lease)
+
+
+@attrs.frozen
+class StoreReleaseV1:
+    lease: str
+    ttl: float
+    """For so long, a grant that this command has overtaken is refused."""
+    was_used: bool
+    """False if the caller never saw its job.  Then that was no attempt."""
+
+    def validate(self) -> None:
+        _check_lease(self.lease, self.ttl)
+
+
+@attrs.frozen
+class StoreQuotaV1:
+    quota: int
+
+    def validate(self) -> None:
+        if not 0 <= self.quota < 1 << 63:
+            raise InvalidArgument("the quota must be a number of bytes from 0 to 2**63 - 1")
+
+
+Request = StoreLeaseV1 | StoreLockV1 | StoreTakeV1
+Command = StoreCommitV1 | Request | StoreRenewV1 | StoreReleaseV1 | StoreQuotaV1
+
+Grant = tuple[bytes, bytes, int]
+"""For a lock: token, nothing, 0.  For a job: id, value, attempt.  For a plain lease: nothing, nothing, 0."""
+
+Result = list[bytes | int] | None
+"""Of a commit: the revision, then for each change 0, whether it deleted, the sum, or the job's id.  Of a request: its
+``Grant``, or None if it waits."""
+
+# ---------------------------------------------------------------------------------------------- queries
+
+
+@attrs.frozen
+class StoreGetV1:
+    """The answer has the key's record, or nothing."""
+
+    key: str
+
+    def validate(self) -> None:
+        _check_name("key", self.key)
+
+
+@attrs.frozen
+class StoreListV1:
+    """The answer has the revision, the next key or an empty text, and then a key and its record for each item."""
+
+    prefix: str
+    start: str
+    limit: int
+
+    def validate(self) -> None:
+        _check_name("prefix", self.prefix or "any")
+        _check_name("start", self.start or "any")
+        _check_limit(self.limit)
+
+
+@attrs.frozen
+class StoreWatchV1:
+    """Waits.  The answer has the revision up to which it is complete, and then key, record and kind of each change."""
+
+    prefix: str
+    after: bytes
+    wait: bool
+
+    def validate(self) -> None:
+        _check_name("prefix", self.prefix or "any")
+
+
+@attrs.frozen
+class StoreGrantV1:
+    """Waits.  The answer is the lease's ``Grant``."""
+
+    lease: str
+
+    def validate(self) -> None:
+        _check_name("lease", self.lease)
+
+
+@attrs.frozen
+class StoreHoldersV1:
+    """The answer has token and value of each holder."""
+
+    name: str
+
+    def validate(self) -> None:
+        _check_name("name", self.name)
+
+
+@attrs.frozen
+class StoreLengthV1:
+    """The answer has the number of jobs that wait in the queue."""
+
+    queue: str
+
+    def validate(self) -> None:
+        _check_queue(self.queue)
+
+
+@attrs.frozen
+class StoreUsageV1:
+    """The answer has the fields of ``Usage``."""
+
+    def validate(self) -> None:
+        pass
+
+
+Query = StoreGetV1 | StoreListV1 | StoreWatchV1 | StoreGrantV1 | StoreHoldersV1 | StoreLengthV1 | StoreUsageV1
+
+Answer = list[bytes | str | int]
+
+# ---------------------------------------------------------------------------------------------- checks
+
+
+def check_integer(what: str, value: int) -> None:
+    if not -(1 << 63) <= value < 1 << 63:
+        raise InvalidArgument(f"the {what} must be from -2**63 to 2**63 - 1")
+
+
+def _check_name(what: str, name: str) -> None:
+    if not name:
+        raise InvalidArgument(f"the {what} must not be empty")
+    _check_size(what, len(name), KEY_BYTES)
+    if not name.isascii():
+        try:
+            _check_size(what, len(name.encode()), KEY_BYTES)
+        except UnicodeEncodeError:
+            raise InvalidArgument(f"the {what} must be valid Unicode, without lone surrogates") from None
+
+
+def _check_queue(name: str) -> None:
+    _check_name("name of a queue", name.removesuffix(FAILED) or name)
+
+
+def _check_size(what: str, size: int, limit: int) -> None:
+    if size > limit:
+        raise InvalidArgument(f"the {what} has {size} bytes or more, but the limit is {limit}")
+
+
+def _check_limit(limit: int) -> None:
+    if not 1 <= limit <= MOST_ITEMS:
+        raise InvalidArgument(f"the limit must be from 1 to {MOST_ITEMS}")
+
+
+def _check_lease(lease: str, ttl: float) -> None:
+    _check_name("lease", lease)
+    _check_ttl(ttl, SHORTEST_LEASE)
+
+
+def _check_ttl(ttl: float, shortest: float) -> None:
+    if not shortest <= ttl <= LONGEST_TTL:  # Also NaN, which would stop all expiry.
+        raise InvalidArgument(f"the ttl must be from {shortest:g} to {LONGEST_TTL:g} seconds, not {ttl}")

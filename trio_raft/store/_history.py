@@ -1,0 +1,113 @@
+"""The newest changes of keys, for watches.
+
+Changes are kept in blocks.  A full block has its keys sorted, so a watch skips one without a match cheaply.
+
+A quiet watch gets no answers, so its position would fall out of the history, and it could not resume on another server.
+Therefore all watches are woken each time a third of the history is new, and those that are so far behind advance.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections import deque
+from collections.abc import Iterator
+
+import attrs
+
+from trio_raft.store._commands import ANSWER_BYTES, MOST_ITEMS, STAMP
+from trio_raft.store._errors import HistoryGone
+
+CHANGE_BYTES = 1 << 10
+"""What a change counts beside its key and value.  So one bound limits both the number and the size."""
+HISTORY_BYTES = 64 << 20
+BLOCK_BYTES = 512 << 10
+
+PUT, DELETED, EXPIRED = range(3)
+
+Change = tuple[str, bytes, int]
+"""Key, record and kind.  The record of a key that is gone has only the revision."""
+
+
+def revision_of(change: Change) -> bytes:
+    return change[1][: STAMP.size]
+
+
+@attrs.define
+class _Block:
+    changes: list[Change] = attrs.field(factory=list[Change])
+    size: int = 0
+    keys: list[str] = attrs.field(factory=list[str])
+    """Sorted; empty until the block is full."""
+
+    def may_have(self, prefix: str) -> bool:
+        place = bisect_left(self.keys, prefix)
+        return not self.keys or (place < len(self.keys) and self.keys[place].startswith(prefix))
+
+
+class History:
+    """See the top of this module."""
+
+    def __init__(self, floor: bytes) -> None:
+        self.floor = self.revision = floor
+        """The history has every change after the first of these revisions, up to the second."""
+        self._blocks = deque([_Block()])
+        self._size = 0
+        self._size_since_wake = 0
+
+    def changes(self) -> list[Change]:
+        return [change for block in self._blocks for change in block.changes]
+
+    def add(self, changes: list[Change]) -> bool:
+        """Keep the changes of the next revision.  True if all watches must be woken."""
+        self.revision, block = revision_of(changes[0]), self._blocks[-1]
+        block.changes += changes
+        for key, record, _ in changes:
+            block.size += CHANGE_BYTES + len(key) + len(record)
+        if block.size < BLOCK_BYTES:
+            return False
+        block.keys = sorted([key for key, _, _ in block.changes])
+        self._blocks.append(_Block())
+        self._size += block.size
+        while self._size > HISTORY_BYTES:
+            oldest = self._blocks.popleft()
+            self._size -= oldest.size
+            self.floor = revision_of(oldest.changes[-1])
+        self._size_since_wake += block.size
+        must_wake = self._size_since_wake >= HISTORY_BYTES // 3
+        self._size_since_wake *= not must_wake
+        return must_wake
+
+    def after(self, revision: bytes, prefix: str) -> tuple[bytes, list[Change]]:
+        """The next changes under the prefix, and the revision up to which they are complete.  Raises HistoryGone.
+
+        Without changes, that is the same revision, unless it is old.
+        """
+        found: list[Change] = []
+        size = passed = 0
+        for block, start in self._blocks_after(revision):
+            passed += block.size
+            if not block.may_have(prefix):
+                continue
+            for change in block.changes[start:]:
+                if change[0].startswith(prefix):
+                    is_full = len(found) >= MOST_ITEMS or size >= ANSWER_BYTES
+                    if is_full and revision_of(change) != revision_of(found[-1]):
+                        return revision_of(found[-1]), found
+                    found.append(change)
+                    size += len(change[0]) + len(change[1])
+        return self.revision if found or passed >= HISTORY_BYTES // 4 else revision, found
+
+    def _blocks_after(self, revision: bytes) -> Iterator[tuple[_Block, int]]:
+        """The blocks with later changes, each with the place of the first."""
+        later: list[tuple[_Block, int]] = []
+        for block in reversed(self._blocks):
+            if block.changes and revision_of(block.changes[0]) <= revision:
+                start = bisect_right(block.changes, revision, key=revision_of)
+                last = revision_of(block.changes[start - 1])
+                later += [(block, start)] if start < len(block.changes) else []
+                break
+            later.append((block, 0))
+        else:
+            last = self.floor
+        # Every revision has a change.  One that is not here is too old, or was lost when a backup was restored.
+        if last != revision:
+            raise HistoryGone("the store no longer has this revision, or never had it. Watch again without after")
+        return reversed(later)

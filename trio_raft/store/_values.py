@@ -1,0 +1,183 @@
+"""What callers pass to the store and get from it, and how that becomes a part of a command.
+
+A *value* is None, a bool, an int of 64 bits, a finite float, a str, bytes, or a list or dict of values; keys of dicts
+are str.  *Revisions*, *tokens* and ids of jobs are texts of one length, which sort by age.
+"""
+
+import math
+import re
+from typing import Any, Literal, TypeVar, cast
+
+import attrs
+import msgpack
+
+from trio_raft.store._commands import LONGEST_TTL, STAMP, VALUE_BYTES
+from trio_raft.store._errors import InvalidArgument
+from trio_raft.store._holding import Lease
+
+T = TypeVar("T")
+
+DEEPEST = 64
+"""Lists and dicts inside each other."""
+
+_STAMP_TEXT = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}")
+
+
+@attrs.frozen
+class Put:
+    """For ``Store.commit``: as ``Store.put``."""
+
+    key: str
+    value: Any
+    ttl: float | None = attrs.field(default=None, kw_only=True)
+    lease: Lease | None = attrs.field(default=None, kw_only=True)
+
+
+@attrs.frozen
+class Delete:
+    """For ``Store.commit``: as ``Store.delete``."""
+
+    key: str
+
+
+@attrs.frozen
+class Add:
+    """For ``Store.commit``: as ``Store.add``."""
+
+    key: str
+    amount: int = 1
+
+
+@attrs.frozen
+class Push:
+    """For ``Store.commit``: as ``Store.push``."""
+
+    queue: str
+    value: Any
+
+
+@attrs.frozen
+class Item:
+    """A key with its value."""
+
+    key: str
+    value: Any
+    revision: str
+    """Of the key's last change."""
+
+
+@attrs.frozen
+class Page:
+    """Items in the order of their keys, all from one state of the store."""
+
+    items: list[Item]
+    revision: str
+    """Of that state.  Pass it to ``watch``."""
+    next: str | None
+    """Pass it as ``start`` to get the next page.  None after the last; an earlier one may be short, or empty."""
+
+
+@attrs.frozen
+class Change:
+    """What happened to a key."""
+
+    kind: Literal["put", "deleted", "expired"]
+    key: str
+    value: Any = None
+    """After a put."""
+
+
+@attrs.frozen
+class Batch:
+    """The changes of one revision, such as those of a commit."""
+
+    revision: str
+    changes: list[Change]
+
+
+@attrs.frozen
+class Holder:
+    """Who has a lock."""
+
+    token: str
+    value: Any
+
+
+@attrs.frozen
+class Usage:
+    """What the store holds.  Keys that have just expired may still count."""
+
+    keys: int
+    jobs: int
+    leases: int
+    size: int
+    """Bytes, as the quota counts them."""
+    quota: int
+
+
+def pack(value: Any) -> bytes:
+    """Raises TypeError and InvalidArgument, quickly also for a huge value."""
+    room, level = VALUE_BYTES, [value]
+    for _ in range(DEEPEST + 1):
+        inner: list[Any] = []
+        for each in level:
+            kind = each.__class__
+            room -= len(each) if kind in (str, bytes, list, dict) else 0
+            if room < 0:
+                raise InvalidArgument(f"the value has more than {VALUE_BYTES} bytes")
+            if kind is dict:
+                inner += [typed("each key of a dict", key, str) for key in each]
+                inner += each.values()
+            elif kind is list:
+                inner += each
+            elif kind is float and not math.isfinite(each):
+                raise InvalidArgument(f"the value contains {each}, which JSON does not have")
+            elif each is not None and kind not in (str, bytes, bool, int, float):
+                raise TypeError(f"the value contains a {kind.__name__}; convert it to JSON types or bytes")
+        if not (level := inner):
+            try:
+                return msgpack.packb(value)
+            except (OverflowError, UnicodeEncodeError):
+                raise InvalidArgument("the value contains an integer beyond 64 bits, or a lone surrogate") from None
+    raise InvalidArgument(f"the value contains itself, or is nested more than {DEEPEST} levels deep")
+
+
+def unpack(data: bytes) -> Any:
+    """The value.  What another program has stored unpacked must not make a whole page unreadable."""
+    try:
+        return msgpack.unpackb(data)
+    except Exception:
+        return data
+
+
+def item_of(key: str, record: bytes) -> Item:
+    return Item(key, unpack(record[STAMP.size :]), as_text(record))
+
+
+def as_text(stamp: bytes) -> str:
+    """The revision or token at the start of these bytes."""
+    return stamp[: STAMP.size].hex("-", 8)
+
+
+def as_stamp(what: str, text: str) -> bytes:
+    if not _STAMP_TEXT.fullmatch(typed(what, text, str)):
+        raise InvalidArgument(f"{what} must be a revision that the store has returned, not {text[:40]!r}")
+    return bytes.fromhex(text.replace("-", ""))
+
+
+def as_seconds(ttl: float) -> float:
+    if type(ttl) is int:
+        return float(max(min(ttl, 2 * LONGEST_TTL), -1))  # A larger one would overflow.
+    return float(typed("ttl", ttl, float))
+
+
+def id_of(what: str, lease: Lease | None, kind: type[Lease] = Lease) -> str:
+    return "" if lease is None else typed(what, lease, kind).lease_id
+
+
+def typed(what: str, value: T, kind: type[Any]) -> T:
+    """The value.  Raises TypeError if it is not of this kind; a bool is no int."""
+    if not isinstance(value, kind) or (kind is int and type(value) is bool):
+        raise TypeError(f"{what} must be of type {kind.__name__}, not {type(value).__name__}")
+    # A str that is an enum's member means its value.
+    return cast("T", str.__str__(value)) if isinstance(value, str) else value

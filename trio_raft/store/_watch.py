@@ -1,0 +1,72 @@
+"""Following the changes of keys."""
+
+from collections import deque
+from itertools import groupby
+from typing import Any, Literal, Self
+
+import trio
+
+from trio_raft.store import _commands as v1
+from trio_raft.store._history import revision_of
+from trio_raft.store._holding import Calls
+from trio_raft.store._values import Batch, Change, as_text, unpack
+
+_KINDS: tuple[Literal["put", "deleted", "expired"], ...] = "put", "deleted", "expired"
+
+
+class Watch:
+    """An asynchronous iterator over batches of changes.  Made by ``Store.watch``.  One task may use it at a time."""
+
+    def __init__(self, calls: Calls, prefix: str, after: bytes | None) -> None:
+        self._calls = calls
+        self._prefix = prefix
+        self._after = after
+        """The revision up to which all changes were returned, or are in ``_batches``."""
+        self._batches: deque[Batch] = deque()
+        self.revision = None if after is None else as_text(after)
+        """Pass it as ``after`` to resume.  It also advances while nothing matches."""
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Batch:
+        """Raises HistoryGone, and NoLeader; after that you may go on.  Cancelled: no change is skipped."""
+        await trio.lowlevel.checkpoint()
+        while not self._batches:
+            if self._after is None:
+                self._after, batches = await self._present_items()
+            else:
+                self.revision = as_text(self._after)
+                self._after, batches = await self._changes(self._after, wait=True)
+            self._batches += batches
+        batch = self._batches.popleft()
+        self.revision = batch.revision
+        return batch
+
+    async def _changes(self, after: bytes, *, wait: bool) -> tuple[bytes, list[Batch]]:
+        revision, *parts = await self._calls.query(v1.StoreWatchV1(self._prefix, after, wait))
+        changes = zip(parts[::3], parts[1::3], parts[2::3], strict=True)
+        return revision, [
+            Batch(as_text(stamp), [_change(*each) for each in group]) for stamp, group in groupby(changes, revision_of)
+        ]
+
+    async def _present_items(self) -> tuple[bytes, list[Batch]]:
+        """Each page is from a later state than the one before.  The changes since the first make them one state."""
+        items: dict[str, Change] = {}
+        revisions: list[bytes] = []
+        start = ""
+        while start or not revisions:
+            revision, start, *parts = await self._calls.query(v1.StoreListV1(self._prefix, start, v1.MOST_ITEMS))
+            revisions.append(revision)
+            items.update({key: _change(key, record, 0) for key, record in zip(parts[::2], parts[1::2], strict=True)})
+        reached = revisions[0]
+        while reached < revisions[-1]:
+            reached, batches = await self._changes(reached, wait=False)
+            items.update({change.key: change for batch in batches for change in batch.changes})
+        present = [change for _, change in sorted(items.items()) if change.kind == "put"]
+        return reached, [Batch(as_text(reached), present)]
+
+
+def _change(key: str, record: bytes, kind: int) -> Change:
+    value: Any = None if kind else unpack(record[v1.STAMP.size :])
+    return Change(_KINDS[kind], key, value)

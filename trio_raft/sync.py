@@ -1,0 +1,209 @@
+"""The store for plain Python: scripts, web applications such as Django's, notebooks::
+
+    with trio_raft.sync.connect_store("127.0.0.1:7101") as store, store.lock("report") as lock:
+        store.put("report/owner", "worker-1", holding=lock)
+
+The calls block, and many threads may share a store.  ``trio_raft.store.Store`` describes each call.  Here they also
+take a ``timeout`` in seconds, and raise TimeoutError after it.  That, and Ctrl-C, leave behind what a cancel does.
+
+Plain code cannot be cancelled when its lease is lost.  Call ``lock.check()``, or look at the event ``lock.lost``.  The
+end of the block raises LeaseLost.
+"""
+
+import os
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from functools import partial
+from typing import Any, Self, TypeVar
+
+from trio_raft import store as on_trio
+from trio_raft._bridge.blocking import OpenOnDemand, call, within
+from trio_raft._bridge.thread import Block
+from trio_raft._client.client import Addresses
+from trio_raft._config import TLS, Config, Timeouts
+from trio_raft.store import Add, Batch, Delete, Holder, Item, Job, Lease, Lock, Page, Push, Put, Usage
+from trio_raft.store._store import Expect
+
+__all__ = ["open_store", "connect_store", "Store", "Watch"]
+
+T = TypeVar("T")
+
+
+class Store:
+    """Keys, leases, locks and queues.  Use it in a ``with`` block, or call ``close`` at the end.
+
+    It opens at the first call in each process, or at ``with``.  So a client may be made, and used, before a fork.
+    """
+
+    def __init__(self, open_one: Callable[[], AbstractAsyncContextManager[on_trio.Store]]) -> None:
+        self._store = OpenOnDemand("store", open_one)
+
+    def __enter__(self) -> Self:
+        self._store.get()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """End the store's thread.  Calls of other threads end.  Raises the error with which a member has failed."""
+        if (problem := self._store.close()) is not None:
+            raise problem
+
+    def get(self, key: str, *, timeout: float | None = None) -> Item | None:
+        """Return the key's item, or None."""
+        return self._call(timeout, lambda store: store.get(key))
+
+    def put(
+        self,
+        key: str,
+        value: Any,
+        *,
+        ttl: float | None = None,
+        lease: Lease | None = None,
+        expect: Expect = ...,
+        holding: Lease | None = None,
+        timeout: float | None = None,
+    ) -> str:
+        """Set a key, and return its revision."""
+        return self._call(
+            timeout, lambda store: store.put(key, value, ttl=ttl, lease=lease, expect=expect, holding=holding)
+        )
+
+    def delete(
+        self, key: str, *, expect: Expect = ..., holding: Lease | None = None, timeout: float | None = None
+    ) -> bool:
+        """Delete a key.  Returns whether it existed."""
+        return self._call(timeout, lambda store: store.delete(key, expect=expect, holding=holding))
+
+    def add(self, key: str, amount: int = 1, *, holding: Lease | None = None, timeout: float | None = None) -> int:
+        """Add to a counter, and return the sum."""
+        return self._call(timeout, lambda store: store.add(key, amount, holding=holding))
+
+    def commit(
+        self,
+        changes: Iterable[Put | Delete | Add | Push],
+        *,
+        expect: Mapping[str, str | None] | None = None,
+        holding: Lease | None = None,
+        finish: Job | None = None,
+        timeout: float | None = None,
+    ) -> str:
+        """Make all changes, or none.  Returns the store's revision after them."""
+        return self._call(timeout, lambda store: store.commit(changes, expect=expect, holding=holding, finish=finish))
+
+    def list(
+        self, prefix: str = "", *, start: str | None = None, limit: int = 1000, timeout: float | None = None
+    ) -> Page:
+        """Return a page of the items whose keys begin with the prefix."""
+        return self._call(timeout, lambda store: store.list(prefix, start=start, limit=limit))
+
+    def watch(self, prefix: str = "", *, after: str | None = None, timeout: float | None = None) -> "Watch":
+        """Follow the keys that begin with the prefix.  ``timeout`` is for each batch; you may go on after it."""
+        return Watch(self._store, self._store.get().value.watch(prefix, after=after), timeout)
+
+    def lease(self, ttl: float = 10, *, timeout: float | None = None) -> AbstractContextManager[Lease]:
+        """Hold a lease during a block.  ``timeout`` is for getting it."""
+        return self._enter(timeout, lambda store: store.lease(ttl))
+
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl: float = 10,
+        limit: int = 1,
+        value: Any = None,
+        wait: bool = True,
+        timeout: float | None = None,
+    ) -> AbstractContextManager[Lock]:
+        """Wait for a lock, and hold it during a block, with a lease.  ``timeout`` is for the wait."""
+        return self._enter(timeout, lambda store: store.lock(name, ttl=ttl, limit=limit, value=value, wait=wait))
+
+    def holders(self, name: str, *, timeout: float | None = None) -> tuple[Holder, ...]:
+        """Return who has the lock now."""
+        return self._call(timeout, lambda store: store.holders(name))
+
+    def push(self, queue: str, value: Any, *, holding: Lease | None = None, timeout: float | None = None) -> str:
+        """Add a job to a queue, and return its id."""
+        return self._call(timeout, lambda store: store.push(queue, value, holding=holding))
+
+    def take(self, queue: str, *, ttl: float = 30, timeout: float | None = None) -> AbstractContextManager[Job]:
+        """Wait for the oldest job, and work on it during a block, with a lease.  ``timeout`` is for the wait."""
+        return self._enter(timeout, lambda store: store.take(queue, ttl=ttl))
+
+    def queue_length(self, queue: str, *, timeout: float | None = None) -> int:
+        """Return how many jobs wait in a queue."""
+        return self._call(timeout, lambda store: store.queue_length(queue))
+
+    def usage(self, *, timeout: float | None = None) -> Usage:
+        """Return what the store holds."""
+        return self._call(timeout, lambda store: store.usage())
+
+    def set_quota(self, size: int, *, timeout: float | None = None) -> None:
+        """Let keys and jobs take so many bytes."""
+        self._call(timeout, lambda store: store.set_quota(size))
+
+    def _call(self, timeout: float | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:
+        opened = self._store.get()
+        store = opened.value
+        return call(opened.bridge, within, timeout, lambda: store.why_not_connected, lambda: function(store))
+
+    @contextmanager
+    def _enter(
+        self, timeout: float | None, open_one: Callable[[on_trio.Store], AbstractAsyncContextManager[T]]
+    ) -> Iterator[T]:
+        opened = self._store.get()
+        store = opened.value
+        bridge, block = opened.bridge, Block(opened.bridge, lambda: open_one(store), interrupt=bool)
+        try:
+            value = call(bridge, within, timeout, lambda: store.why_not_connected, block.enter)
+            try:
+                yield value
+            except BaseException as error:
+                call(bridge, block.leave, error)
+                raise
+            call(bridge, block.leave)
+        finally:
+            # Ctrl-C may have come between two of these steps.
+            bridge.soon(block.cancel)
+
+
+class Watch:
+    """An iterator over batches of changes.  One thread of the process that made it may use it at a time."""
+
+    def __init__(self, store: OpenOnDemand[on_trio.Store], inner: on_trio.Watch, timeout: float | None) -> None:
+        self._store = store
+        self._opened = store.get()
+        self._inner = inner
+        self._timeout = timeout
+
+    @property
+    def revision(self) -> str | None:
+        """Pass it as ``after`` to resume."""
+        return self._inner.revision
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Batch:
+        if self._store.get() is not self._opened:
+            raise RuntimeError("this watch is from before a fork. Make a new one with after=watch.revision")
+        store = self._opened.value
+        return call(self._opened.bridge, within, self._timeout, lambda: store.why_not_connected, self._inner.__anext__)
+
+
+def open_store(place: Config | str | os.PathLike[str]) -> Store:
+    """A member of a store: see ``trio_raft.store.open_store``."""
+    return Store(partial(on_trio.open_store, place))
+
+
+def connect_store(
+    members: Addresses = "127.0.0.1:7101",
+    cluster_id: str = "store",
+    *,
+    tls: TLS | None = None,
+    insecure: bool = False,
+    timeouts: Timeouts | None = None,
+) -> Store:
+    """A client of a store: see ``trio_raft.store.connect_store``."""
+    return Store(partial(on_trio.connect_store, members, cluster_id, tls=tls, insecure=insecure, timeouts=timeouts))
