@@ -1,5 +1,6 @@
-"""``trio-raft``, or ``python -m trio_raft``: begin a cluster, inspect a data directory, and recover a cluster.
+"""``trio-raft``, or ``python -m trio_raft``: run and use a store, inspect a data directory, and recover a cluster.
 
+    serve                                       run a member of a store
     certificates DIR n1=HOST n2=HOST …          create certificates with which the members prove who they are
     init DIR --node-id ID --cluster-id ID       begin a new cluster of one node, which others can join
     log inspect|verify DIR                      show the log: files, terms, vote, members, damage
@@ -15,9 +16,8 @@ import argparse
 import ipaddress
 import signal
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Protocol
 
 from trio_raft import __version__
 from trio_raft._errors import ConfigurationError, RaftError
@@ -29,6 +29,7 @@ from trio_raft._tools.console import program, say, say_json
 from trio_raft._tools.directories import absolute
 from trio_raft._tools.plain import error_line
 from trio_raft._tools.rebuild import LOSS
+from trio_raft._tools.store_parsers import Command, Verbs, add_serve
 
 EXIT_STATUSES = (
     "Exit status: 0 success; 1 something is damaged, quarantined or in use, or the command was refused; 2 wrong "
@@ -36,21 +37,6 @@ EXIT_STATUSES = (
 )
 
 DEFAULT_PORT = 7101
-
-Command = Callable[[argparse.Namespace], int]
-
-
-class Verbs(Protocol):
-    """What ``add_subparsers`` returns; argparse has no public name for it."""
-
-    def add_parser(
-        self,
-        name: str,
-        *,
-        help: str = ...,  # noqa: A002
-        description: str = ...,
-        epilog: str = ...,
-    ) -> argparse.ArgumentParser: ...
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -76,11 +62,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog=program(),
-        description="Begin a cluster, inspect a data directory, and recover a cluster that lost its majority.",
+        description="Run and use a store, begin a cluster, inspect a data directory, and recover a cluster that lost "
+        "its majority.",
         epilog=EXIT_STATUSES,
     )
     parser.add_argument("--version", action="version", version=f"trio-raft {__version__}")
     groups = parser.add_subparsers(required=True)
+    add_serve(groups)
     _add_certificates(groups)
     _add_init(groups)
     _add_log(groups)

@@ -4,6 +4,7 @@ House rule: progress is shown only on a terminal, and is erased when the work is
 """
 
 import json
+import signal
 import sys
 from collections.abc import Mapping
 from pathlib import Path
@@ -24,6 +25,12 @@ def say(line: str, *, stream: TextIO | None = None) -> None:
     out = sys.stdout if stream is None else stream
     out.write(line + "\n")
     out.flush()
+
+
+def survive_closed_pipes() -> None:
+    """For commands with sockets: a write to a connection that has ended must raise, not kill the process."""
+    if hasattr(signal, "SIGPIPE"):
+        signal.signal(signal.SIGPIPE, signal.SIG_IGN)
 
 
 class Bar:
