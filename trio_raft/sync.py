@@ -22,7 +22,7 @@ from trio_raft._bridge.thread import Block
 from trio_raft._client.client import Addresses
 from trio_raft._config import TLS, Config, Timeouts
 from trio_raft.store import Add, Batch, Delete, Holder, Item, Job, Lease, Lock, Page, Push, Put, Usage
-from trio_raft.store._store import Expect
+from trio_raft.store._store import Expect, collect
 
 __all__ = ["open_store", "connect_store", "Store", "Watch"]
 
@@ -90,6 +90,7 @@ class Store:
         timeout: float | None = None,
     ) -> str:
         """Make all changes, or none.  Returns the store's revision after them."""
+        changes = collect(changes)
         return self._call(timeout, lambda store: store.commit(changes, expect=expect, holding=holding, finish=finish))
 
     def list(
@@ -155,14 +156,20 @@ class Store:
         opened = self._store.get()
         store = opened.value
         bridge, block = opened.bridge, Block(opened.bridge, lambda: open_one(store), interrupt=bool)
+        process = os.getpid()
+
+        def leave(error: BaseException | None) -> None:
+            if os.getpid() == process:  # After a fork, the lease and the thread stay with the parent.
+                call(bridge, block.leave, error)
+
         try:
             value = call(bridge, within, timeout, lambda: store.why_not_connected, block.enter)
             try:
                 yield value
             except BaseException as error:
-                call(bridge, block.leave, error)
+                leave(error)
                 raise
-            call(bridge, block.leave)
+            leave(None)
         finally:
             # Ctrl-C may have come between two of these steps.
             bridge.soon(block.cancel)

@@ -12,7 +12,7 @@ from trio_raft._client.client import Addresses
 from trio_raft._config import TLS, Config, Timeouts
 from trio_raft.aio._node import Feed, Node
 from trio_raft.store import Add, Batch, Delete, Holder, Item, Job, Lease, Lock, Page, Push, Put, Usage
-from trio_raft.store._store import Expect
+from trio_raft.store._store import Expect, collect
 
 
 class Watch(Feed[Batch]):
@@ -79,6 +79,7 @@ class Store:
         finish: Job | None = None,
     ) -> str:
         """Make all changes, or none.  Returns the store's revision after them."""
+        changes = collect(changes)
         return await self._call(partial(self._inner.commit, changes, expect=expect, holding=holding, finish=finish))
 
     async def list(self, prefix: str = "", *, start: str | None = None, limit: int = 1000) -> Page:

@@ -12,6 +12,8 @@ The package uses only public names of ``trio_raft``, so it is also a model for y
 state), then ``_store`` with ``_holding``, ``_watch``, ``_values`` and ``_opening`` (the caller's side).
 """
 
+import sys
+
 from trio_raft.store._errors import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreFull
 from trio_raft.store._holding import Job, Lease, Lock
 from trio_raft.store._machine import StoreMachine
@@ -46,3 +48,10 @@ __all__ = [
     "StoreFull",
     "InvalidArgument",
 ]
+
+# Classes show as programs import them.  But Sphinx finds the docstrings of attributes only in ``__module__``.
+if "sphinx.ext.autodoc" not in sys.modules:
+    for _name in __all__:
+        if isinstance(globals()[_name], type):
+            globals()[_name].__module__ = __name__
+del sys

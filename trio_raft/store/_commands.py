@@ -43,13 +43,13 @@ class PutV1:
     lease: str
 
     def validate(self) -> int:
-        _check_name("key", self.key)
+        size = _check_name("key", self.key)
         _check_size("value", len(self.value), VALUE_BYTES)
         if self.ttl is not None:
             _check_ttl(self.ttl, 0.001)
             if self.lease:
                 raise InvalidArgument("a key has either a ttl or a lease: pass one of them")
-        return len(self.key) + len(self.value)
+        return size + len(self.value)
 
 
 @attrs.frozen
@@ -57,8 +57,7 @@ class DeleteV1:
     key: str
 
     def validate(self) -> int:
-        _check_name("key", self.key)
-        return len(self.key)
+        return _check_name("key", self.key)
 
 
 @attrs.frozen
@@ -67,9 +66,8 @@ class AddV1:
     amount: int
 
     def validate(self) -> int:
-        _check_name("key", self.key)
         check_integer("amount", self.amount)
-        return len(self.key)
+        return _check_name("key", self.key)
 
 
 @attrs.frozen
@@ -78,9 +76,8 @@ class PushV1:
     value: bytes
 
     def validate(self) -> int:
-        _check_queue(self.queue)
         _check_size("value", len(self.value), VALUE_BYTES)
-        return len(self.queue) + len(self.value)
+        return _check_queue(self.queue) + len(self.value)
 
 
 ChangeV1 = PutV1 | DeleteV1 | AddV1 | PushV1
@@ -104,8 +101,7 @@ class StoreCommitV1:
             raise InvalidArgument(f"a commit has at most {MOST_ITEMS} changes and as many expectations: split it")
         size = sum([change.validate() for change in self.changes])
         for key in self.expect:
-            _check_name("key", key)
-            size += len(key)
+            size += _check_name("key", key)
         _check_size("commit", size, COMMIT_BYTES)
 
 
@@ -163,7 +159,7 @@ class StoreRenewV1:
 class StoreReleaseV1:
     lease: str
     ttl: float
-    """For so long, a grant that this command has overtaken is refused."""
+    """For so long, but a minute at most, a grant that this command has overtaken is refused."""
     was_used: bool
     """False if the caller never saw its job.  Then that was no attempt."""
 
@@ -279,19 +275,23 @@ def check_integer(what: str, value: int) -> None:
         raise InvalidArgument(f"the {what} must be from -2**63 to 2**63 - 1")
 
 
-def _check_name(what: str, name: str) -> None:
+def _check_name(what: str, name: str) -> int:
+    """Returns its size in UTF-8."""
     if not name:
         raise InvalidArgument(f"the {what} must not be empty")
     _check_size(what, len(name), KEY_BYTES)
-    if not name.isascii():
-        try:
-            _check_size(what, len(name.encode()), KEY_BYTES)
-        except UnicodeEncodeError:
-            raise InvalidArgument(f"the {what} must be valid Unicode, without lone surrogates") from None
+    if name.isascii():
+        return len(name)
+    try:
+        size = len(name.encode())
+    except UnicodeEncodeError:
+        raise InvalidArgument(f"the {what} must be valid Unicode, without lone surrogates") from None
+    _check_size(what, size, KEY_BYTES)
+    return size
 
 
-def _check_queue(name: str) -> None:
-    _check_name("name of a queue", name.removesuffix(FAILED) or name)
+def _check_queue(name: str) -> int:
+    return _check_name("name of a queue", name.removesuffix(FAILED) or name)
 
 
 def _check_size(what: str, size: int, limit: int) -> None:

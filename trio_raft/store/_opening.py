@@ -73,6 +73,8 @@ async def use_store(
             yield Store(calls, source)
         except BaseException as error:
             body_error = error  # Raised below, so that it is in no group.
+        # Shielded, or a cancel from outside would end the renewals first, and replace the error.
+        nursery.cancel_scope.shield = True
         nursery.cancel_scope.cancel()
     if body_error is not None:
         raise body_error
@@ -82,9 +84,12 @@ async def _retry(patience: float, call: Callable[[Any], Awaitable[Any]], argumen
     """Wait for a leader as long as a client does."""
     waited = 0.0
     while True:
+        began = trio.current_time()
         try:
             return await call(argument)
         except NoLeader as error:
+            if trio.current_time() - began > patience:
+                waited = 0.0  # A query has waited under a leader meanwhile, so this is another outage.
             waited += error.waited + RETRY_SECONDS
             if waited >= patience:
                 raise NoLeader(waited, error.why) from None

@@ -108,7 +108,7 @@ class Store:
         ``expect``: a revision, or None, for each of some keys, as for ``put``.  ``finish``: acknowledge this job in the
         same step, so that the changes are made once for it.  Raises LeaseLost if it is no longer yours.
         """
-        encoded = [_encoded(change) for change in islice(changes, v1.MOST_ITEMS + 1)]
+        encoded = [_encoded(change) for change in collect(changes)]
         expected = {} if expect is None else typed("expect", expect, Mapping)
         return as_text((await self._commit(encoded, expected, holding, finish))[0])
 
@@ -231,6 +231,11 @@ class Store:
         if finish is not None:
             finish.is_finished = True
         return result
+
+
+def collect(changes: Iterable[Put | Delete | Add | Push]) -> list[Put | Delete | Add | Push]:
+    """The changes of a commit, but at most one too many.  A generator may block, so it runs in its caller's thread."""
+    return [*islice(changes, v1.MOST_ITEMS + 1)]
 
 
 def _put(key: str, value: Any, ttl: float | None, lease: Lease | None) -> v1.PutV1:

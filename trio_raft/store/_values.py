@@ -167,7 +167,7 @@ def as_stamp(what: str, text: str) -> bytes:
 
 def as_seconds(ttl: float) -> float:
     if type(ttl) is int:
-        return float(max(min(ttl, 2 * LONGEST_TTL), -1))  # A larger one would overflow.
+        return float(max(min(ttl, 2 * LONGEST_TTL), -LONGEST_TTL))  # A larger one would overflow.
     return float(typed("ttl", ttl, float))
 
 
