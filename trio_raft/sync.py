@@ -163,7 +163,7 @@ class Store:
                 call(bridge, block.leave, error)
 
         try:
-            value = call(bridge, within, timeout, lambda: store.why_not_connected, block.enter)
+            value = call(bridge, _wait, timeout, store, block.enter)
             try:
                 yield value
             except BaseException as error:
@@ -195,8 +195,17 @@ class Watch:
     def __next__(self) -> Batch:
         if self._store.get() is not self._opened:
             raise RuntimeError("this watch is from before a fork. Make a new one with after=watch.revision")
-        store = self._opened.value
-        return call(self._opened.bridge, within, self._timeout, lambda: store.why_not_connected, self._inner.__anext__)
+        return call(self._opened.bridge, _wait, self._timeout, self._opened.value, self._inner.__anext__)
+
+
+async def _wait(seconds: float | None, store: on_trio.Store, function: Callable[[], Awaitable[T]]) -> T:
+    """For a lock, job or change.  That none comes is no fault of the cluster, so the error does not blame it."""
+    try:
+        return await within(seconds, lambda: store.why_not_connected, function)
+    except TimeoutError:
+        if store.why_not_connected:
+            raise
+        raise TimeoutError(f"nothing came within {seconds} s, so the wait has ended") from None
 
 
 def open_store(place: Config | str | os.PathLike[str]) -> Store:

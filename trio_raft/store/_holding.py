@@ -33,6 +33,10 @@ class Calls:
     nursery: trio.Nursery
     """For renewals.  A nursery around the caller's block would wrap its exceptions in a group."""
 
+    def check_open(self) -> None:
+        if self.nursery.cancel_scope.cancel_called:
+            raise trio.ClosedResourceError("the store is closed")
+
 
 class Lease:
     """A lease that is renewed while its block runs.  Any thread may use it."""
@@ -84,6 +88,7 @@ async def hold(
         command = request(lease.lease_id)
         command.validate()
         await trio.lowlevel.checkpoint_if_cancelled()
+        calls.check_open()
         keeper, must_release = _Keeper(calls, lease), True
         try:
             try:
@@ -91,6 +96,7 @@ async def hold(
             except Rejected:
                 must_release = False
                 raise
+            calls.check_open()
             calls.nursery.start_soon(keeper.renew)
             with keeper.block:
                 with suppress(LeaseLost):

@@ -109,7 +109,7 @@ class Store:
         same step, so that the changes are made once for it.  Raises LeaseLost if it is no longer yours.
         """
         encoded = [_encoded(change) for change in collect(changes)]
-        expected = {} if expect is None else typed("expect", expect, Mapping)
+        expected: Mapping[str, str | None] = {} if expect is None else typed("expect", expect, Mapping)
         return as_text((await self._commit(encoded, expected, holding, finish))[0])
 
     async def list(self, prefix: str = "", *, start: str | None = None, limit: int = v1.MOST_ITEMS) -> Page:
