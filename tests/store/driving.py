@@ -1,0 +1,67 @@
+"""Runs the store's machine as a node does, and opens stores on a simulated cluster."""
+
+from contextlib import asynccontextmanager
+
+from trio_raft import Committed, Limits, SavedState, Snapshots
+from trio_raft.store import StoreMachine, use_store
+from trio_raft.store import _commands as v1
+from trio_raft.testing import ClusterSettings
+
+SETTINGS = ClusterSettings(max_clients=10, snapshots=Snapshots(threshold_entries=50))
+LARGE = ClusterSettings(max_clients=10, snapshots=Snapshots(), limits=Limits(segment_bytes=16 << 20))
+"""For commands of the real sizes."""
+
+
+class Driver:
+    """One machine without a cluster.  ``topics`` has what it notified."""
+
+    def __init__(self):
+        self.time, self.term, self.index, self.topics = 1000.0, 1, 0, set()
+        self.machine = self.new_machine()
+
+    def new_machine(self):
+        topics = self.topics
+
+        class Observed(StoreMachine):
+            def notify(self, topic):
+                topics.add(topic)
+
+        return Observed()
+
+    def apply(self, command):
+        self.index += 1
+        return self.machine.apply(Committed(self.index, self.term, command, self.time))
+
+    def advance(self, seconds):
+        self.time += seconds
+        if self.machine.next_expiry() <= self.time:
+            self.machine.expire(self.time, self.term)
+            assert self.machine.next_expiry() > self.time
+
+    def saved(self):
+        return b"".join(self.machine.snapshot())
+
+    def restore(self, data):
+        self.machine = self.new_machine()
+        self.machine.restore(SavedState(self.index, self.term, 1, iter([data[:7], data[7:]])))
+
+
+def commit(*changes, expect=None, holding="", finish=""):
+    return v1.StoreCommitV1(list(changes), expect or {}, holding, finish)
+
+
+def put(key, value=b"\1", ttl=None, lease=""):
+    return v1.PutV1(key, value, ttl, lease)
+
+
+@asynccontextmanager
+async def client_store(cluster, name=""):
+    async with cluster.open_client(name) as client, use_store(client) as store:
+        yield store
+
+
+@asynccontextmanager
+async def one_store(raft_cluster, settings=SETTINGS):
+    """A client of a simulated cluster of one."""
+    async with raft_cluster(StoreMachine, settings, size=1) as cluster, client_store(cluster) as store:
+        yield store

@@ -1,0 +1,66 @@
+"""The code of docs/store.md runs as printed, and the public names are as it shows them."""
+
+import contextlib
+import inspect
+import re
+from typing import get_type_hints
+from unittest.mock import AsyncMock
+
+import pytest
+import trio
+
+import trio_raft
+from tests.store.driving import SETTINGS, client_store
+from tests.support.manual import DOCS
+from trio_raft import aio, sync
+from trio_raft import store as on_trio
+
+
+async def test_the_examples_run(raft_cluster, capsys):
+    names = {"contextlib": contextlib, "trio": trio, "trio_raft": trio_raft}
+    names |= {name: getattr(on_trio, name) for name in on_trio.__all__}
+    for block in re.findall(r"```python\n(async def .*?)```", (DOCS / "store.md").read_text(), flags=re.DOTALL):
+        exec(block, names)
+    settings, printer = {}, AsyncMock()
+    async with (
+        raft_cluster(on_trio.StoreMachine, SETTINGS, size=1) as cluster,
+        client_store(cluster) as store,
+        client_store(cluster, "worker") as worker,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(names["follow"], store, settings)
+        nursery.start_soon(names["register"], worker, "w1")
+        await names["work"](store, printer.mail)
+        await names["use_keys"](store)
+        await names["print_once"](store, printer)
+        assert (capsys.readouterr().out, settings) == ("safe\n", {"config/mode": "safe"})
+        printer.mail.assert_awaited_once_with({"to": "ann"})
+        printer.send.assert_awaited_once()
+        cluster.partition(["worker"])
+        await trio.sleep(25)
+        assert await store.get("workers/w1") is None
+        cluster.heal()
+        await trio.sleep(5)
+        assert (await store.get("workers/w1")).value == "up"
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("package", [on_trio, aio, sync])
+def test_classes_name_their_public_module(package):
+    for name in package.__all__:
+        if isinstance(value := getattr(package, name), type):
+            assert value.__module__ == package.__name__
+            get_type_hints(value)
+
+
+@pytest.mark.parametrize("package", [aio, sync])
+def test_calls_have_the_same_parameters_without_trio(package):
+    def parameters(function):
+        return [(each.name, each.kind, each.default) for each in inspect.signature(function).parameters.values()]
+
+    added = [("timeout", inspect.Parameter.KEYWORD_ONLY, None)] * (package is sync)
+    for name, call in inspect.getmembers(on_trio.Store, inspect.isfunction):
+        if not name.startswith("_"):
+            assert parameters(getattr(package.Store, name)) == parameters(call) + added
+    for name in ("open_store", "connect_store"):
+        assert parameters(getattr(package, name)) == parameters(getattr(on_trio, name))

@@ -1,0 +1,139 @@
+"""Watches skip and repeat nothing, and say so when they cannot go on."""
+
+import pytest
+import trio
+
+from tests.store.driving import SETTINGS, Driver, client_store, commit, one_store, put
+from trio_raft import NoLeader
+from trio_raft.store import Add, Batch, Change, Delete, HistoryGone, Put, StoreMachine, _history, use_store
+from trio_raft.store import _commands as v1
+from trio_raft.store._opening import _retry
+
+
+@pytest.fixture
+def short_history(monkeypatch):
+    """Of about 60 changes."""
+    monkeypatch.setattr(_history, "HISTORY_BYTES", 64 << 10)
+    monkeypatch.setattr(_history, "BLOCK_BYTES", 2 << 10)
+
+
+async def test_batches_and_resuming(raft_cluster):
+    async with one_store(raft_cluster) as store:
+        first = await store.commit([Put("w/a", 1), Put("x", 1)])
+        watch = store.watch("w/")
+        assert await anext(watch) == Batch(first, [Change("put", "w/a", 1)])
+        second = await store.commit([Delete("w/a"), Add("w/n", 2), Put("x", 2), Put("w/t", 3, ttl=1)])
+        changes = [Change("deleted", "w/a"), Change("put", "w/n", 2), Change("put", "w/t", 3)]
+        assert await anext(watch) == Batch(second, changes)
+        expired = await anext(watch)
+        assert expired.changes == [Change("expired", "w/t")]
+        resumed = store.watch("w/", after=first)
+        assert [await anext(resumed), await anext(resumed)] == [Batch(second, changes), expired]
+        async with store.lease() as lease:
+            await store.put("w/l", 1, lease=lease)
+        assert await store.get("w/l") is None
+        assert [(await anext(watch)).changes[0].kind for _ in range(2)] == ["put", "expired"]
+        assert (await anext(store.watch("none"))).changes == []
+
+
+@pytest.mark.usefixtures("short_history")
+async def test_a_quiet_watch_can_always_resume(raft_cluster):
+    async with one_store(raft_cluster) as store, trio.open_nursery() as nursery:
+        old = await store.put("other", 0)
+        watch = store.watch("quiet", after=old)
+        nursery.start_soon(anext, watch)
+        for _ in range(50):
+            await store.commit([Put(f"other {number}", 1) for number in range(4)])
+            with trio.move_on_after(0.01) as waited:
+                await anext(store.watch("quiet", after=watch.revision))
+            assert waited.cancelled_caught
+        with pytest.raises(HistoryGone):
+            await anext(store.watch("quiet", after=old))
+        await store.put("quiet", 1)
+
+
+async def test_the_first_batch_of_several_pages_is_one_state(raft_cluster, monkeypatch):
+    monkeypatch.setattr(v1, "MOST_ITEMS", 10)
+
+    async def write():
+        for number in range(1, 39):
+            await store.commit([Add("0000"), Add("0039"), Delete(f"{number:04}"), Put(f"3{number:03}", 0)])
+
+    async with one_store(raft_cluster) as store, trio.open_nursery() as nursery:
+        for start in range(0, 40, 10):
+            await store.commit([Put(f"{number:04}", 0) for number in range(start, start + 10)])
+        nursery.start_soon(write)
+        watch = store.watch()
+        items = {change.key: change.value for change in (await anext(watch)).changes}
+        count = items["0000"]
+        assert count > 0
+        untouched = {f"{number:04}": 0 for number in [*range(count + 1, 40), *range(3001, 3001 + count)]}
+        assert items == untouched | {"0000": count, "0039": count}
+        assert (await anext(watch)).changes[0] == Change("put", "0000", count + 1)
+        nursery.cancel_scope.cancel()
+
+
+async def test_cancels_skip_nothing(raft_cluster):
+    async def write():
+        for _ in range(30):
+            await store.add("n")
+
+    async with one_store(raft_cluster) as store, trio.open_nursery() as nursery:
+        watch, seen, attempt = store.watch(after=await store.put("n", 0)), [], 0
+        nursery.start_soon(write)
+        while len(seen) < 30:
+            with trio.move_on_after((attempt := attempt + 1) % 12 * 0.0002):
+                seen.append((await anext(watch)).changes[0].value)
+        assert seen == list(range(1, 31))
+
+
+@pytest.mark.parametrize("is_member", [False, True])
+async def test_a_watch_that_is_cut_off_says_so_and_goes_on(raft_cluster, is_member):
+    async with raft_cluster(StoreMachine, SETTINGS) as cluster:
+        await cluster.wait_leader()
+        opening = use_store(cluster.nodes["n1"]) if is_member else client_store(cluster, "app")
+        async with opening as store, client_store(cluster, "writer") as writer:
+            watch = store.watch(after=await store.put("k", 0))
+            cluster.partition(["n1" if is_member else "app"])
+            with trio.fail_after(30), pytest.raises(NoLeader):
+                await anext(watch)
+            revision = await writer.put("k", 1)
+            cluster.heal()
+            assert await anext(watch) == Batch(revision, [Change("put", "k", 1)])
+
+
+async def test_short_outages_of_a_member_do_not_add_up(autojump_clock):
+    outages = iter(range(20))
+
+    async def query(_):
+        if next(outages, None) is None:
+            return "a change"
+        await trio.sleep(3600)
+        raise NoLeader(3.0, "an election")
+
+    assert await _retry(10.0, query, None) == "a change"
+
+
+def test_a_mass_expiry_hides_at_once_and_removes_in_portions():
+    driver = Driver()
+    driver.apply(v1.StoreLeaseV1("lease", 5.0))
+    for part in range(12):
+        owner = {"ttl": 1.0} if part % 2 else {"lease": "lease"}
+        position, *_ = driver.apply(commit(*(put(f"{part:02}/{number}", **owner) for number in range(1000))))
+    position, *_ = driver.apply(commit(put("last")))
+    driver.advance(60)
+    assert driver.machine.query(v1.StoreUsageV1())[0] == 11_001
+    assert driver.machine.query(v1.StoreGetV1("11/999")) == []
+    _, following = driver.machine.query(v1.StoreListV1("", "", 1000))
+    assert driver.machine.query(v1.StoreListV1("", following, 1000))[1:3] == ["", "last"]
+    driver.apply(commit(put("11/999"), expect={"11/999": b""}))
+    driver.restore(driver.saved())
+    for _ in range(11):
+        driver.advance(0.1)
+    assert driver.machine.query(v1.StoreUsageV1())[0] == 2
+    changes = []
+    while len(answer := driver.machine.query(v1.StoreWatchV1("", position, wait=False))) > 1:
+        position = answer[0]
+        changes += zip(answer[1::3], answer[3::3], strict=True)
+    assert len(changes) == len(set(changes)) == 12_001
+    assert [kind for key, kind in changes if key == "11/999"] == [_history.EXPIRED, _history.PUT]
