@@ -119,6 +119,8 @@ SEAM = (
     *("_bridge.thread", "_bridge.from_asyncio", "_bridge.blocking"),
     # Built on public names, as a user's program is.
     *("store._holding", "store._opening"),
+    # Commands that run only as real processes.
+    *("_tools.connection", "_tools.lock_command", "_tools.process_group"),
     # Calls a user's machine in a real thread, outside any simulation.
     "testing._checks.machine_restarts",
     *(

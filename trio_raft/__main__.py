@@ -1,6 +1,8 @@
 """``trio-raft``, or ``python -m trio_raft``: run and use a store, inspect a data directory, and recover a cluster.
 
     serve                                       run a member of a store
+    get|put|delete|list|watch …                 read and write its keys
+    lock NAME -- COMMAND …                      run a command while holding a lock
     certificates DIR n1=HOST n2=HOST …          create certificates with which the members prove who they are
     init DIR --node-id ID --cluster-id ID       begin a new cluster of one node, which others can join
     log inspect|verify DIR                      show the log: files, terms, vote, members, damage
@@ -29,7 +31,7 @@ from trio_raft._tools.console import program, say, say_json
 from trio_raft._tools.directories import absolute
 from trio_raft._tools.plain import error_line
 from trio_raft._tools.rebuild import LOSS
-from trio_raft._tools.store_parsers import Command, Verbs, add_serve
+from trio_raft._tools.store_parsers import Command, Verbs, add_key_commands, add_lock, add_serve
 
 EXIT_STATUSES = (
     "Exit status: 0 success; 1 something is damaged, quarantined or in use, or the command was refused; 2 wrong "
@@ -42,10 +44,19 @@ DEFAULT_PORT = 7101
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command and return the exit status."""
     parser = _parser()
+    given = list(sys.argv[1:] if arguments is None else arguments)
+    words: list[str] = []
+    if given[:1] == ["lock"] and "--" in given:
+        # Not by argparse, which drops a second "--".
+        given, words = given[: given.index("--")], given[given.index("--") + 1 :]
     # Before parsing, because the parser's errors repeat the arguments.
-    if any(map(is_key, sys.argv[1:] if arguments is None else arguments)):
-        parser.error("an argument is the text of a key or certificate; no command takes one")
-    options = parser.parse_args(arguments)
+    if any(map(is_key, given)):
+        advice = "pass such a value on standard input" if given[0] == "put" else "no command takes one"
+        parser.error(f"an argument is the text of a key or certificate; {advice}")
+    options, unknown = parser.parse_known_args(given, argparse.Namespace(words=words))
+    if unknown:
+        advice = "; put -- before the command" if given[0] == "lock" else ""
+        parser.error(f"unrecognized arguments: {' '.join(unknown)}{advice}")
     command: Command = options.command
     try:
         return command(options)
@@ -64,11 +75,13 @@ def _parser() -> argparse.ArgumentParser:
         prog=program(),
         description="Run and use a store, begin a cluster, inspect a data directory, and recover a cluster that lost "
         "its majority.",
-        epilog=EXIT_STATUSES,
+        epilog=f"{EXIT_STATUSES} The commands of the store have more: see their --help.",
     )
     parser.add_argument("--version", action="version", version=f"trio-raft {__version__}")
     groups = parser.add_subparsers(required=True)
     add_serve(groups)
+    add_key_commands(groups)
+    add_lock(groups)
     _add_certificates(groups)
     _add_init(groups)
     _add_log(groups)

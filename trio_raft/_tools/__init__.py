@@ -7,6 +7,9 @@ Reading order: ``directories`` (the owner of a directory, and its lock), ``log``
 ``making``, ``snapshot_copies`` and ``audit``.  The command line is ``commands`` with ``texts``, ``plain`` and
 ``console``.
 
+The store's commands are declared in ``store_parsers``.  ``serve`` has ``serve_settings`` and ``serve_log``.  The
+clients are ``key_commands`` with ``value_texts``, and ``lock_command`` with ``process_group``; both use ``connection``.
+
 House rule: an inspected directory is never changed, not even its lock file.  New files and directories get their names
 only when they are complete.
 

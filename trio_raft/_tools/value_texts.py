@@ -1,0 +1,90 @@
+"""The store's values as text and as JSON, in both directions.
+
+House rule: what is shown has only printable characters, so that no key or value can control a terminal.
+"""
+
+import base64
+import json
+import os
+import re
+import sys
+from typing import Any, cast
+
+from trio_raft._settings.paths import decode_text
+from trio_raft.store import InvalidArgument
+
+BYTES = "$base64"
+"""Bytes in JSON are an object with only this key.  A dict that looks like that gets one more ``$``."""
+_LIKE_BYTES = re.compile(r"\$+base64")
+
+MOST_INPUT = 8 << 20
+"""Bytes.  The largest value fits, also if JSON escapes all of it."""
+
+
+def escaped(text: str) -> str:
+    """One line.  Backslashes are doubled, so that two texts never look the same."""
+    return printable(text.replace("\\", "\\\\"))
+
+
+def printable(text: str) -> str:
+    """With the escapes of JSON, so that JSON stays valid."""
+    if text.isprintable():
+        return text
+    return "".join([each if each.isprintable() else json.dumps(each)[1:-1] for each in text])
+
+
+def as_line(value: object) -> str:
+    """A text without quotation marks; anything else as JSON."""
+    if isinstance(value, str):
+        return escaped(value)
+    return printable(json.dumps(to_json(value), ensure_ascii=False))
+
+
+def to_json(value: object) -> object:
+    match value:
+        case bytes():
+            return {BYTES: base64.b64encode(value).decode()}
+        case list():
+            return [to_json(each) for each in cast("list[Any]", value)]  # type: ignore[redundant-cast]
+        case dict():
+            items = {str(key): to_json(each) for key, each in cast("dict[object, object]", value).items()}
+            return {f"${key}": items[key]} if (key := _key_like_bytes(items)) else items
+        case str() | int() | float() | None:
+            return value
+        case _:
+            return repr(value)  # Another program has stored an extension type of MessagePack.
+
+
+def read_value(argument: str | None, kind: str) -> object:
+    """The value of ``put``, from its argument or standard input.  Raises InvalidArgument."""
+    is_input = argument in (None, "-")
+    if argument is None and sys.stdin.isatty():
+        raise InvalidArgument("the value is missing: pass it as an argument, or on standard input")
+    data = sys.stdin.buffer.read(MOST_INPUT + 1) if is_input else os.fsencode(argument or "")
+    if len(data) > MOST_INPUT:
+        raise InvalidArgument("standard input is too long: a value has at most 1 MiB")
+    if kind == "bytes":
+        return data
+    try:
+        if kind == "json":
+            return json.loads(decode_text(data), object_hook=_from_json)
+        # As a shell does for $(…), so that get prints what echo has put.
+        return re.sub(r"\r?\n\Z", "", data.decode("utf-8-sig")) if is_input else data.decode()
+    except UnicodeDecodeError:
+        raise InvalidArgument("the value is not UTF-8: convert it, or pass --type bytes") from None
+    except (ValueError, RecursionError) as error:
+        raise InvalidArgument(f"the value is not valid JSON: {error}. For a text, leave out --type json") from None
+
+
+def _from_json(items: dict[str, Any]) -> object:
+    key = _key_like_bytes(items)
+    if key != BYTES:
+        return {key[1:]: items[key]} if key else items
+    try:
+        return base64.b64decode(items[key], validate=True)
+    except (ValueError, TypeError):
+        raise ValueError(f"{BYTES} must have a text in base64") from None
+
+
+def _key_like_bytes(items: dict[str, Any]) -> str:
+    return key if len(items) == 1 and _LIKE_BYTES.fullmatch(key := next(iter(items))) else ""
