@@ -36,6 +36,12 @@ def test_later_sources_win(tmp_path):
     assert config.snapshots == Snapshots(threshold_entries=7, keep=3, interval=2)
 
 
+def test_empty_file_is_refused(tmp_path):
+    (tmp_path / "n.toml").touch()
+    with pytest.raises(ConfigurationError, match="has no settings"):
+        config_of(str(tmp_path / "n.toml"))
+
+
 def test_every_setting_can_be_a_variable():
     config = Config(node_id="7", cluster_id="1", join=["h:1"], address="h:2", data_directory="d")
     config = attrs.evolve(config, tls=TLS.from_directory("t"))

@@ -40,8 +40,8 @@ CLOSED_PIPE = 141
 
 
 def run(options: argparse.Namespace) -> int:
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")
+    if isinstance(output := sys.stdout, io.TextIOWrapper):
+        output.reconfigure(errors="backslashreplace")
     try:
         return _run(options)
     except OSError as error:

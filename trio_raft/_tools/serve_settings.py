@@ -40,7 +40,7 @@ _NOT_SETTINGS = re.compile(
     # Of the other commands; and what Kubernetes sets for a Service whose name begins with trio-raft.
     r"CONFIG|TOKEN|TIMEOUT|(.*_)?(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT(_\d+_.*)?)"
 )
-_BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
+_BOOLEANS = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
 
 
 @attrs.frozen
@@ -75,7 +75,10 @@ def read_settings(
     table: dict[str, Any] = {**DEFAULTS, "snapshots": attrs.asdict(snapshots)}
     sources: list[str] = []
     if file := file or environment.get(f"{PREFIX}CONFIG"):
-        for name, value in _read_toml(as_path("config", file, "the path of a TOML file")).items():
+        if not (written := _read_toml(as_path("config", file, "the path of a TOML file"))):
+            # A file that was cut off must not turn a member into a cluster of its own.
+            raise ConfigurationError("config", f"{file} has no settings; write them into it, or leave it out")
+        for name, value in written.items():
             _set(table, name, value)
         sources.append(file)
     for texts, name_of in ((_from_environment(environment), variable_of), (flags, flag_of)):
