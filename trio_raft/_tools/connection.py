@@ -10,7 +10,6 @@ import trio
 from trio_raft._config import TLS, Timeouts, check_address
 from trio_raft._errors import ConfigurationError, NoLeader, OutcomeUnknown, RaftError
 from trio_raft._settings.mistakes import must_be
-from trio_raft._tools.console import survive_closed_pipes
 from trio_raft._tools.serve_settings import DEFAULT_ADDRESS, DEFAULT_CLUSTER, as_boolean, as_list, variable_of
 from trio_raft._tools.store_parsers import DEFAULT_TIMEOUT, duration
 from trio_raft.store import Store, connect_store
@@ -65,7 +64,6 @@ async def connect(options: argparse.Namespace) -> AsyncIterator[Connection]:
         raise ConfigurationError(variable_of("timeout"), str(error)) from None
     timeouts = Timeouts(replication_stall_timeout=max(timeout, Timeouts().replication_stall_timeout))
     tls = TLS.from_directory(directory) if directory else None
-    survive_closed_pipes()
     async with connect_store(addresses, cluster_id, tls=tls, insecure=insecure, timeouts=timeouts) as store:
         connection = Connection(store, timeout)
         try:

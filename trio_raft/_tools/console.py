@@ -27,8 +27,12 @@ def say(line: str, *, stream: TextIO | None = None) -> None:
     out.flush()
 
 
-def survive_closed_pipes() -> None:
-    """For commands with sockets: a write to a connection that has ended must raise, not kill the process."""
+def prepare_signals() -> None:
+    """For commands that use Trio and sockets, before ``trio.run``."""
+    # Trio keeps only SIGINT's KeyboardInterrupt out of its own code, and only if that has the default handler.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, lambda _number, _frame: signal.raise_signal(signal.SIGINT))
+    # A write to a connection that has ended must raise, not kill the process.
     if hasattr(signal, "SIGPIPE"):
         signal.signal(signal.SIGPIPE, signal.SIG_IGN)
 

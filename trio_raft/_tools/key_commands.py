@@ -13,7 +13,7 @@ import trio
 
 from trio_raft._errors import ConfigurationError, NoLeader, OutcomeUnknown, RaftError, SessionExpired, leaves
 from trio_raft._tools.connection import Connection, Unavailable, connect
-from trio_raft._tools.console import say
+from trio_raft._tools.console import prepare_signals, say
 from trio_raft._tools.value_texts import as_line, escaped, printable, read_value, to_json
 from trio_raft.store import Conflict, HistoryGone, InvalidArgument, Item
 
@@ -40,7 +40,9 @@ CLOSED_PIPE = 141
 
 
 def run(options: argparse.Namespace) -> int:
-    if isinstance(output := sys.stdout, io.TextIOWrapper):
+    prepare_signals()
+    output = sys.stdout
+    if isinstance(output, io.TextIOWrapper):
         output.reconfigure(errors="backslashreplace")
     try:
         return _run(options)

@@ -14,7 +14,7 @@ import trio
 
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._tools.connection import Unavailable, connect
-from trio_raft._tools.console import say
+from trio_raft._tools.console import prepare_signals, say
 from trio_raft._tools.process_group import open_group, signal_group
 from trio_raft._tools.value_texts import printable
 from trio_raft.store import Conflict, InvalidArgument, LeaseLost, Lock
@@ -30,6 +30,7 @@ def run(options: argparse.Namespace) -> int:
         raise ConfigurationError("", "lock needs Linux or macOS, where it can end a command with its children")
     if not options.words:
         raise ConfigurationError("", "the command is missing: lock NAME -- COMMAND [ARGUMENT…]")
+    prepare_signals()
     return trio.run(_Run(options).main)
 
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import trio
 
 from trio_raft._errors import ConfigurationError, RaftError, Removed
-from trio_raft._tools.console import survive_closed_pipes
+from trio_raft._tools.console import prepare_signals
 from trio_raft._tools.serve_log import logger, start_logging
 from trio_raft._tools.serve_settings import KINDS, Settings, read_settings
 from trio_raft.store import Store, open_store
@@ -22,7 +22,7 @@ def serve(options: argparse.Namespace) -> int:
     flags |= {path: ",".join(flags[path]) for path in ("members", "join") if path in flags}
     settings = read_settings(options.config, os.environ, flags, snapshots=SNAPSHOTS)
     start_logging(settings.log_format, settings.log_level, settings.config.node_id)
-    survive_closed_pipes()
+    prepare_signals()
     # See "Tuning" in docs/performance.md.
     gc.collect()
     gc.freeze()
