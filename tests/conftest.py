@@ -32,6 +32,7 @@ SLOW = (
     *PROCESSES,
     "tests/scenarios",
     "tests/simulation",
+    "tests/store/test_under_faults.py",
     "tests/test_types.py",
     "examples/test_lock_service.py",
 )
@@ -64,6 +65,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=int,
         default=4,
         help="kill, pause and cut off the servers of the lock service so many times (default: %(default)s)",
+    )
+    parser.addoption(
+        "--store-faults",
+        type=int,
+        default=4,
+        help="kill and pause the servers and clients of the store so many times (default: %(default)s)",
     )
 
 

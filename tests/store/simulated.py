@@ -1,0 +1,227 @@
+"""The store in the simulator, on members and on real clients, under faults.  A seed repeats its run.
+
+python -m tests.store.simulated --seeds 0:500 --processes 2
+"""
+
+import argparse
+import functools
+import gc
+import itertools
+import logging
+import math
+import multiprocessing
+import random
+import sys
+import time
+import traceback
+from collections import Counter
+from contextlib import nullcontext
+from unittest import mock
+
+import trio
+
+import trio_raft
+from tests.store.promises import check_promises
+from tests.store.workload import TTL, Note, User, finish_run
+from trio_raft._calls import command_codec
+from trio_raft.store import StoreMachine, use_store
+from trio_raft.testing import Cluster, ClusterSettings, Latency, run, running_cluster
+from trio_raft.testing._faults.fault_plan import FaultPlan
+from trio_raft.testing._faults.nemesis import Nemesis
+from trio_raft.testing._swarm.seed_run import FAULT_FUNCTIONS
+
+SECONDS = 10.0
+"""Of faults, in virtual time."""
+
+PACE = 1.0
+BEAT = 0.5
+CLIENTS = ("app1", "app2")
+WATCHERS = ("n1", *CLIENTS)
+
+FAULTS = (
+    *("crash", "crash many", "kill", "pause", "isolate", "isolate leader", "one way", "reset", "half open"),
+    *("transfer", "left behind", "snapshot crash"),
+)
+
+_SHAPES = functools.cache(command_codec.Shapes)
+"""Each start of a node or client would compile the same codecs again, in a quarter of the run's time."""
+
+
+class OnTheBeat(User):
+    """Calls take milliseconds.  They overlap each other, and faults, only if all programs wake together."""
+
+    sleepers: trio.lowlevel.ParkingLot
+
+    async def sleep(self, seconds: float) -> None:
+        with trio.move_on_at(BEAT * math.ceil((self.now() + seconds) / BEAT)):
+            await self.sleepers.park()
+
+
+class Simulation:
+    """The programs of one run."""
+
+    def __init__(self, cluster: Cluster[StoreMachine], seed: int) -> None:
+        self.cluster, self.seed = cluster, seed
+        self.notes: list[Note] = []
+        self.lives: dict[str, trio.CancelScope] = {}
+        """Of the clients."""
+        self.steps: list[trio.CancelScope] = []
+        self.watching = 0
+        self.is_ending = False
+        self._numbers = itertools.count(1)
+        self._sleepers = trio.lowlevel.ParkingLot()
+        self._woken_at = 0.0
+
+    def wake(self) -> None:
+        """A fault is about to strike.  The nemesis says so many times in a row."""
+        if trio.current_time() > self._woken_at + 2 * PACE:
+            self._woken_at = trio.current_time()
+            self._sleepers.unpark_all()
+
+    async def use(self, host: str, source: trio_raft.Node[StoreMachine] | trio_raft.Client[StoreMachine]) -> None:
+        if self.is_ending:
+            return
+        async with use_store(source) as store, trio.open_nursery() as nursery:
+            user = OnTheBeat(store, f"{host}.{next(self._numbers)}", self.seed, self.notes.append, PACE)
+            user.sleepers = self._sleepers
+            if host in WATCHERS:
+                nursery.start_soon(self._follow, user)
+            with trio.CancelScope() as scope:
+                self.steps.append(scope)
+                async with trio.open_nursery() as steps:
+                    for step in user.steps():
+                        steps.start_soon(user.repeat, step, lambda: self.is_ending)
+
+    async def _follow(self, user: User) -> None:
+        self.watching += 1
+        try:
+            await user.follow()
+        finally:
+            self.watching -= 1
+
+    async def run_client(self, host: str) -> None:
+        while not self.is_ending:
+            with trio.CancelScope() as self.lives[host]:
+                async with self.cluster.open_client(host) as client:
+                    await self.use(host, client)
+
+    async def harm_clients(self, nemesis: Nemesis, host: str) -> None:
+        """The nemesis knows only members."""
+        draw = random.Random(f"{self.seed}/faults of {host}")
+        while True:
+            await nemesis.wait(draw.uniform(0, SECONDS / 2))
+            if nemesis.stopped:
+                return
+            fault = draw.choice(["client dies", "client cut off", "client deaf", "client loses leader"])
+            seconds = draw.choice([0.3, 1.5, TTL + 1.5])
+            members = [nemesis.leader() or "n1"] if fault == "client loses leader" else self.cluster.ids
+            links = [(member, host) for member in members]
+            links += [] if fault == "client deaf" else [(host, member) for member in members]
+            nemesis.record(fault, f"{host} for {seconds} s")
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(nemesis.cut_links, links, seconds)
+                if fault == "client dies":
+                    # Frozen until its tasks have ended, so that it releases nothing.
+                    self.cluster.network.freeze(host)
+                    dying = self.lives[host]
+                    dying.cancel()
+                    await self.cluster.until(lambda d=dying: d.cancelled_caught, "the end of the client")
+                    self.cluster.network.thaw(host)
+
+
+async def simulate(seed: int) -> tuple[list[Note], Counter[str]]:
+    """Returns the notes of the programs, and the number of faults of each kind."""
+    draw = random.Random(f"{seed}/settings")
+    settings = ClusterSettings(
+        seed=seed,
+        max_clients=20,
+        drift=0.01,
+        link=Latency(0.001, jitter=0.9, tail=0.01, longest=0.2),
+        disk=Latency(0.001, jitter=0.9),
+        snapshots=trio_raft.Snapshots(
+            threshold_entries=draw.choice([20, 50]), trailing_entries=2, keep=1, chunk_bytes=4096
+        ),
+        repeat=f"repeat it: python -m tests.store.simulated --seeds {seed}:{seed + 1}",
+    )
+    plan = FaultPlan(
+        seed=seed,
+        settings=settings,
+        faults=FAULTS,
+        fault_pause=draw.choice([1.0, 2.5]),
+        most_faults=draw.choice([1, 1, 2]),
+        damaged_disks=0,
+    )
+    async with running_cluster(StoreMachine, settings) as cluster:
+        simulation = Simulation(cluster, seed)
+        nemesis = Nemesis(cluster, plan, FAULT_FUNCTIONS, lambda what: cluster.trace.note("sim", what), simulation.wake)
+        async with use_store(await cluster.wait_leader()) as store:
+            first_revision = (await store.list()).revision
+        cluster.run_beside(lambda node: simulation.use(node.node_id, node))
+        async with trio.open_nursery() as clients:
+            async with trio.open_nursery() as faults:
+                faults.start_soon(nemesis.run)
+                for host in CLIENTS:
+                    clients.start_soon(simulation.run_client, host)
+                    faults.start_soon(simulation.harm_clients, nemesis, host)
+                await trio.sleep(SECONDS)
+                nemesis.stop()
+            simulation.is_ending = True
+            for scope in simulation.steps:
+                scope.cancel()
+            cluster.repair()
+            await cluster.start()
+            await cluster.wait_leader()
+            async with cluster.open_client("last") as client, use_store(client) as store:
+                await finish_run(User(store, "last", seed, simulation.notes.append, PACE), first_revision)
+            await cluster.until(lambda: not simulation.watching, "all watches get the last change")
+    return simulation.notes, Counter({f"fault: {fault}": count for fault, count in nemesis.injected.items()})
+
+
+def run_seed(seed: int) -> Counter[str]:
+    """Raises BrokenPromise and SimulationFailed.  Returns how often each thing happened."""
+    with mock.patch.object(command_codec, "Shapes", _SHAPES):
+        notes, faults = run(simulate, seed, seed=seed)
+    return check_promises(notes) + faults
+
+
+def _prepare_process() -> None:
+    logging.disable(logging.WARNING)
+    gc.freeze()
+    gc.set_threshold(50_000)
+
+
+def _try_seed(seed: int) -> tuple[int, Counter[str], float, str]:
+    began = time.process_time()
+    try:
+        counts, failure = run_seed(seed), ""
+    except Exception:
+        counts, failure = Counter(), traceback.format_exc()
+    return seed, counts, time.process_time() - began, failure
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.store.simulated", description=__doc__.splitlines()[0])
+    parser.add_argument("--seeds", default="0:20", metavar="FIRST:END", help="default: %(default)s")
+    parser.add_argument("--processes", type=int, default=1, help="default: %(default)s")
+    options = parser.parse_args()
+    first, _, end = options.seeds.partition(":")
+    if not (first.isdigit() and end.isdigit() and int(first) < int(end)) or options.processes < 1:
+        parser.error("give at least one seed, as in --seeds 0:500, and at least one process")
+    seeds, total, costs, failed = range(int(first), int(end)), Counter[str](), [], []
+    _prepare_process()
+    with multiprocessing.Pool(options.processes, _prepare_process) if options.processes > 1 else nullcontext() as pool:
+        for seed, counts, cost, failure in (pool.imap if pool else map)(_try_seed, seeds):
+            total += counts
+            costs.append(cost)
+            if failure:
+                failed.append(seed)
+                print(f"seed {seed} failed:\n{failure}", flush=True)  # noqa: T201
+    lines = [f"{count:8}  {what}" for what, count in sorted(total.items())]
+    lines += [f"CPU seconds for a seed: {sum(costs) / len(costs):.2f} on average, {max(costs):.2f} at most"]
+    lines += [f"{len(seeds) - len(failed)} of {len(seeds)} seeds passed" + (f"; failed: {failed}" if failed else "")]
+    print("\n".join(lines))  # noqa: T201
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,166 @@
+"""The store keeps its promises in the simulator, and the checks notice a store that does not.
+
+More seeds: ``python -m tests.store.simulated --seeds 0:500 --processes 2``.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+
+import attrs
+import pytest
+
+from tests.store.promises import BrokenPromise
+from tests.store.simulated import run_seed, simulate
+from trio_raft.store import StoreMachine, _commands
+from trio_raft.store._history import History
+from trio_raft.store._holding import _Keeper
+from trio_raft.store._leases import Leases
+from trio_raft.store._store import Store
+from trio_raft.store._watch import Watch
+from trio_raft.testing import run
+
+
+def test_promises_hold_under_faults() -> None:
+    """No seed breaks a promise, and together they reach the situations in which one could break."""
+    counts = sum(map(run_seed, range(6)), Counter())
+    wanted = {"swap: Conflict", "fenced: LeaseLost", "finish: LeaseLost", "lease lost", "jobs delivered again"}
+    wanted |= {"applied without an answer", "resumed", "fault: client dies", "fault: crash many"}
+    assert wanted - set(counts) == set()
+
+
+def test_seed_repeats_its_run() -> None:
+    """The random ids of leases decide nothing."""
+    assert run(simulate, 1, seed=1) == run(simulate, 1, seed=1)
+
+
+# ------------------------------------------------------------------------------------ deliberate faults
+
+
+def ignore_condition(**without: object) -> Callable[[pytest.MonkeyPatch], None]:
+    def plant(patch: pytest.MonkeyPatch) -> None:
+        check = StoreMachine._check_conditions
+        patch.setattr(StoreMachine, "_check_conditions", lambda self, c: check(self, attrs.evolve(c, **without)))
+
+    return plant
+
+
+def read_stale_values(patch: pytest.MonkeyPatch) -> None:
+    get, cache = Store.get, {}
+
+    async def cached(self, key):
+        item = cache.pop((self, key), None)
+        if item is None:
+            item = cache[self, key] = await get(self, key)
+        return item
+
+    patch.setattr(Store, "get", cached)
+
+
+def write_twice(patch: pytest.MonkeyPatch) -> None:
+    add = Store.add
+
+    async def twice(self, key):
+        await add(self, key)
+        return await add(self, key)
+
+    patch.setattr(Store, "add", twice)
+
+
+def resume_behind_unread_batches(patch: pytest.MonkeyPatch) -> None:
+    next_batch = Watch.__anext__
+
+    async def skipping(self):
+        batch = await next_batch(self)
+        self.revision = self._batches[-1].revision if self._batches else self.revision
+        return batch
+
+    patch.setattr(Watch, "__anext__", skipping)
+
+
+def repeat_a_change(patch: pytest.MonkeyPatch) -> None:
+    after = History.after
+
+    def repeating(self, revision, prefix):
+        reached, changes = after(self, revision, prefix)
+        return reached, changes + changes[-1:] if prefix else changes
+
+    patch.setattr(History, "after", repeating)
+
+
+def hold_on_after_the_lease(patch: pytest.MonkeyPatch) -> None:
+    confirm = _Keeper.confirm
+
+    async def trusting(self, command):
+        result = await confirm(self, command)
+        self._lease._safe_until += 60
+        self._renewing.deadline += 60
+        return result
+
+    patch.setattr(_Keeper, "confirm", trusting)
+
+
+def admit_one_more(patch: pytest.MonkeyPatch) -> None:
+    lock = Store.lock
+    patch.setattr(Store, "lock", lambda self, name, limit, **more: lock(self, name, limit=limit + 1, **more))
+
+
+def count_tokens_down(patch: pytest.MonkeyPatch) -> None:
+    def falling(self):
+        self._tokens += 1
+        return _commands.STAMP.pack(self._term, 10**9 - self._tokens)
+
+    patch.setattr(StoreMachine, "_new_token", falling)
+
+
+def drop_job_of_expired_lease(patch: pytest.MonkeyPatch) -> None:
+    due = Leases.due
+
+    def dropping(self, time):
+        leases = due(self, time)
+        for lease in leases:
+            if lease.name == "jobs":
+                self.finish(lease)
+        return leases
+
+    patch.setattr(Leases, "due", dropping)
+
+
+def finish_under_lost_lease(patch: pytest.MonkeyPatch) -> None:
+    check = StoreMachine._check_conditions
+
+    def lenient(self, command):
+        return check(self, command if command.finish in self._leases.by_id else attrs.evolve(command, finish=""))
+
+    patch.setattr(StoreMachine, "_check_conditions", lenient)
+
+
+@pytest.mark.parametrize(
+    ("plant", "promise"),
+    [
+        pytest.param(ignore_condition(expect={}), "linearizable", id="ignore_expect"),
+        (read_stale_values, "linearizable"),
+        (write_twice, "linearizable"),
+        (resume_behind_unread_batches, "watches"),
+        (repeat_a_change, "watches"),
+        (hold_on_after_the_lease, "exclusion"),
+        (admit_one_more, "exclusion"),
+        (count_tokens_down, "tokens"),
+        pytest.param(ignore_condition(holding=""), "fencing", id="ignore_holding"),
+        (drop_job_of_expired_lease, "no job lost"),
+        (finish_under_lost_lease, "finished once"),
+    ],
+)
+def test_deliberate_fault_is_caught(
+    plant: Callable[[pytest.MonkeyPatch], None], promise: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One of the first seeds finds it, by the check of the promise that it breaks."""
+    plant(monkeypatch)
+    broken: set[str] = set()
+    for seed in range(20):
+        try:
+            run_seed(seed)
+        except BrokenPromise as error:
+            broken |= error.promises
+        if promise in broken:
+            break
+    assert promise in broken

@@ -1,0 +1,242 @@
+"""Programs that use every feature of the store, and note what they see.  ``promises`` checks their notes.
+
+The same code runs in the simulator and in real processes, on Trio, asyncio and threads.
+
+House rule: a call is noted before it begins, and its result after it ends.  So the notes of a killed program are sound.
+"""
+
+import itertools
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from trio_raft import NoLeader, OutcomeUnknown, SessionExpired
+from trio_raft.store import Add, Batch, Conflict, LeaseLost, Push, Put, Store
+
+TTL = 5.0
+"""The shortest that the store grants."""
+
+LOCKS = {"mutex": 1, "pair": 2}
+"""Name → limit."""
+
+QUEUE = "jobs"
+LAST_KEY = "key/last"
+"""Written when all else is done."""
+
+UNSURE = (OutcomeUnknown, SessionExpired)
+OUTAGE = (NoLeader, *UNSURE)
+
+Note = dict[str, Any]
+
+
+class JobFailed(Exception):
+    """A worker gives its job back."""
+
+
+class User:
+    """One life of a program, on Trio.  ``pace``: average seconds between two steps of each task."""
+
+    stops_at_once = True
+    """Does a block end at the moment at which its lease is lost?  Not if the process can be paused."""
+
+    def __init__(self, store: Store, name: str, seed: object, write: Callable[[Note], object], pace: float) -> None:
+        self.store, self.name, self.pace = store, name, pace
+        self.random = random.Random(f"{seed}/{name}")
+        self._write = write
+        self._numbers = itertools.count()
+
+    # ------------------------------------------------------------------------------------ what differs without Trio
+
+    def now(self) -> float:
+        return trio.current_time()
+
+    async def sleep(self, seconds: float) -> None:
+        await trio.sleep(seconds)
+
+    async def within(self, seconds: float, step: Callable[[], Awaitable[None]]) -> None:
+        """Run the step, and cancel it after so many seconds."""
+        with trio.move_on_after(seconds):
+            await step()
+
+    # ------------------------------------------------------------------------------------ tasks
+
+    def steps(self) -> list[Callable[[], Awaitable[None]]]:
+        return [self.use_key, self.use_lock, self.push_job, self.take_job]
+
+    async def repeat(self, step: Callable[[], Awaitable[None]], must_stop: Callable[[], bool]) -> None:
+        while not must_stop():
+            await self.rest()
+            patience = self.random.choice([0.001, 0.004, 0.3]) if self.random.random() < 0.2 else 3 * TTL
+            with suppress(*OUTAGE):
+                await self.within(patience * self.random.uniform(0.5, 1), step)
+
+    async def follow(self) -> None:
+        """Watch until the last key is written.  Often the watch is cancelled, resumed, or begun again."""
+        prefix = self.random.choice(["", "key/"])
+        watch, revision, is_done = self.store.watch(prefix), None, False
+
+        async def next_batch() -> None:
+            nonlocal revision, is_done
+            batch = await anext(watch)
+            self.note("batch", prefix=prefix, after=revision, revision=batch.revision, changes=changes_of(batch))
+            revision, is_done = batch.revision, any(change.key == LAST_KEY for change in batch.changes)
+
+        while not is_done:
+            with suppress(NoLeader):
+                await self.within(self.random.choice([0.001, 3 * TTL, 3 * TTL, 3 * TTL]), next_batch)
+            chance = self.random.random()
+            if chance < 0.01:
+                watch, revision = self.store.watch(prefix), None
+            elif chance < 0.1:
+                await self.rest()
+                watch = self.store.watch(prefix, after=self.random.choice([revision, watch.revision]))
+                self.note("resumed")
+        self.note("caught up")
+
+    # ------------------------------------------------------------------------------------ steps
+
+    async def use_key(self) -> None:
+        store, value = self.store, self.new_id()
+        key, kind = self.random.choice(["key/a", "key/b"]), self.random.choice(["get", "put", "swap", "add", "add"])
+        if kind == "put":
+            await self.call(value, "put", key, lambda: store.put(key, value))
+        elif kind == "add":
+            await self.call(value, "add", "key/sum", lambda: store.add("key/sum"))
+        else:
+            key = self.random.choice([key, "key/sum"]) if kind == "get" else key
+            self.note("begin", id=(read := self.new_id()), kind="get", key=key)
+            item = await store.get(key)
+            found, revision = (item.value, item.revision) if item else (None, None)
+            self.note("end", id=read, outcome="done", result=found)
+            if kind == "swap":
+                await self.rest()
+                await self.call(value, "swap", key, lambda: store.put(key, value, expect=revision), expected=found)
+
+    async def use_lock(self) -> None:
+        name, asked, lock = self.random.choice(list(LOCKS)), self.now(), None
+
+        def note_held() -> None:
+            # The time is read first: the check then covers it, even if the process is paused in between.
+            time = self.now()
+            lock.check()
+            self.note("held", time=time, lock=name, token=lock.token, asked=asked)
+
+        async def write(**options: Any) -> None:
+            key, value = f"fenced/{name}", self.new_id()
+            put = self.store.put
+            await self.call(value, "fenced", key, lambda: put(key, value, holding=lock), token=lock.token, **options)
+
+        try:
+            async with self.store.lock(name, ttl=TTL, limit=LOCKS[name], wait=self.random.random() < 0.9) as lock:
+                try:
+                    note_held()
+                    await self.store.put(f"holder/{lock.token}", name, lease=lock)
+                    for _ in range(self.random.choice([1, 1, 2, 4])):
+                        await write()
+                        await self.rest()
+                        note_held()
+                finally:
+                    if self.stops_at_once:
+                        self.note("held", lock=name, token=lock.token, asked=asked)
+        except Conflict:
+            return
+        except LeaseLost:
+            self.note("lease lost")
+        else:
+            if self.random.random() < 0.6:
+                return
+        if lock is not None:
+            # As a holder that was paused, and does not know that its time is over.
+            await self.rest()
+            await write(is_late=True)
+
+    async def push_job(self) -> None:
+        await self.rest()
+        job = self.new_id()
+        # The key tells later whether a push without an answer was applied.
+        await self.call(job, "push", "pushed", lambda: self.store.commit([Push(QUEUE, job), Put("pushed", job)]))
+
+    async def take_job(self, queue: str = QUEUE) -> None:
+        job, how = None, self.random.choice(["finish", "finish", "leave", "fail"])
+
+        async def finish() -> None:
+            value = self.new_id()
+            changes = [Put("finished", value), Add("finishes")]
+            await self.call(value, "finish", "finished", lambda: self.store.commit(changes, finish=job), job=job.value)
+
+        try:
+            async with self.store.take(queue, ttl=TTL) as job:
+                self.note("taken", job=job.value, attempt=job.attempt)
+                await self.rest()
+                if how == "leave":
+                    self.note("worked", job=job.value)
+                    return
+                if how == "finish":
+                    await finish()
+                if not job.is_finished:
+                    raise JobFailed
+        except (JobFailed, LeaseLost) as error:
+            if isinstance(error, LeaseLost):
+                self.note("lease lost")
+            if job is not None:
+                await finish()  # Too late, unless the release is still under way.
+
+    # ------------------------------------------------------------------------------------ notes
+
+    async def call(self, value: str, kind: str, key: str, write: Callable[[], Awaitable[Any]], **more: Any) -> None:
+        """Note a write of this unique value, and its outcome if that is known."""
+        self.note("begin", id=value, kind=kind, key=key, **more)
+        try:
+            result = await write()
+        except (Conflict, LeaseLost, NoLeader) as error:
+            self.note("end", id=value, outcome=type(error).__name__, result=None)
+        except UNSURE:
+            pass
+        else:
+            self.note("end", id=value, outcome="done", result=result)
+
+    def note(self, what: str, **fields: Any) -> None:
+        self._write({"what": what, "who": self.name, "time": self.now(), **fields})
+
+    def new_id(self) -> str:
+        return f"{self.name}#{next(self._numbers)}"
+
+    async def rest(self) -> None:
+        await self.sleep(self.random.uniform(0, 2 * self.pace))
+
+
+def changes_of(batch: Batch) -> list[list[Any]]:
+    return [[change.kind, change.key, change.value] for change in batch.changes]
+
+
+async def finish_run(user: User, first_revision: str) -> None:
+    """After all faults and steps: do the jobs that are left, end the watches, and note the store's own history."""
+    store, finished = user.store, set[str]()
+    while (usage := await store.usage()).jobs or usage.leases:
+        waiting = [queue for queue in (QUEUE, f"{QUEUE}/failed") if await store.queue_length(queue)]
+        for queue in waiting:
+            # A request of a cancelled worker may still arrive, and get the job first.
+            await user.within(TTL, lambda queue=queue: _finish_job(user, queue, finished))
+        if not waiting:
+            await user.sleep(0.5)
+    last = await store.put(LAST_KEY, "end")
+    page = await store.list()
+    user.note("final", first=first_revision, revision=page.revision, items={i.key: i.value for i in page.items})
+    async for batch in store.watch(after=first_revision):
+        user.note("history", revision=batch.revision, changes=changes_of(batch))
+        if batch.revision >= max(last, page.revision):
+            return
+
+
+async def _finish_job(user: User, queue: str, finished: set[str]) -> None:
+    async with user.store.take(queue, ttl=TTL) as job:
+        assert job.value not in finished, f"the job {job.value} came back after it was finished"
+        user.note("taken", job=job.value, attempt=job.attempt)
+        value = user.new_id()
+        changes = [Put("finished", value), Add("finishes")]
+        await user.call(value, "finish", "finished", lambda: user.store.commit(changes, finish=job), job=job.value)
+        if job.is_finished:
+            finished.add(job.value)
