@@ -95,13 +95,14 @@ def saved(source, directory, port):
     return program
 
 
-async def test_readme_program_continues(tmp_path, port):
+async def test_readme_program_continues(tmp_path):
     """The README's program counts on at its second run."""
     [source] = blocks("../README", "A first program")
-    command = [sys.executable, saved(source, tmp_path, port)]
+    (tmp_path / "report.py").write_text(source)
+    command = [sys.executable, "report.py"]
     for count in (1, 2):
         ended = await trio.run_process(command, cwd=tmp_path, env=environment(), capture_stdout=True)
-        assert ended.stdout.decode() == f"the counter is {count}\n"
+        assert ended.stdout.decode() == f"this is report {count}\n"
 
 
 async def test_tutorial_with_one_node(tmp_path, port):
