@@ -6,6 +6,8 @@ Run it::
 
 It runs a cluster of three nodes in one process. A worker takes a lease of two seconds and never comes back. When the
 lease ends, all three nodes remove it at the same entry of the log, and the next worker gets it.
+
+This example shows expiry in your own state machine. ``trio_raft.store`` has ready-made leases.
 """
 
 import argparse

@@ -18,6 +18,8 @@ its seconds, unless its owner acquires it again. Stop any server: the other two 
 
 The token protects what the lock is for. A client may be paused and still believe that it has the lock. So it sends the
 token with each request to the printer, and the printer refuses a token that is lower than one it has seen.
+
+This example shows how to write a state machine. For locks in a Python program, ``trio_raft.store`` is ready-made.
 """
 
 import argparse
