@@ -12,9 +12,10 @@ import pytest
 import trio
 
 from tests.support.ports import held_ports
-from trio_raft import Config, aio, recovery, sync
+from trio_raft import Config, Snapshots, aio, recovery, sync
 from trio_raft.store import Add, Change, Conflict, HistoryGone, InvalidArgument, LeaseLost, Put, _holding, open_store
 from trio_raft.store import _commands as v1
+from trio_raft.store._opening import with_store_thresholds
 
 PATIENCE = 30
 """Seconds after which a test has failed."""
@@ -227,3 +228,9 @@ async def test_nothing_comes_again_after_a_recovery(tmp_path):
                     await anext(store.watch(after=lost))
                 assert await store.put("k", 3, expect=expected) > lost
             assert (await anext(store.watch("k", after=kept))).changes == [Change("put", "k", 3)]
+
+
+def test_other_snapshot_settings_keep_the_thresholds_of_the_store():
+    expected = Snapshots(threshold_entries=500_000, threshold_bytes=128 << 20, keep=5)
+    assert with_store_thresholds(Snapshots(keep=5)) == expected
+    assert with_store_thresholds(Snapshots(threshold_entries=7)) == Snapshots(threshold_entries=7)

@@ -18,6 +18,14 @@ SNAPSHOTS = Snapshots(threshold_entries=500_000, threshold_bytes=128 << 20)
 """In place of the defaults, with which a large store would write snapshots most of the time."""
 
 
+def with_store_thresholds(given: Snapshots) -> Snapshots:
+    """These settings, with the store's thresholds unless one of the two was set."""
+    default = Snapshots()
+    if (given.threshold_entries, given.threshold_bytes) != (default.threshold_entries, default.threshold_bytes):
+        return given
+    return attrs.evolve(given, threshold_entries=SNAPSHOTS.threshold_entries, threshold_bytes=SNAPSHOTS.threshold_bytes)
+
+
 @asynccontextmanager
 async def open_store(place: Config | str | os.PathLike[str]) -> AsyncIterator[Store]:
     """Run a member of a store during a block.
@@ -33,8 +41,7 @@ async def open_store(place: Config | str | os.PathLike[str]) -> AsyncIterator[St
         # Any port, so that several stores can run on one machine.
         members = {"n1": "127.0.0.1:7101"}
         config = Config(node_id="n1", cluster_id="store", members=members, listen="127.0.0.1:0", data_directory=place)
-    if config.snapshots == Snapshots():
-        config = attrs.evolve(config, snapshots=SNAPSHOTS)
+    config = attrs.evolve(config, snapshots=with_store_thresholds(config.snapshots))
     async with open_node(config, StoreMachine()) as node, use_store(node, timeouts=config.timeouts) as store:
         yield store
 
