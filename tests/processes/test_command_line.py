@@ -163,7 +163,7 @@ def test_lock_passes_token_status_and_signals(shell):
 
     assert (trio.run(tokens), words) == ([token], ["--", "$x"])
     assert b"is held" in shell.run("lock", "l", "--no-wait", "--", "true", status=124)
-    assert b"not free" in shell.run("lock", "l", "--wait-timeout", "0.2", "--", "true", status=124)
+    assert b"not granted" in shell.run("lock", "l", "--wait-timeout", "0.2", "--", "true", status=124)
     holder.terminate()
     assert holder.wait(PATIENCE) == 128 + signal.SIGTERM
     shell.run("lock", "l", "--no-wait", "--", "sh", "-c", "exit 9", status=9)

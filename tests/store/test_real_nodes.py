@@ -13,7 +13,18 @@ import trio
 
 from tests.support.ports import held_ports
 from trio_raft import Config, Snapshots, aio, recovery, sync
-from trio_raft.store import Add, Change, Conflict, HistoryGone, InvalidArgument, LeaseLost, Put, _holding, open_store
+from trio_raft.store import (
+    Add,
+    Change,
+    Conflict,
+    HistoryGone,
+    InvalidArgument,
+    LeaseLost,
+    Put,
+    _holding,
+    connect_store,
+    open_store,
+)
 from trio_raft.store import _commands as v1
 from trio_raft.store._opening import with_store_thresholds
 
@@ -178,7 +189,11 @@ with trio_raft.sync.connect_store(sys.argv[1]) as store, store.lock("forked") as
     if not os.fork():
         signal.alarm(20)
         store.add("forked")
-        sys.exit()
+        try:
+            lock.check()
+        except trio_raft.store.LeaseLost:
+            sys.exit(not lock.lost.is_set())
+        sys.exit("the child takes the lock for its own")
     assert os.wait()[1] == 0
     assert store.add("forked", holding=lock) == 2
 """
@@ -234,3 +249,18 @@ def test_other_snapshot_settings_keep_the_thresholds_of_the_store():
     expected = Snapshots(threshold_entries=500_000, threshold_bytes=128 << 20, keep=5)
     assert with_store_thresholds(Snapshots(keep=5)) == expected
     assert with_store_thresholds(Snapshots(threshold_entries=7)) == Snapshots(threshold_entries=7)
+
+
+@pytest.mark.parametrize("function", [open_store, connect_store])
+def test_the_wrong_event_loop_names_the_right_function(function):
+    async def use():
+        async with function("127.0.0.1:1"):
+            pass
+
+    with pytest.raises(RuntimeError, match=f"use trio_raft.aio.{function.__name__}$"):
+        asyncio.run(use())
+
+
+def test_a_timeout_is_a_number(address):
+    with sync.connect_store(address) as store, pytest.raises(TypeError, match="timeout must be a number of seconds"):
+        store.get("k", timeout="3")

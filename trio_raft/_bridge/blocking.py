@@ -51,6 +51,8 @@ async def within(seconds: float | None, why: Callable[[], str], function: Callab
     """Await the function.  Raises TimeoutError after so many seconds; ``why`` may add a reason."""
     if seconds is None:
         return await function()
+    if not isinstance(cast("object", seconds), int | float):
+        raise TypeError(f"timeout must be a number of seconds or None, not {type(seconds).__name__}")
     with trio.move_on_after(seconds):
         return await function()
     reason = f" ({why()})" if why() else ""

@@ -89,7 +89,7 @@ class _Run:
                     return await self._command(lock)
             if options.no_wait or store.why_not_connected:
                 raise Unavailable(seconds, store.why_not_connected)
-            raise Conflict(f"the lock {options.name!r} was not free within {seconds:g} s")
+            raise Conflict(f"the lock {options.name!r} was not granted within {seconds:g} s")
 
     async def _command(self, lock: Lock) -> int:
         words: list[str] = self._options.words

@@ -111,7 +111,7 @@ def add_lock(verbs: Verbs) -> None:
     parser.add_argument("--limit", type=int, default=1, metavar="N", help="so many may hold it at once (default: 1)")
     waiting = parser.add_mutually_exclusive_group()
     waiting.add_argument("--no-wait", action="store_true", help="fail if the lock is not free")
-    waiting.add_argument("--wait-timeout", type=duration, metavar="TIME", help="fail if it is not free in this time")
+    waiting.add_argument("--wait-timeout", type=duration, metavar="TIME", help="fail if getting it takes longer")
     _add_connection(parser)
 
 

@@ -5,6 +5,7 @@ before the store ends the lease (``docs/leases.md``).  So it needs no message to
 """
 
 import math
+import os
 import secrets
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -45,10 +46,17 @@ class Lease:
         self.lease_id = secrets.token_hex(16)
         self.ttl = ttl
         """Seconds."""
-        self.lost = threading.Event()
-        """Set when the lease has ended, or may have.  For code that cannot be cancelled."""
+        self._lost = threading.Event()
+        self._process = os.getpid()
         self._now = lease_clock()
         self._safe_until = -math.inf
+
+    @property
+    def lost(self) -> threading.Event:
+        """Set when the lease has ended, or may have.  For code that cannot be cancelled."""
+        if os.getpid() != self._process:
+            self._lost.set()  # A forked child does not learn when its parent releases the lease.
+        return self._lost
 
     def check(self) -> None:
         """Raise LeaseLost if the lease may have ended.  Never waits.  It also notices a pause of this process."""

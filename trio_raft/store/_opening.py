@@ -35,6 +35,7 @@ async def open_store(place: Config | str | os.PathLike[str]) -> AsyncIterator[St
 
     Raises the errors of ``open_node``.  Cancelled: the node is closed at once.
     """
+    _require_trio("open_store")
     if isinstance(place, Config):
         config = place
     else:
@@ -59,6 +60,7 @@ async def connect_store(
 
     The defaults reach ``trio-raft serve`` on this machine.
     """
+    _require_trio("connect_store")
     opening = open_client(members, cluster_id, StoreMachine, tls=tls, insecure=insecure, timeouts=timeouts)
     async with opening as client, use_store(client) as store:
         yield store
@@ -85,6 +87,11 @@ async def use_store(
         nursery.cancel_scope.cancel()
     if body_error is not None:
         raise body_error
+
+
+def _require_trio(function: str) -> None:
+    if not trio.lowlevel.in_trio_task():
+        raise RuntimeError(f"trio_raft.store.{function} needs Trio. Under asyncio, use trio_raft.aio.{function}")
 
 
 async def _retry(patience: float, call: Callable[[Any], Awaitable[Any]], argument: object) -> Any:
