@@ -5,7 +5,7 @@ import trio
 
 from tests.store.driving import SETTINGS, Driver, client_store, commit, one_store, put
 from trio_raft import NoLeader
-from trio_raft.store import Add, Batch, Change, Delete, HistoryGone, Put, StoreMachine, _history, use_store
+from trio_raft.store import Add, Batch, Change, Delete, HistoryGone, Put, StoreMachine, _history, _machine, use_store
 from trio_raft.store import _commands as v1
 from trio_raft.store._opening import _retry
 
@@ -112,6 +112,34 @@ async def test_short_outages_of_a_member_do_not_add_up(autojump_clock):
         raise NoLeader(3.0, "an election")
 
     assert await _retry(10.0, query, None) == "a change"
+
+
+async def test_watches_of_many_lengths_miss_nothing(raft_cluster, monkeypatch):
+    """The large commit wakes them all, and the machine forgets their lengths."""
+    monkeypatch.setattr(_machine, "MOST_NOTIFIES", 10)
+    async with one_store(raft_cluster) as store:
+        position, seen = await store.put("other", 0), {}
+
+        async def follow(prefix):
+            seen[prefix] = (await anext(store.watch(prefix, after=position))).changes
+
+        async with trio.open_nursery() as nursery:
+            for prefix in ("a", "bb", "ccc"):
+                nursery.start_soon(follow, prefix)
+            for keys in (["a", "x", "y", "z"], ["bb"], ["ccc"]):
+                await trio.sleep(1)
+                await store.commit([Put(key, 1) for key in keys])
+        assert seen == {key: [Change("put", key, 1)] for key in ("a", "bb", "ccc")}
+
+
+def test_large_values_make_small_chunks_of_a_snapshot():
+    driver = Driver()
+    for number in range(4):
+        driver.apply(commit(put(str(number), bytes(v1.VALUE_BYTES))))
+    before = driver.machine
+    assert max(map(len, before.snapshot())) < 2 * v1.VALUE_BYTES
+    driver.restore(driver.saved())
+    assert driver.machine == before
 
 
 def test_a_mass_expiry_hides_at_once_and_removes_in_portions():

@@ -6,8 +6,7 @@ ttl at most.  A lock and a queue are both a *line*: requests are served in the o
 House rule: ``end`` serves nobody; ``serve`` does.  So when several leases end together, none of them is served.
 """
 
-from bisect import insort
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable
 
 import attrs
@@ -63,8 +62,8 @@ class Leases:
         """``notify`` gets the id of each waiting lease that is served or ends."""
         self.by_id: dict[str, Lease] = {}
         """In the order of their grants."""
-        self.jobs: dict[str, deque[Job]] = {}
-        """Those that wait, by queue."""
+        self.jobs: dict[str, SortedList[Job]] = {}
+        """Those that wait, by queue.  Sorted, because a job that comes back keeps its place."""
         self.granted = 0
         # The rest follows from the above.
         self.job_count = self.job_size = 0
@@ -149,7 +148,7 @@ class Leases:
             if kind == LOCK and len(line.holders) < lease.limit:
                 lease.grant, line.holders[lease.id] = (new_token(), b"", 0), lease
             elif kind == TAKE and name in self.jobs:
-                job_id, value, attempts = self.jobs[name].popleft()
+                job_id, value, attempts = self.jobs[name].pop(0)
                 lease.grant = job_id, value, attempts + 1
                 if not self.jobs[name]:
                     del self.jobs[name]
@@ -167,11 +166,9 @@ class Leases:
     # ------------------------------------------------------------------------------------ jobs
 
     def push(self, queue: str, job: Job) -> None:
-        jobs = self.jobs.setdefault(queue, deque())
-        if jobs and job < jobs[-1]:
-            insort(jobs, job)  # It has come back.
-        else:
-            jobs.append(job)
+        if queue not in self.jobs:
+            self.jobs[queue] = SortedList()
+        self.jobs[queue].add(job)
         self._count(queue, job, 1)
 
     def finish(self, lease: Lease) -> None:

@@ -24,8 +24,11 @@ from trio_raft.store._leases import LOCK, PLAIN, RELEASED, TAKE, Lease, Leases
 
 DEFAULT_QUOTA = 512 << 20
 
-SNAPSHOT_CHUNK = 64
-"""Items that are packed at once.  msgpack lets no other thread run meanwhile."""
+CHUNK_ITEMS, CHUNK_BYTES = 64, 1 << 20
+"""A chunk of a snapshot ends at either.  No other thread runs while one is copied or unpacked."""
+
+MOST_NOTIFIES = 50_000
+"""For one revision.  Instead of more, all watches are woken, which the node does in portions."""
 
 _ALL_WATCHES = None
 """A topic.  The others are the ids of leases, and ``(prefix,)`` for watches."""
@@ -45,7 +48,7 @@ class StoreMachine(StateMachine[Command, Result]):
     def __init__(self) -> None:
         self._reset()
         self._watched_lengths: set[int] = set()
-        """Of the prefixes that were ever watched on this server.  Not state: it only says which topics to notify."""
+        """Of the prefixes watched here since all watches were woken.  Not state: it says which topics to notify."""
 
     def _reset(self) -> None:
         self._keys, self._history, self._leases = Keys(), History(_NO_REVISION), Leases(self.notify)
@@ -188,8 +191,9 @@ class StoreMachine(StateMachine[Command, Result]):
 
     def _publish(self, changes: list[Change]) -> None:
         """These are the changes of the next revision."""
-        if changes and self._history.add(changes):
+        if changes and (self._history.add(changes) or len(changes) * len(self._watched_lengths) > MOST_NOTIFIES):
             self.notify(_ALL_WATCHES)
+            self._watched_lengths.clear()  # Those that still wait ask again.
         for length in self._watched_lengths:
             for key, _, _ in changes:
                 self.notify((key[:length],))
@@ -278,7 +282,7 @@ class StoreMachine(StateMachine[Command, Result]):
             ("ended leases", "", list(keys.ended_leases)),
             ("history", "", self._history.changes()),
             ("leases", "", list(map(_FIELDS_OF_LEASE, leases.by_id.values()))),
-            *(("jobs", queue, jobs.copy()) for queue, jobs in leases.jobs.items()),
+            *(("jobs", queue, list(jobs)) for queue, jobs in leases.jobs.items()),
         ]
 
     def snapshot(self) -> Iterator[bytes]:
@@ -317,11 +321,23 @@ class StoreMachine(StateMachine[Command, Result]):
 
 
 def _packed(sections: list[tuple[str, str, Collection[Any]]]) -> Iterator[bytes]:
-    pack = msgpack.Packer().pack
+    packer = msgpack.Packer()
     for kind, name, section in sections:
-        items = iter(section)
-        while chunk := list(islice(items, SNAPSHOT_CHUNK)):
-            yield pack((kind, name, chunk))
+        head = packer.pack_array_header(3) + packer.pack(kind) + packer.pack(name)
+        for chunk in _chunks(map(packer.pack, section)):
+            yield b"".join([head, packer.pack_array_header(len(chunk)), *chunk])
+
+
+def _chunks(items: Iterator[bytes]) -> Iterator[list[bytes]]:
+    chunk, size = list[bytes](), 0
+    for item in items:
+        chunk.append(item)
+        size += len(item)
+        if len(chunk) == CHUNK_ITEMS or size >= CHUNK_BYTES:
+            yield chunk
+            chunk, size = [], 0
+    if chunk:
+        yield chunk
 
 
 def _unpacked(state: SavedState) -> Iterator[Any]:
