@@ -13,7 +13,7 @@ ifneq ($(shell $(RUN) -c 'print(open("$(READY)").read())' 2>/dev/null),$(CURDIR)
 .PHONY: $(READY)
 endif
 
-.PHONY: help demo torture test test-slow compatibility lint docs format bench bench-snapshots compare coverage clean
+.PHONY: help demo torture test test-slow compatibility lint docs format bench bench-snapshots bench-store compare coverage clean
 # All targets install into one environment.
 .NOTPARALLEL:
 
@@ -28,6 +28,7 @@ help:
 	@echo 'make format           sort imports and format the code'
 	@echo 'make bench            measure writes per second, what forwarding and sessions cost, and reads'
 	@echo 'make bench-snapshots  measure starting, catching up and installing snapshots, beside their goals'
+	@echo 'make bench-store      measure the store beside etcd, and with a million keys'
 	@echo 'make compare          measure writes and clients beside the systems that benchmarks/peers/install.sh has installed'
 	@echo 'make coverage         run the quick and the slow tests, and report the branches that they do not reach'
 	@echo 'make clean            remove .venv and all caches'
@@ -80,6 +81,10 @@ bench: $(WITH)-test
 
 bench-snapshots: $(WITH)-test
 	@$(RUN) benchmarks/snapshots.py
+
+bench-store: $(WITH)-test
+	@$(RUN) benchmarks/compare.py store
+	@$(RUN) benchmarks/compare.py store-size
 
 compare: $(WITH)-test
 	@mkdir -p build

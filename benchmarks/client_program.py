@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from typing import Any, Protocol
+from typing import Any
 
 import attrs
 import trio
@@ -24,12 +24,8 @@ Job = Callable[[int], Coroutine[Any, Any, object]]
 """The work of one task, which gets its number."""
 
 
-class AnyClient(Protocol):
-    """What the clients for Trio and for asyncio have in common."""
-
-    propose: Callable[[Any], Awaitable[Any]]
-    query: Callable[[Any], Awaitable[Any]]
-
+AnyClient = Any
+"""A client or a store, for Trio or for asyncio."""
 
 Call = Callable[[AnyClient, int], Awaitable[object]]
 """Makes one call. No two calls of a request get the same number."""
@@ -45,6 +41,8 @@ class Workload:
     """A first write, so that connection and session exist before anything is measured."""
     calls: Mapping[str, Callable[[Request], Call]]
     """By name: prepares a call for a request."""
+    requests: Mapping[str, Callable[[AnyClient, Request], Awaitable[Answer]]] = attrs.field(factory=dict)
+    """By name: answers a further request, on the first connection."""
 
 
 @attrs.frozen(kw_only=True)
@@ -92,6 +90,8 @@ class Driver:
                 await self._wait(self._prepare(request), request["count"])
             case "stop waiting":
                 await self._waiting.aclose()
+            case own if own in self._workload.requests:
+                return await self._workload.requests[own](self._clients[0], request)
             case unknown:
                 raise RequestFailed(f"unknown request {unknown!r}")
         return {}

@@ -11,7 +11,7 @@ Columns:
                              run in a separate client process
   others_percent             the part of the machine that other programs used meanwhile
   figure, lowest, highest    for clients: per_second divided by its_per_second within one round, or KiB; the median
-                             and the extremes
+                             and the extremes. For store: the column store divided by the column its
 
 Compare only figures of one run on a quiet machine.
 """
@@ -87,6 +87,7 @@ async def run(arguments: argparse.Namespace) -> int:
             rate=arguments.rate,
             command_bytes=arguments.command_bytes,
             directory=directory,
+            keys=arguments.keys,
         )
         await measure.measure(plan, results)
 
@@ -168,14 +169,20 @@ def read_arguments() -> argparse.Namespace:
         "--callers", type=counts, metavar="C,C,...", help="numbers of callers (default for writes: 1,16,64,256,1024)"
     )
     parser.add_argument(
-        "--rounds", type=count, metavar="N", help="number of rounds (default: 4, clients 5, failover 10)"
+        "--rounds", type=count, metavar="N", help="number of rounds (default: 4, clients 5, failover 10, store-size 1)"
     )
     parser.add_argument(
-        "--seconds", type=positive, metavar="S", help="time of each measurement (default: 2, clients 1, idle 10)"
+        "--seconds",
+        type=positive,
+        metavar="S",
+        help="time of each measurement (default: 2, clients and store-size 1, idle 10)",
     )
     parser.add_argument("--minutes", type=positive, metavar="M", help="elections (default: 10) and steady (56) only")
     parser.add_argument(
         "--rate", type=count, default=3000, metavar="R", help="steady only: commands per second (default: 3000)"
+    )
+    parser.add_argument(
+        "--keys", type=int, default=1_000_000, metavar="N", help="store-size only (default and goals: 1000000)"
     )
     add_common_options(parser)
     parser.add_argument("--plot", type=Path, metavar="FILE.svg", help="writes only: draw the table as a picture too")
@@ -187,6 +194,8 @@ def read_arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if arguments.plot is not None and (arguments.measure != "writes" or not os.access(arguments.plot.parent, os.W_OK)):
         parser.error("argument --plot: only for writes, and its directory must be writable")
+    if arguments.keys < 1:
+        parser.error("argument --keys: must be a positive number")
     return arguments
 
 

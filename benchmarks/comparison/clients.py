@@ -12,7 +12,7 @@ from .interleaving import WARM_UP_SECONDS, Plan, Results, Turn, each_turn, warm_
 from .machine import resident_bytes
 from .outside import Outside, etcd_client, python_client
 from .systems import ETCD, EXTRA_SECONDS, SUBJECT
-from .tables import Row
+from .tables import Row, median, spread, yes_or_no
 from .writes import measure_load
 
 COLUMNS = {
@@ -217,20 +217,20 @@ def summarise(rows: list[Row]) -> list[Row]:
         table.append(
             {
                 "load": goal.load if goal.who == CLIENT else f"{goal.load}, {goal.who}",
-                "per_second": _median([*ours.values()]),
+                "per_second": median([*ours.values()]),
                 "beside": goal.beside,
-                "its_per_second": _median([*theirs.values()]),
-                **_spread(ratios),
+                "its_per_second": median([*theirs.values()]),
+                **spread(ratios),
                 "goal": f"≥ {goal.least:g}",
-                "met": _yes_or_no(statistics.median(ratios) >= goal.least) if ratios else None,
+                "met": yes_or_no(statistics.median(ratios) >= goal.least) if ratios else None,
                 "rounds": len({number for number, _pair in ours or theirs}),
             }
         )
     for place in ("server", "client", "both"):
         if sizes := [float(row[place] or 0) for row in rows if row["load"] == MEMORY]:
-            table.append({"load": f"{MEMORY}, {place}", **_spread(sizes), "rounds": len(sizes)})
+            table.append({"load": f"{MEMORY}, {place}", **spread(sizes), "rounds": len(sizes)})
             if place == "both":
-                table[-1] |= {"goal": f"≤ {MOST_KIB}", "met": _yes_or_no(statistics.median(sizes) <= MOST_KIB)}
+                table[-1] |= {"goal": f"≤ {MOST_KIB}", "met": yes_or_no(statistics.median(sizes) <= MOST_KIB)}
     return table
 
 
@@ -241,15 +241,3 @@ def _rates(rows: Sequence[Row], load: str, who: str) -> dict[tuple[object, objec
         for row in rows
         if row["load"] == load and row["who"] == who
     }
-
-
-def _median(numbers: Sequence[float]) -> float | None:
-    return statistics.median(numbers) if numbers else None
-
-
-def _spread(numbers: Sequence[float]) -> Row:
-    return {"figure": _median(numbers), "lowest": min(numbers, default=None), "highest": max(numbers, default=None)}
-
-
-def _yes_or_no(met: bool) -> str:
-    return "yes" if met else "NO"

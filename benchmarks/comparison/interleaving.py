@@ -29,6 +29,7 @@ class Plan:
     rate: int
     command_bytes: int
     directory: Path
+    keys: int = 1_000_000
 
 
 @attrs.define

@@ -71,6 +71,11 @@ def resident_bytes(process: int) -> int:
     return int(Path(f"/proc/{process}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
+def peak_resident_bytes(process: int) -> int:
+    """The most resident memory that a process has had."""
+    return int(Path(f"/proc/{process}/status").read_text().split("VmHWM:")[1].split()[0]) * 1024
+
+
 def _busy_seconds() -> float:
     """The time that all processors together have worked so far, without waiting for disks."""
     user, nice, system, _idle, _waiting, interrupt, soft_interrupt, stolen = (

@@ -5,7 +5,7 @@ from functools import partial
 
 import attrs
 
-from . import clients, elections, failover, idle, nodes, sizes, steady, submits, writes
+from . import clients, elections, failover, idle, nodes, sizes, steady, store, store_size, submits, writes
 from .interleaving import Plan, Results
 from .systems import ETCD, IN_THREAD, OVER_TLS, PEER_SYSTEMS, RAW_BYTES, SKELETON, SUBJECT, System
 from .tables import Row, medians
@@ -55,6 +55,22 @@ MEASURES = {
         columns=clients.COLUMNS,
         systems=(SUBJECT, ETCD),
         rounds=5,
+        seconds=1.0,
+    ),
+    "store": Measure(
+        summary="puts, gets, locks and watches of the store beside etcd, with goals; ignores --callers",
+        measure=store.measure,
+        summarise=store.summarise,
+        columns=store.COLUMNS,
+        systems=(SUBJECT, ETCD),
+    ),
+    "store-size": Measure(
+        summary="memory, puts, a snapshot and a mass expiry in a store of --keys keys, with goals; ignores --callers",
+        measure=store_size.measure,
+        summarise=store_size.summarise,
+        columns=store_size.COLUMNS,
+        systems=(SUBJECT,),
+        rounds=1,
         seconds=1.0,
     ),
     "submit": Measure(

@@ -15,6 +15,19 @@ The callers are spread evenly over the connections. trio_raft's clients also ans
     {"do": "wait", "call": "get absent",
      "count": 10000}                           {}, at once; the calls go on, and the process fails if one ends
     {"do": "stop waiting"}                     {}, when they are cancelled
+
+``store_client.py`` and etcd's client also answer these, as they do ``call``::
+
+    {"do": "hand over", "callers": 10,
+     "seconds": 1.0}                           ``writes`` is the number of times that a lock was granted
+    {"do": "watch", "seconds": 1.0,
+     "command_bytes": 100}                     the latencies are from the call of a put until its watcher has it
+
+Only ``store_client.py`` answers::
+
+    {"do": "fill", "count": 1000000,           {"seconds": …}, when these keys are written; with a ttl, all expire so
+     "ttl": null, "command_bytes": 100}        long after the request
+    {"do": "count keys"}                       {"keys": …}
 """
 
 import sys
@@ -56,13 +69,17 @@ class Outside:
 
     async def measure(self, call: str, *, callers: int, seconds: float) -> Row:
         """Let callers repeat a call, and return the figures of ``measure_load``. They include the client's CPU time."""
+        return await self.measure_own("call", callers=callers, seconds=seconds, call=call)
+
+    async def measure_own(self, do: str, *, callers: int, seconds: float, **more: object) -> Row:
+        """As ``measure``, for any request that is answered as ``call`` is."""
         cluster = self.turn.cluster
         return await measure_request(
             attrs.evolve(cluster, drivers={**cluster.drivers, self.child.name: self.child}),
             self.turn.leader,
             lambda: self.child.ask(
-                do="call",
-                call=call,
+                do=do,
+                **more,
                 callers=callers,
                 seconds=seconds,
                 command_bytes=self.command_bytes,

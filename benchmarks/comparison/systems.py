@@ -200,6 +200,10 @@ _PYSYNCOBJ_PYTHON = PEERS / "pysyncobj" / "bin" / "python"
 SUBJECT = System("trio_raft", _python("throughput_node.py"))
 """All other systems are compared with this one."""
 
+STORE = System(SUBJECT.name, _python("store_node.py"))
+"""Stands for the subject where the store is measured. Its members answer ``leader``, ``usage``, ``clients`` and
+``snapshot``."""
+
 IN_THREAD = System("trio_raft-thread", SUBJECT.program, remark="another name for trio_raft")
 
 OVER_TLS = OverTLS("trio_raft-tls", SUBJECT.program, remark="trio_raft with certificates")

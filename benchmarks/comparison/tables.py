@@ -36,6 +36,21 @@ def medians(rows: Sequence[Row], keys: Sequence[str]) -> list[Row]:
     return found
 
 
+def median(numbers: Sequence[float]) -> float | None:
+    """None if there are no numbers."""
+    return statistics.median(numbers) if numbers else None
+
+
+def spread(numbers: Sequence[float]) -> Row:
+    """The median as ``figure``, and the extremes."""
+    return {"figure": median(numbers), "lowest": min(numbers, default=None), "highest": max(numbers, default=None)}
+
+
+def yes_or_no(met: bool) -> str:
+    """The verdict on a goal."""
+    return "yes" if met else "NO"
+
+
 def percentile(numbers: Sequence[float], share: float) -> float:
     """The number below which this share of all numbers lies."""
     return sorted(numbers)[min(len(numbers) - 1, int(len(numbers) * share))]

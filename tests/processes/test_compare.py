@@ -12,7 +12,7 @@ from pathlib import Path
 import attrs
 import compare
 import pytest
-from comparison import clients
+from comparison import clients, store, store_size
 from comparison.interleaving import Plan, Results
 from comparison.measures import MEASURES
 from comparison.plot import svg
@@ -109,7 +109,7 @@ async def test_compare_measures(tmp_path: Path) -> None:
             rows = measure.summarise(measure.finish(results.rows, SUBJECT.name))
             assert {row["system"] for row in rows} == {system.name for system in plan.systems}
             assert all(float(row[figure] or 0) >= 0 for row in rows), name
-    assert {*FIGURES, "writes", "clients"} == set(MEASURES)
+    assert {*FIGURES, "writes", "clients", "store", "store-size"} == set(MEASURES)
 
 
 async def test_compare_clients(tmp_path: Path) -> None:
@@ -136,6 +136,34 @@ async def test_compare_clients_of_etcd(tmp_path: Path) -> None:
     rows = ended.last_json["table"]
     assert [row["load"] for row in rows] == [goal.load for goal in clients.GOALS if goal.beside == "etcd"]
     assert all(row["its_per_second"] > 0 for row in rows)
+
+
+async def test_compare_store(tmp_path: Path) -> None:
+    """Every goal has its row. Without etcd, the rows beside it have no verdict."""
+    ended = await run_program(COMPARE, "store", "--systems=trio_raft", f"--directory={tmp_path}", *TINY)
+    assert ended.status == 0, ended
+    rows = ended.last_json["table"]
+    assert [row["load"] for row in rows] == [goal.load for goal in store.GOALS]
+    assert all(row["store"] > 0 and (row["met"] is None) == (row["beside"] == "etcd") for row in rows)
+
+
+async def test_compare_store_size(tmp_path: Path) -> None:
+    """Every goal has its verdict, and both clusters are removed."""
+    ended = await run_program(COMPARE, "store-size", "--keys=2000", f"--directory={tmp_path}", *TINY, "--seconds=0.05")
+    assert ended.status == 0, ended
+    assert {row["what"] for row in ended.last_json["table"] if "met" in row} == set(store_size.GOALS)
+    await wait_until_no_process_names(tmp_path)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_store_goal_for_a_delay_is_an_upper_bound() -> None:
+    """Twice etcd's figure meets the goal for a rate, and misses that for a delay."""
+    rows: list[Row] = [
+        {"system": system, "load": load, "round": 1, "value": value}
+        for load in (store.PUTS, store.WATCH)
+        for system, value in {SUBJECT.name: 2, ETCD.name: 1}.items()
+    ]
+    assert [row["met"] for row in store.summarise(rows)] == ["yes", "NO"]
 
 
 def test_clients_ratio_is_within_a_pair() -> None:

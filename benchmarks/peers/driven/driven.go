@@ -90,7 +90,7 @@ func Loop(request Request, write func(caller int, number int64) error) (Answer, 
 			return nil, failure
 		}
 	}
-	return summary(latencies, elapsed), nil
+	return Summary(latencies, elapsed), nil
 }
 
 // Each lets the callers make one call with each number below the request's count.
@@ -114,7 +114,8 @@ func Each(request Request, call func(caller int, number int64) error) error {
 	return first
 }
 
-func summary(latencies [][]time.Duration, elapsed time.Duration) Answer {
+// Summary is the answer to a request that was timed.
+func Summary(latencies [][]time.Duration, elapsed time.Duration) Answer {
 	var all []time.Duration
 	for _, some := range latencies {
 		all = append(all, some...)

@@ -81,6 +81,10 @@ func (c *cluster) obey(request driven.Request) (driven.Answer, error) {
 		return driven.Answer{}, c.connect(request.Connections)
 	case "call", "call each":
 		return c.call(request)
+	case "hand over":
+		return c.handOver(request)
+	case "watch":
+		return watch(c.clients[0], request)
 	case "write":
 		return c.writeAnywhere(request)
 	}
@@ -108,18 +112,23 @@ func (c *cluster) usage() (driven.Answer, error) {
 	if err != nil {
 		return nil, err
 	}
+	syncs, err := c.metric(syncCounter)
+	return driven.Answer{"entries": status.RaftIndex, "batches": syncs, "term": status.RaftTerm}, err
+}
+
+// metric reads the leader's figure in the line that begins with this name.
+func (c *cluster) metric(name string) (float64, error) {
 	page, err := http.Get(c.leader.url + "/metrics")
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
 	defer page.Body.Close()
 	for lines := bufio.NewScanner(page.Body); lines.Scan(); {
-		if strings.HasPrefix(lines.Text(), syncCounter) {
-			syncs, err := strconv.ParseFloat(strings.TrimPrefix(lines.Text(), syncCounter), 64)
-			return driven.Answer{"entries": status.RaftIndex, "batches": syncs, "term": status.RaftTerm}, err
+		if strings.HasPrefix(lines.Text(), name) {
+			return strconv.ParseFloat(strings.TrimPrefix(lines.Text(), name), 64)
 		}
 	}
-	return nil, errors.New("the server does not report the number of its syncs")
+	return 0, errors.New("the server does not report " + name)
 }
 
 func (c *cluster) propose(request driven.Request) (driven.Answer, error) {

@@ -1,0 +1,175 @@
+"""A large store: memory, puts beside a store of a tenth of its size, and elections in a snapshot and a mass expiry."""
+
+import math
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import attrs
+import trio
+
+from .children import Answer, BenchmarkFailed
+from .interleaving import WARM_UP_SECONDS, Plan, Results, Turn, each_turn
+from .machine import peak_resident_bytes, resident_bytes
+from .outside import Outside
+from .store import CALLERS, store_client, with_store
+from .systems import EXTRA_SECONDS, STORE, SUBJECT, Cluster
+from .tables import Row, spread, yes_or_no
+
+COLUMNS = {
+    "what": "{}",
+    "figure": "{:,.2f}",
+    "lowest": "{:,.2f}",
+    "highest": "{:,.2f}",
+    "goal": "{}",
+    "met": "{}",
+}
+
+KEY_BYTES = 8
+PAIRS = 6
+"""Turns of the small and the large store."""
+SLICE_SECONDS = 0.5
+SLOWEST_KEYS_PER_SECOND = 1000
+"""For timeouts."""
+
+MEMORY, RATIO = "memory of the largest member, MB", "puts, all keys to a tenth"
+SNAPSHOT, EXPIRY = "snapshot", "mass expiry"
+GOALS: dict[str, tuple[str, Callable[[Row], bool]]] = {
+    MEMORY: ("≤ 450", lambda row: float(row["highest"] or 0) <= 450),
+    RATIO: ("≥ 0.8", lambda row: float(row["figure"] or 0) >= 0.8),
+    f"{SNAPSHOT}: elections": ("0", lambda row: not row["highest"]),
+    f"{EXPIRY}: elections": ("0", lambda row: not row["highest"]),
+}
+
+
+async def measure(plan: Plan, results: Results) -> None:
+    """Make one row for each figure."""
+
+    async def measure_turn(turn: Turn) -> None:
+        if turn.system != STORE:
+            raise BenchmarkFailed(f"only {SUBJECT.name} is measured")
+        # Here --command-bytes is the size of a value alone.
+        async with store_client(turn, plan.directory, plan.command_bytes + KEY_BYTES) as client:
+            term = await _term(turn.cluster)
+            fill_seconds = await _fill(client, plan.keys)
+            _record(turn, "fill: keys/s", plan.keys / fill_seconds)
+            _record(turn, "fill: elections", await _term(turn.cluster) - term)
+            # Before the puts, so that no automatic snapshot falls into one of their turns.
+            await _measure_snapshot(client, plan.keys)
+            await _measure_puts(client, plan)
+            _record(turn, MEMORY, _megabytes(turn.cluster, resident_bytes))
+            _record(turn, "peak so far, MB", _megabytes(turn.cluster, peak_resident_bytes))
+            await _measure_expiry(client, plan.keys, ttl=1.5 * fill_seconds + 5)
+            _record(turn, "peak with a ttl on each key, MB", _megabytes(turn.cluster, peak_resident_bytes))
+
+    await each_turn(with_store(plan), results, measure_turn)
+
+
+def _record(turn: Turn, what: str, value: float, **more: float) -> None:
+    turn.record({"value": value, **more}, what=what)
+    turn.report(f"{what}: {value:,.2f}")
+
+
+def _megabytes(cluster: Cluster, bytes_of: Callable[[int], int]) -> float:
+    return max(bytes_of(server.process.pid) for server in cluster.servers.values()) / 1e6
+
+
+def _timeout(keys: int) -> float:
+    return EXTRA_SECONDS + keys / SLOWEST_KEYS_PER_SECOND
+
+
+async def _term(cluster: Cluster) -> int:
+    return max([int((await cluster.usage(server))["term"]) for server in cluster.servers])
+
+
+async def _fill(client: Outside, keys: int, *, ttl: float | None = None) -> float:
+    """Returns the seconds that it took."""
+    done = await client.child.ask(
+        do="fill", count=keys, ttl=ttl, command_bytes=client.command_bytes, within=_timeout(keys)
+    )
+    return float(done["seconds"])
+
+
+async def _measure_puts(large: Outside, plan: Plan) -> None:
+    """Two clusters take turns. The order within a pair alternates, which cancels a drift."""
+    turn = attrs.evolve(large.turn, leader=await large.turn.cluster.leader())
+    with TemporaryDirectory(dir=plan.directory) as directory:
+        async with STORE.start(Path(directory), len(turn.cluster.servers)) as cluster:
+            small_turn = attrs.evolve(turn, cluster=cluster, leader=await cluster.leader())
+            async with store_client(small_turn, Path(directory), large.command_bytes) as small:
+                await _fill(small, math.ceil(plan.keys / 10))
+                await small.measure("put", callers=CALLERS, seconds=WARM_UP_SECONDS)
+                sides = [("a tenth of the keys", small), ("all keys", attrs.evolve(large, turn=turn))]
+                for pair in range(PAIRS):
+                    rates = {}
+                    for name, client in sides[:: -1 if pair % 2 else 1]:
+                        figures = await client.measure("put", callers=CALLERS, seconds=plan.seconds)
+                        rates[name] = float(figures["writes_per_second"] or 0)
+                        others = float(figures["others_percent"] or 0)
+                        _record(turn, f"puts/s, {name}", rates[name], others_percent=others)
+                    _record(turn, RATIO, rates["all keys"] / rates["a tenth of the keys"])
+
+
+async def _measure_snapshot(client: Outside, keys: int) -> None:
+    """All members take one at the same time, as they do by themselves."""
+    cluster, slices = client.turn.cluster, list[Answer]()
+    term = await _term(cluster)
+    unfinished = set(cluster.servers)
+
+    async def take(server: str) -> None:
+        await cluster.servers[server].ask(do="snapshot", within=_timeout(keys))
+        unfinished.remove(server)
+
+    try:
+        async with trio.open_nursery() as nursery:
+            for server in cluster.servers:
+                nursery.start_soon(take, server)
+            while unfinished:
+                slices.append(await _slice(client, "put"))
+    except* BenchmarkFailed as failures:
+        raise failures.exceptions[0] from None
+    await _record_event(client.turn, SNAPSHOT, term, slices)
+
+
+async def _measure_expiry(client: Outside, keys: int, *, ttl: float) -> None:
+    """Write all keys again, with ttls that end at one moment. The time runs from then until the last is removed."""
+    term, slices = await _term(client.turn.cluster), list[Answer]()
+    await trio.sleep(max(0, ttl - await _fill(client, keys, ttl=ttl)))
+    deadline, left = trio.current_time() + _timeout(keys), keys + 1
+    while left > 1:  # The key of these puts stays.
+        if trio.current_time() > deadline:
+            raise BenchmarkFailed(f"{left:,} expired keys were not removed in time")
+        slices.append(await _slice(client, "put other"))
+        left = (await client.child.ask(do="count keys", within=EXTRA_SECONDS))["keys"]
+    await _record_event(client.turn, EXPIRY, term, slices)
+
+
+async def _slice(client: Outside, call: str) -> Answer:
+    """Puts that go on through an election."""
+    return await client.child.ask(
+        do="call",
+        call=call,
+        callers=CALLERS,
+        seconds=SLICE_SECONDS,
+        command_bytes=client.command_bytes,
+        within=EXTRA_SECONDS,
+    )
+
+
+async def _record_event(turn: Turn, event: str, term_before: int, slices: Sequence[Answer]) -> None:
+    seconds = sum(each["seconds"] for each in slices)
+    _record(turn, f"{event}: elections", await _term(turn.cluster) - term_before)
+    _record(turn, f"{event}: seconds", seconds)
+    _record(turn, f"{event}: puts/s meanwhile", sum(each["writes"] for each in slices) / seconds)
+    _record(turn, f"{event}: slowest put, ms", max(each["max_ms"] for each in slices))
+
+
+def summarise(rows: list[Row]) -> list[Row]:
+    """Make one row for each figure, with its median and extremes over all pairs and rounds."""
+    table: list[Row] = []
+    for what in dict.fromkeys(str(row["what"]) for row in rows):
+        table.append({"what": what, **spread([float(row["value"] or 0) for row in rows if row["what"] == what])})
+        if what in GOALS:
+            goal, is_met = GOALS[what]
+            table[-1] |= {"goal": goal, "met": yes_or_no(is_met(table[-1]))}
+    return table

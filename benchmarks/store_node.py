@@ -1,0 +1,56 @@
+"""A member of the store for ``compare.py store``: as ``trio-raft serve``, but controlled over standard input."""
+
+import argparse
+from pathlib import Path
+
+import trio
+from node_program import Answer, Request, RequestFailed, serve_requests, tune_garbage_collector
+
+import trio_raft
+from trio_raft.store import open_store
+
+
+async def serve(config: trio_raft.Config) -> None:
+    """Run the member, and answer requests until standard input ends."""
+    async with open_store(config) as store:
+        if (node := store.node) is None:
+            raise AssertionError("a member has a node")
+
+        async def handle(request: Request) -> Answer:
+            match request["do"]:
+                case "leader":
+                    return {"leader": await node.wait_leader()}
+                case "usage":
+                    journal = node.statistics().journal
+                    return {"entries": journal.entries, "batches": journal.batches, "term": node.term}
+                case "clients":
+                    return {"address": config.members[config.node_id]}
+                case "snapshot":
+                    await node.snapshot()
+                    return {}
+                case unknown:
+                    raise RequestFailed(f"unknown request {unknown!r}")
+
+        await serve_requests(handle)
+
+
+def main() -> None:
+    """Read the arguments and run the member."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("node_id")
+    parser.add_argument("members", nargs="+", metavar="ID=HOST:PORT", help="all members, including this one")
+    parser.add_argument("--directory", type=Path, required=True, help="the data directory of this member")
+    arguments = parser.parse_args()
+    config = trio_raft.Config(
+        node_id=arguments.node_id,
+        cluster_id="store",
+        members=dict(member.split("=", 1) for member in arguments.members),
+        data_directory=arguments.directory,
+        max_clients=8,
+    )
+    tune_garbage_collector()
+    trio.run(serve, config)
+
+
+if __name__ == "__main__":
+    main()
