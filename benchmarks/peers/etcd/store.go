@@ -17,6 +17,8 @@ import (
 const (
 	watchPause   = 5 * time.Millisecond
 	watcherGauge = "etcd_debugging_mvcc_watcher_total "
+	// Each new waiter reads the whole line. A thousand at once can cost etcd its leader.
+	joinAtOnce = 25
 )
 
 // handOver passes a mutex around. The time begins when all callers wait for it. Each keeps one session throughout.
@@ -38,17 +40,20 @@ func (c *cluster) handOver(request driven.Request) (driven.Answer, error) {
 	}
 	grants := make(chan time.Time, request.Callers)
 	failures := make(chan error, request.Callers)
-	for caller := 0; caller < request.Callers; caller++ {
+	for started := 1; started <= request.Callers; started++ {
 		callers.Add(1)
 		go func() {
 			defer callers.Done()
 			failures <- lockInLoop(within, client, name, grants)
 		}()
-	}
-	// A caller has done all its work when it watches the one before it.
-	for waiting := 0.0; int(waiting) < request.Callers && len(failures) == 0; time.Sleep(5 * lookAgain) {
-		if waiting, err = c.metric(watcherGauge); err != nil {
-			return nil, err
+		if started%joinAtOnce != 0 && started < request.Callers {
+			continue
+		}
+		// A caller has done all its work when it watches the one before it.
+		for waiting := 0.0; int(waiting) < started && len(failures) == 0; time.Sleep(lookAgain) {
+			if waiting, err = c.metric(watcherGauge); err != nil {
+				return nil, err
+			}
 		}
 	}
 	began, end := time.Now(), driven.Deadline(request)
