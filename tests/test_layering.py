@@ -26,7 +26,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
             "_errors",
             "_environment",
             "_forks",
-            "_topics",
+            *("_topics", "_histogram", "_status", "_version"),
             "_threads",
             "_entry",
             "_term_runs",
@@ -46,7 +46,17 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
     "client": ("_client", "_client.*"),
     **{
         name: (f"_server.{name}", f"_server.{name}.*")
-        for name in ("core", "machine", "reads", "elections", "snapshots", "replication", "membership", "requests")
+        for name in (
+            "core",
+            "machine",
+            "reads",
+            "elections",
+            "snapshots",
+            "replication",
+            "membership",
+            "requests",
+            "status",
+        )
     },
     "server": ("_server", "_server.*"),
     "node": ("_node", ""),
@@ -76,7 +86,9 @@ MAY_IMPORT = {
     "snapshots": (*CORE, "machine"),  # Taking one calls the machine.
     "replication": (*CORE, "reads", "snapshots"),
     "membership": (*CORE, "reads", "snapshots", "replication"),
-    **dict.fromkeys(("requests", "server"), (*CORE, *TOPICS, "replication", "membership", "requests")),
+    **dict.fromkeys(
+        ("requests", "status", "server"), (*CORE, *TOPICS, "replication", "membership", "requests", "status")
+    ),
     "tools": (*CORE, "storage", "client", "node", "store"),
     "simulated world": tuple(set(LAYERS) - {"tools"}),
 }

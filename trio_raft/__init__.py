@@ -49,6 +49,7 @@ The calls on a node (``help(trio_raft.Node)`` describes each)::
     await node.transfer_leadership(to)    let another server lead; node.step_down() just gives up leading
     with node.events() as events          what happens, as typed events
     node.role, node.leader, node.term     the state now; node.statistics() has everything
+    await node.status()                   all members and their problems; node.verify() compares their states
     await node.aclose()                   close early; leaving the block closes too
 
 Every call works on every server: one that does not lead passes it on to the leader.  Every error of the cluster is a
@@ -114,18 +115,21 @@ from trio_raft._errors import (
     show_public_names,
 )
 from trio_raft._event_hub import EventReceiver
-from trio_raft._messages import LogIndex, ServerId, Term
+from trio_raft._histogram import Histogram
+from trio_raft._messages import LogIndex, Problem, ServerId, Term
 from trio_raft._node import Node, open_node, serve_node
 from trio_raft._server.core.statistics import PeerStatistics, Statistics
 from trio_raft._server.jobs import LeadershipScope
 from trio_raft._server.machine.changes import Changes
 from trio_raft._server.machine.history import Expired
 from trio_raft._server.membership.reconfiguration import Member
+from trio_raft._status import ClusterStatus, MemberStatus, Verification
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemoryLogStore, MemorySnapshotStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft._transport.identity import certificate_names
 from trio_raft._transport.tcp import TCPTransport
+from trio_raft._version import VERSION as _VERSION
 from trio_raft.abc import (
     Committed,
     LogPosition,
@@ -191,7 +195,7 @@ from trio_raft.events import (
     WaitsForAdmission,
 )
 
-__version__ = "0.1.0.dev0"
+__version__ = _VERSION
 
 __all__ = [
     "AddressesMissing",
@@ -205,6 +209,7 @@ __all__ = [
     "CertificateRenewed",
     "Changes",
     "Client",
+    "ClusterStatus",
     "CommandKey",
     "Committed",
     "Config",
@@ -229,6 +234,7 @@ __all__ = [
     "FileLogStore",
     "FileSnapshotStore",
     "HandshakeRefused",
+    "Histogram",
     "IncarnationRefused",
     "IncompatibleVersion",
     "JobNotEnded",
@@ -245,6 +251,7 @@ __all__ = [
     "LogStore",
     "LoopBlocked",
     "Member",
+    "MemberStatus",
     "MemberAwaited",
     "MemberContradicts",
     "MembersDiffer",
@@ -264,6 +271,7 @@ __all__ = [
     "PeerRefused",
     "ProblemsOmitted",
     "PeerStatistics",
+    "Problem",
     "ProposalDropped",
     "ProtocolError",
     "RaftError",
@@ -308,6 +316,7 @@ __all__ = [
     "TransferAbandoned",
     "TransferFailed",
     "Transport",
+    "Verification",
     "WaitsForAdmission",
     "certificate_names",
     "lease_clock",

@@ -147,6 +147,11 @@ class Timeouts:
     """A single call that blocks the event loop for longer than this is reported by the event ``LoopBlocked``.
     Larger: slow calls stay unnoticed.  Smaller: more events."""
 
+    verify_interval: float = attrs.field(default=10.0, converter=as_seconds)
+    """If the state machine defines ``state_digest``, the leader compares the members' states this often.  For a large
+    state it does so more rarely, so that hashing takes at most 1 % of the CPU time.
+    Larger: a diverged replica is noticed later.  Smaller: more entries and connections."""
+
     def __attrs_post_init__(self) -> None:
         if mistakes := [
             _wrong_number(f"timeouts.{name}", "a positive number of seconds", value)

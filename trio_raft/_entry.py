@@ -292,7 +292,7 @@ def command_in(record: bytes) -> bytes:
 
 
 def no_op_data_in(record: bytes) -> bytes:
-    """The data of a no-op entry (``_lost_indexes.py``); empty for other kinds."""
+    """The data of a no-op entry, which is a placeholder or a mark for digests; empty for other kinds."""
     return _data_in(record) if record[_KIND_AT] == EntryKind.NO_OP else b""
 
 

@@ -12,10 +12,12 @@ House rule: no other module writes to a logger.
 """
 
 import logging
+import math
 import traceback
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import TypeVar, cast
 
 import trio
 
@@ -23,6 +25,8 @@ from trio_raft._environment import Clock
 from trio_raft._errors import one_line
 from trio_raft._messages import ServerId
 from trio_raft.events import Event, LoopBlocked, PeerRefused, ProblemsOmitted, TLSNotUsed, TLSUsed
+
+EventT = TypeVar("EventT", bound=Event)
 
 KEPT_FINDINGS = 16
 """Events of the start that are kept for the first reader; later ones are only logged.  The cut of an unfinished write
@@ -40,6 +44,8 @@ PROBLEMS_A_MINUTE = 5
 OBSERVED_HOSTS = 32
 """Hosts, or rather pairs of a host and a kind of problem, that are counted apart.  All other strangers are counted
 together."""
+
+RECENT_EVENTS = 100
 
 LONGEST_LINE = 4000
 """Characters of an event in the log."""
@@ -64,11 +70,19 @@ class EventHub:
         """Where ``report_omitted`` waits while there are no problems."""
         self._findings: deque[Event] = deque()
         """Events of the start, most of them from before there can be a reader."""
+        self._recent: deque[tuple[float, Event]] = deque(maxlen=RECENT_EVENTS)
+        self._last: dict[type[Event], tuple[float, Event]] = {}
+        """The newest of each kind, and when it was published; in that order."""
+        self._refused_at: dict[PeerRefused, float] = {}
+        """When each last happened, published or not."""
         self._closed = False
 
     def publish(self, event: Event) -> None:
         """Log the event and give it to every reader.  If a log handler blocks, that is reported, too."""
         started = self._stopwatch()
+        self._recent.append((started, event))
+        self._last.pop(type(event), None)
+        self._last[type(event)] = started, event
         try:
             line = one_line(f"{self._node_id}: {event}", longest=LONGEST_LINE)
             logging.getLogger(event.logger).log(
@@ -120,8 +134,27 @@ class EventHub:
         if refusal not in self._refusals or now >= self._refusals[refusal] + REFUSAL_SECONDS:
             if len(self._refusals) >= REMEMBERED_REFUSALS:
                 self._refusals.clear()
+                self._refused_at.clear()
             self._refusals[refusal] = now
             self.publish_problem(refusal, host=host or refusal.peer, kind=refusal.code, is_stranger=bool(host))
+        self._refused_at[refusal] = now
+
+    def recent_refusals(self, *, within: float) -> list[PeerRefused]:
+        """Those that have happened in the last seconds."""
+        since = self._stopwatch() - within
+        return [refusal for refusal, at in self._refused_at.items() if at >= since]
+
+    def recent(self) -> list[tuple[float, Event]]:
+        """The last events, oldest first, each with its age in seconds."""
+        now = self._stopwatch()
+        return [(now - at, event) for at, event in self._recent]
+
+    def last(self, kind: type[EventT], *, within: float = math.inf, unless: type[Event] = Event) -> EventT | None:
+        """The newest event of this kind, if it is from the last seconds, and none of the other kind has followed."""
+        for each, (at, event) in reversed(self._last.items()):
+            if each in (kind, unless):
+                return cast("EventT", event) if each is kind and at >= self._stopwatch() - within else None
+        return None
 
     def publish_change(self, event: TLSUsed | TLSNotUsed, *, member: ServerId, dialled: bool) -> None:
         """Publish whether a member uses TLS, unless that is as before.  The two directions are told apart."""

@@ -43,4 +43,4 @@ def lost_after(last: int) -> range:
 def lost_around(record: bytes) -> range:
     """The indexes of this placeholder and all others of its recovery.  Empty for any other entry."""
     data = no_op_data_in(record)
-    return lost_after(int.from_bytes(data, "little")) if data else range(0)
+    return lost_after(int.from_bytes(data, "little")) if len(data) == 8 else range(0)

@@ -46,12 +46,15 @@ __all__ = [
     "LossNotice",
     "LossNoticeReply",
     "Message",
+    "Problem",
     "Purpose",
     "Rejection",
     "RequestVote",
     "RequestVoteReply",
     "ServerId",
     "SnapshotStatus",
+    "StatusReply",
+    "StatusRequest",
     "Term",
     "TimeoutNow",
     "TimeoutNowReply",
@@ -91,6 +94,9 @@ class Purpose(enum.Enum):
 
     CLIENT = "client"
     """A program outside the cluster makes calls.  Replies may come in any order."""
+
+    STATUS = "status"
+    """A member asks another one for its report."""
 
 
 class Feature(enum.IntFlag):
@@ -579,6 +585,53 @@ class ClientReplies:
     replies: tuple[Reply, ...] | list[Reply] = attrs.field(factory=tuple)
 
 
+# -------------------------------------------------------------------------------------- status
+
+
+@attrs.frozen
+class Problem:
+    """Something that is wrong now, and what to do about it."""
+
+    code: str
+    """For programs, such as ``disk_full``.  ``docs/monitoring.md`` lists them."""
+    member: ServerId
+    """Whom it concerns; empty for the whole cluster."""
+    text: str
+    remedy: str
+    degrades: bool = True
+    """False for a notice, which leaves the cluster healthy."""
+
+
+@attrs.frozen
+class StatusRequest:
+    """A member asks for another one's report."""
+
+
+@attrs.frozen
+class StatusReply:
+    """What a server says about itself.  A number that it does not know is 0."""
+
+    role: str
+    term: Term
+    commit_index: LogIndex
+    last_applied: LogIndex
+    version: str
+    votes: bool
+    """Can it vote, and store entries?"""
+    why_no_leader: str = ""
+    disk_used: int = 0
+    disk_free: int = 0
+    certificate_expires: float = 0.0
+    match_indexes: Mapping[ServerId, LogIndex] = attrs.field(factory=dict[ServerId, LogIndex])
+    """Of the followers, if it leads."""
+    contact_ages: Mapping[ServerId, float] = attrs.field(factory=dict[ServerId, float])
+    has_digests: bool = False
+    """Does its state machine define ``state_digest``?"""
+    digests: Mapping[str, str] = attrs.field(factory=dict[str, str])
+    """By log index; empty while it is being computed."""
+    problems: tuple[Problem, ...] = ()
+
+
 # -------------------------------------------------------------------------------------- unknown messages
 
 
@@ -616,5 +669,7 @@ Message: TypeAlias = (
     | ClientReply
     | ClientCalls
     | ClientReplies
+    | StatusRequest
+    | StatusReply
     | Unsupported
 )

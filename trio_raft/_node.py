@@ -56,6 +56,7 @@ from trio_raft._server.machine.lifetime import (
     ask_machine,
     claim_machine,
     defines_check,
+    defines_digest,
     release_machine,
     tell_closed,
 )
@@ -74,7 +75,12 @@ from trio_raft._server.requests.forwarding import (
 from trio_raft._server.services import ExtraTask, Services
 from trio_raft._server.snapshots.taking import SnapshotTaker
 from trio_raft._server.startup import Stores, recover, recover_notes
-from trio_raft._storage.files import start_errors, storage_errors
+from trio_raft._server.status.gathering import Gatherer
+from trio_raft._server.status.judging import judge
+from trio_raft._server.status.reporting import Reporter
+from trio_raft._server.status.verifying import Verifier
+from trio_raft._status import ClusterStatus, Verification
+from trio_raft._storage.files import disk_use, start_errors, storage_errors
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemorySnapshotStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
@@ -84,7 +90,7 @@ from trio_raft._transport.channel import Channel
 from trio_raft._transport.default import own_transport
 from trio_raft._transport.tls import TLSTransport
 from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
-from trio_raft.events import LogWayChosen, LoopBlocked
+from trio_raft.events import Event, LogWayChosen, LoopBlocked
 
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -110,7 +116,10 @@ class Node(Generic[MachineT_co]):
         snapshot_taker: SnapshotTaker,
         *,
         history: History,
+        gatherer: Gatherer,
+        verifier: Verifier | None,
     ) -> None:
+        self._gatherer, self._verifier = gatherer, verifier
         self._history = history
         self._snapshot_taker = snapshot_taker
         self._server = server
@@ -180,7 +189,33 @@ class Node(Generic[MachineT_co]):
 
     def statistics(self) -> Statistics:
         """The state of this server at this moment.  Never waits."""
-        return take_statistics(self._server)
+        return take_statistics(self._server, self._gatherer.reporter.certificate_expires)
+
+    async def status(self) -> ClusterStatus:
+        """Ask all members how they are, and name the current problems with their remedies.
+
+        Takes at most 1.5 s, also without a quorum.  Raises ``trio.ClosedResourceError``.  Cancelled: no effect.
+        """
+        if self._server.closed:
+            self._server.check_open()
+        return judge(self._server, await self._gatherer.gather())
+
+    async def verify(self) -> Verification:
+        """Compare the members' states after one new entry of the log: see ``StateMachine.state_digest``.
+
+        Waits while members hash their states, and for ``replication_stall_timeout`` for one that is behind.
+
+        Raises TypeError if the machine defines no ``state_digest``; ValueError if the leader's version cannot do this;
+        StorageFull; and the errors of ``read_index``.  Cancelled: no effect.
+        """
+        await trio.lowlevel.checkpoint()
+        if self._verifier is None:
+            raise TypeError(f"{type(self._machine).__name__} defines no state_digest, so states cannot be compared")
+        return await self._verifier.verify()
+
+    def recent_events(self) -> list[tuple[float, Event]]:
+        """The last hundred events, oldest first, each with its age in seconds.  Never waits."""
+        return self._server.events.recent()
 
     def events(self) -> AbstractContextManager[EventReceiver]:
         """Subscribe to events: ``with node.events() as events: async for event in events: ...``.
@@ -806,9 +841,16 @@ def _assemble(
     server.features.use(codec)
     snapshot_taker = SnapshotTaker(server, machine, history=history, is_stored=notes is not None)
     extra_tasks: list[ExtraTask] = []
+    measure_disk = None if stores.directory is None else partial(disk_use, stores.directory)
+    reporter = Reporter(server, measure_disk, tuple, defines_digest(machine))
     if isinstance(server.transport, TLSTransport):
-        keep_current = partial(server.transport.credentials.keep_current, server.environment, server.events)
-        extra_tasks.append(("certificates", keep_current))
+        credentials = server.transport.credentials
+        extra_tasks.append(("certificates", partial(credentials.keep_current, server.environment, server.events)))
+        reporter.certificates = lambda: credentials.current.chain
+    gatherer = Gatherer(reporter)
+    verifier = Verifier(gatherer, machine.state_version) if reporter.has_digests else None
+    if verifier is not None:
+        extra_tasks.append(("digests", verifier.run))
     services = Services(
         server,
         stores,
@@ -817,10 +859,11 @@ def _assemble(
         take_snapshots=snapshot_taker.run,
         # A service that needs the node is looked up late: no task runs before both exist.
         serve_client=lambda channel: serve_client(channel),  # noqa: PLW0108
+        serve_status=reporter.serve,
         machine_writes_notes=machine.runs_in_thread and notes is not None,
         extra_tasks=extra_tasks,
     )
-    node = Node(server, services, machine, codec, snapshot_taker, history=history)
+    node = Node(server, services, machine, codec, snapshot_taker, history=history, gatherer=gatherer, verifier=verifier)
     serve_client = Channel.drop if client_codecs is None else ClientService(server, client_codecs, node.read).serve
     return node, services
 

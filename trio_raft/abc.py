@@ -167,6 +167,17 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         """
         raise TypeError(f"{type(self).__name__} defines no restore")
 
+    def state_digest(self) -> object:
+        """Return what must be equal on all servers, so that they can compare their states.  Optional.
+
+        Return a copy of the state, made of plain values, collections, dataclasses or attrs classes; or a hash that you
+        keep yourself.  The node hashes it while later commands are applied, so those must not change it.  The order of
+        dicts and sets does not count.  The call runs between two commands, and must be as fast as ``snapshot``.
+
+        An exception causes the event ``DigestFailed``, and a difference the event ``ReplicaDiverged``.
+        """
+        raise TypeError(f"{type(self).__name__} defines no state_digest")
+
     def next_expiry(self) -> float | None:
         """For state that changes with time, such as leases: the log time at which the next part of it expires.
 

@@ -30,6 +30,7 @@ __all__ = [
     "ContactResumed",
     "DataLost",
     "DataRegained",
+    "DigestFailed",
     "DirectoryReplaced",
     "DiskFull",
     "DiskHasRoom",
@@ -53,6 +54,7 @@ __all__ = [
     "PeerRefused",
     "ProblemsOmitted",
     "Quarantined",
+    "ReplicaDiverged",
     "ReplicationRestarted",
     "ReplicationResumed",
     "ReplicationStalled",
@@ -814,6 +816,31 @@ class LoopBlocked(Event, subsystem="node", level=logging.WARNING):
             f"{self.call} blocked the event loop for {self.seconds:.3f} s; if a call takes longer than "
             f"timeouts.heartbeat_timeout, the others elect a new leader"
         )
+
+
+@attrs.frozen
+class ReplicaDiverged(Event, subsystem="node", level=logging.ERROR):
+    """A member's state differs from the others', so ``apply`` is not deterministic, or its code or data differs."""
+
+    member: ServerId
+    index: LogIndex
+    """The entry after which the states were compared.  They may have differed earlier."""
+
+    def __str__(self) -> str:
+        return (
+            f"{self.member} has diverged: the digest of its state differs from the others' at log index {self.index}. "
+            f"Correct what makes apply differ, then start {self.member} with an empty data directory"
+        )
+
+
+@attrs.frozen
+class DigestFailed(Event, subsystem="node", level=logging.WARNING):
+    """``StateMachine.state_digest`` raised an error, or returned what cannot be hashed.  The node goes on."""
+
+    reason: str
+
+    def __str__(self) -> str:
+        return f"this server's state cannot be compared, because state_digest failed: {self.reason}"
 
 
 @attrs.frozen

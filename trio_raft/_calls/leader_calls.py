@@ -48,6 +48,11 @@ class TellCommits:
 
 
 @attrs.frozen
+class MarkForDigest:
+    """Append an entry at which all members capture their state.  The result is its index, once it is committed."""
+
+
+@attrs.frozen
 class AddMember:
     """See ``Node.add_member``."""
 
@@ -91,7 +96,14 @@ class TransferLeadership:
 
 
 LeaderCall: TypeAlias = (
-    ReadIndex | TellCommits | AddMember | RemoveMember | ReplaceMember | ChangeMembers | TransferLeadership
+    ReadIndex
+    | TellCommits
+    | MarkForDigest
+    | AddMember
+    | RemoveMember
+    | ReplaceMember
+    | ChangeMembers
+    | TransferLeadership
 )
 
 Result: TypeAlias = int | str | None

@@ -184,6 +184,8 @@ class EndedCalls:
     def __init__(self) -> None:
         self._calls: deque[Iterator[None]] = deque()
         self._lot = trio.lowlevel.ParkingLot()
+        self.failed = 0
+        """Tickets so far."""
 
     @trio.lowlevel.enable_ki_protection
     def add(self, tickets: Collection[Ticket[Any]], error: Exception, waiting: Collection[WaitingCommand] = ()) -> None:
@@ -191,6 +193,7 @@ class EndedCalls:
 
         Most leaderships end with few callers: these are told at once.
         """
+        self.failed += len(tickets)
         self._calls.append(_tell(list(tickets), list(waiting), error))
         self.tell_some()
         if self._calls:

@@ -12,5 +12,5 @@ a leadership) with ``jobs``, ``peer_service`` (those of a connection), ``startup
 
 ``core/`` has ``Server`` and its parts.  The tasks that act on it are in one package for each topic, which imports only
 earlier ones: ``machine/``, ``reads/``, ``elections/``, ``snapshots/``, ``replication/``, ``membership/``,
-``requests/``.
+``requests/``, ``status/``.
 """

@@ -7,6 +7,7 @@ Each connection has one purpose, and ``PeerService`` looks up the service for it
 * *snapshot*: see ``snapshots/receiving.py``.
 * *join*: see ``admission.py``.
 * *forward*: see ``leader_service.py``.
+* *status*: see ``status/reporting.py``.
 * *client*: see ``client_service.py``.  Clients are no members, and have a limit of their own.
 
 Until a connection has shown that it comes from a member, it is a stranger's: it takes little memory, ends soon, and has
@@ -58,6 +59,7 @@ class PeerService:
         server: Server,
         snapshots: SnapshotInstaller,
         serve_client: Callable[[Channel], Awaitable[None]] = Channel.drop,
+        serve_status: Callable[[Channel], Awaitable[None]] = Channel.drop,
     ) -> None:
         self._server = server
         self._connections = Connections()
@@ -74,6 +76,7 @@ class PeerService:
             Purpose.JOIN: partial(serve_join, server),
             Purpose.FORWARD: partial(serve_calls, server),
             Purpose.CLIENT: serve_client,
+            Purpose.STATUS: serve_status,
         }
 
     async def serve(self, stream: trio.abc.Stream) -> None:

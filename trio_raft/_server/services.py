@@ -65,6 +65,7 @@ class Services:
     _take_snapshots: Callable[[], Awaitable[None]] = attrs.field(alias="take_snapshots")
     _serve_client: Callable[[Channel], Awaitable[None]] = attrs.field(default=Channel.drop, alias="serve_client")
     """Serves a program outside the cluster."""
+    _serve_status: Callable[[Channel], Awaitable[None]] = attrs.field(default=Channel.drop, alias="serve_status")
     _machine_writes_notes: bool = attrs.field(default=False, alias="machine_writes_notes")
     """Does the machine's thread use the log store?  Then even a forced end gives it a moment to note a result."""
     _extra_tasks: Sequence[ExtraTask] = attrs.field(default=(), alias="extra_tasks")
@@ -164,7 +165,7 @@ class Services:
         """Run all tasks except the journal.  Failures go into the list, so that the journal can still end normally."""
         server = self._server
         snapshot_installer = SnapshotInstaller(server)
-        service = PeerService(server, snapshot_installer, self._serve_client)
+        service = PeerService(server, snapshot_installer, self._serve_client, self._serve_status)
         try:
             with self._work_scope:
                 async with trio.open_nursery() as nursery:

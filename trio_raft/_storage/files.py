@@ -363,6 +363,15 @@ class OsFiles:
         os.rmdir(path)
 
 
+def disk_use(directory: Path) -> tuple[int, int]:
+    """Bytes of the files in a directory, and those that are free beside it.  Raises OSError."""
+    used = 0
+    for entry in os.scandir(directory):
+        with contextlib.suppress(FileNotFoundError):
+            used += entry.stat(follow_symlinks=False).st_size
+    return used, OsFiles().free_bytes(directory) or 0
+
+
 def _open_directory(path: Path) -> int:
     require_posix()
     return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

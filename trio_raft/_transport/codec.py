@@ -80,6 +80,8 @@ from trio_raft._messages import (
     RequestVote,
     RequestVoteReply,
     ServerId,
+    StatusReply,
+    StatusRequest,
     TimeoutNow,
     TimeoutNowReply,
     Unsupported,
@@ -390,6 +392,8 @@ MESSAGE_TYPES: Mapping[int, type[Message]] = {
     24: ClientReply,
     27: ClientCalls,
     28: ClientReplies,
+    29: StatusRequest,
+    30: StatusReply,
     255: Unsupported,
 }
 """The type byte of a frame.  A released number is never reused for another message."""

@@ -8,4 +8,5 @@
 * ``library.py``: value classes of the standard library and of pydantic.
 * ``shapes.py``: puts these together for a declared type.
 * ``untyped.py``: values without a declared type.
+* ``digest.py``: a hash that is the same for equal values.
 """

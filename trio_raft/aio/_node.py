@@ -110,8 +110,8 @@ class LeadershipScope:
 class Node(Generic[MachineT_co]):
     """One server of a cluster.  Created by ``open_node``.  ``trio_raft.Node`` describes each call.
 
-    ``members``, ``statistics``, ``events``, ``changes`` and ``submit_nowait`` block for one turn of the node's event
-    loop.  There is no ``machine``, because another thread changes it: use ``read``.
+    ``members`` and the methods that are not async block for one turn of the node's event loop.  There is no
+    ``machine``, because another thread changes it: use ``read``.
     """
 
     def __init__(self, portal: Portal, inner: trio_raft.Node[MachineT_co]) -> None:
@@ -167,6 +167,18 @@ class Node(Generic[MachineT_co]):
     def statistics(self) -> trio_raft.Statistics:
         """The state of this server at this moment."""
         return self._portal.call_now(self._inner.statistics)
+
+    async def status(self) -> trio_raft.ClusterStatus:
+        """Ask all members how they are, and name the current problems with their remedies."""
+        return await self._call(self._inner.status)
+
+    async def verify(self) -> trio_raft.Verification:
+        """Compare the members' states after one new entry of the log."""
+        return await self._call(self._inner.verify)
+
+    def recent_events(self) -> list[tuple[float, Event]]:
+        """The last hundred events, oldest first, each with its age in seconds."""
+        return self._portal.call_now(self._inner.recent_events)
 
     @contextmanager
     def events(self) -> Iterator[EventReceiver]:

@@ -285,6 +285,9 @@ class StoreMachine(StateMachine[Command, Result]):
             *(("jobs", queue, list(jobs)) for queue, jobs in leases.jobs.items()),
         ]
 
+    def state_digest(self) -> object:
+        return {(kind, name): items for kind, name, items in self._capture()}
+
     def snapshot(self) -> Iterator[bytes]:
         """Format 1: a stream of msgpack arrays ``[kind, name, items]``.  A section may have several."""
         return _packed(self._capture())

@@ -10,6 +10,7 @@ import trio
 
 from trio_raft._config import Config
 from trio_raft._entry import LogIndex
+from trio_raft._histogram import Histogram
 from trio_raft._messages import AppendEntries, Incarnation, InstallSnapshotReply, ServerId, SnapshotStatus
 from trio_raft._rules.progress import NEVER, Progress
 from trio_raft._rules.window import Window
@@ -40,6 +41,8 @@ class Offer:
     """A snapshot that is offered to a follower.  It may take several transfers."""
 
     snapshot: StoredSnapshot
+    began: float = 0.0
+    """When it was first offered; seconds on the leader's clock."""
     acknowledged: int = 0
     """The most bytes that the follower ever reported to have."""
     finishing_since: float | None = None
@@ -162,6 +165,9 @@ class Follower:
     """Seconds; moving average over heartbeats."""
     append_round_trip: float | None = None
     """Seconds; moving average over AppendEntries, the follower's disk included."""
+    timings: dict[str, Histogram] = attrs.field(
+        factory=lambda: {name: Histogram() for name in ("append_entries", "heartbeat", "install_snapshot")}
+    )
     offer: Offer | None = None
     """The snapshot that was last offered to it.  After a failed transfer, the next one continues with it."""
     refusals: int = 0
@@ -224,10 +230,12 @@ class Follower:
     def note_round_trip(self, seconds: float) -> None:
         """A heartbeat was answered."""
         self.round_trip = _smooth(self.round_trip, seconds)
+        self.timings["heartbeat"].observe(seconds)
 
     def note_append_round_trip(self, seconds: float) -> None:
         """An AppendEntries was answered."""
         self.append_round_trip = _smooth(self.append_round_trip, seconds)
+        self.timings["append_entries"].observe(seconds)
 
 
 def new_follower(

@@ -33,6 +33,7 @@ from trio_raft._entry import Entry, LogIndex, Term
 from trio_raft._environment import Environment, Worker, sleep_until_due
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._event_hub import EventHub
+from trio_raft._histogram import Histogram
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft.abc import (
     Append,
@@ -136,7 +137,7 @@ class Journal:
         """Must the store be marked as upgraded before this batch?  None once it is."""
         self.full: StorageFull | None = None
         """Set while the disk has no room for more log."""
-        self.statistics = JournalStatistics()
+        self.statistics, self.write_seconds = JournalStatistics(), Histogram()
 
     # ------------------------------------------------------------------------------------ the queue
 
@@ -325,6 +326,7 @@ class Journal:
             if isinstance(item, Append):
                 statistics.entries += len(item.entries)
                 statistics.bytes += item.size
+        self.write_seconds.observe(seconds)
         statistics.last_write_seconds = seconds
         statistics.longest_write_seconds = max(statistics.longest_write_seconds, seconds)
 

@@ -114,6 +114,9 @@ class Leadership:
     pending_bytes: int = 0
     """Size of these proposals."""
 
+    timed: tuple[LogIndex, float] | None = None
+    """An entry whose commit is being timed, and the stopwatch when it was appended.  One at a time costs little."""
+
     awaited_index: LogIndex = LogIndex(0)
     """The newest entry for which callers at other servers wait.  The highest ``Follower.awaited_index``."""
     eager_members: list[ServerId] = attrs.field(factory=list[ServerId])

@@ -65,6 +65,8 @@ from trio_raft._server.core.addresses import AddressBook
 from trio_raft._server.core.candidacy import Candidacy
 from trio_raft._server.core.change_lot import ChangeLot
 from trio_raft._server.core.command_check import CommandCheck
+from trio_raft._server.core.counts import Counts
+from trio_raft._server.core.digests import Digests
 from trio_raft._server.core.election_timer import LATE_HEARTBEATS, ElectionTimer
 from trio_raft._server.core.features import MemberFeatures
 from trio_raft._server.core.follower_progress import LONGEST_STALL, Follower, new_follower
@@ -192,7 +194,7 @@ class Server:
         self.jobs, self.ended_calls = Jobs(), EndedCalls()
         self.links = LeaderLinks(self.ended_calls)
         self.sessions, self.features = Sessions(), MemberFeatures(config.node_id)
-        self.member_limits = MemberLimits()
+        self.member_limits, self.digests, self.counts = MemberLimits(), Digests(), Counts()
         trusted_for = config.timeouts.heartbeat_timeout
         self.log_clock = LogClock(config.node_id, environment.clock, self.features, trusted_for=trusted_for)
         self._date = environment.clock.wall_time
@@ -281,6 +283,7 @@ class Server:
     def _begin_leadership(self, term: Term) -> None:
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes)
         self.logs_agree = {}
+        self.counts.leader_changes += 1
         self.knows_log_time(leadership)
         if term not in (1, self.candidacy.ordered_term) and not self.is_alone:
             self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
@@ -415,6 +418,7 @@ class Server:
             return None
         if self.journal.full is not None:
             # A follower could not apply the command either.
+            self.counts.failed_proposals += 1
             raise StorageFull(self.journal.full.path, self.journal.full.needed)
         if leadership is not None:
             return self._submit(leadership, data, kind)
@@ -547,6 +551,8 @@ class Server:
         entry = make_entry(index=index, term=leadership.term, kind=kind, data=data, time=leadership.time)
         log.append(entry)
         self.journal.append(entry)
+        if leadership.timed is None:
+            leadership.timed = index, self.environment.clock.stopwatch()
         if leadership.idle_senders and self.journal.is_writing:
             # Otherwise the journal is about to write, and sends them then.
             leadership.wake_senders()
@@ -574,9 +580,9 @@ class Server:
         return configuration.index
 
     @trio.lowlevel.enable_ki_protection
-    def append_no_op(self, leadership: Leadership) -> LogIndex:
+    def append_no_op(self, leadership: Leadership, data: bytes = b"") -> LogIndex:
         """Append an entry that changes nothing.  When it is committed, a majority still followed this leader."""
-        return self._append(leadership, EntryKind.NO_OP, b"").index
+        return self._append(leadership, EntryKind.NO_OP, data).index
 
     @trio.lowlevel.enable_ki_protection
     def advance_commit(self) -> None:
@@ -590,6 +596,9 @@ class Server:
         if index > state.commit_index:
             is_awaited = leadership.awaited_index > state.commit_index or leadership.eager_members
             state.raise_commit(index)
+            if leadership.timed is not None and leadership.timed[0] <= index:
+                self.counts.commit.observe(self.environment.clock.stopwatch() - leadership.timed[1])
+                leadership.timed = None
             self._commit_or_disk_moved()
             if is_awaited:
                 leadership.send_now()
@@ -752,6 +761,7 @@ class Server:
         self.election_timer.leader_heard()
         if state.leader != leader:
             state.follow(leader)
+            self.counts.leader_changes += 1
             self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
             self.events.publish(LeaderChanged(leader, term))
             self.change_lot.unpark_all()

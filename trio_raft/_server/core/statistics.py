@@ -5,6 +5,7 @@ from collections.abc import Mapping
 import attrs
 
 from trio_raft._entry import LogIndex, Term
+from trio_raft._histogram import Histogram
 from trio_raft._messages import ServerId
 from trio_raft._rules.state import Role
 from trio_raft._server.core.follower_progress import Follower
@@ -52,6 +53,8 @@ class PeerStatistics:
     """The snapshot that is being sent to it, or None."""
     lost_data: bool
     """True if it no longer has entries that it had acknowledged.  Then it does not count for a majority."""
+    timings: Mapping[str, Histogram] = attrs.field(factory=dict[str, Histogram])
+    """In this leadership: the round trips of ``append_entries`` and ``heartbeat``, and each ``install_snapshot``."""
 
 
 @attrs.frozen
@@ -109,9 +112,20 @@ class Statistics:
     snapshots: SnapshotStatistics
     peers: Mapping[ServerId, PeerStatistics]
     """By follower.  Empty unless this server leads."""
+    timings: Mapping[str, Histogram] = attrs.field(factory=dict[str, Histogram])
+    """Since the start.  ``fsync``: each durable write.  ``apply``: each batch of entries.  ``commit``: on a leader,
+    from appending an entry to its commit, for the first entry after each such measurement."""
+    leader_changes: int = 0
+    """Leaderships that this server has seen since its start."""
+    failed_proposals: int = 0
+    """Commands that found no leader, met a full disk, or lost their outcome.  A session's retries count each."""
+    diverged: Mapping[ServerId, LogIndex] = attrs.field(factory=dict[ServerId, LogIndex])
+    """Members whose state differed when this server last compared them, with the index.  The leader does so."""
+    certificate_expires: float | None = None
+    """When the first certificate of this server's chain ends, in seconds since 1970.  None without TLS."""
 
 
-def take_statistics(server: Server) -> Statistics:
+def take_statistics(server: Server, certificate_expires: float | None = None) -> Statistics:
     """The statistics of a server at this moment."""
     state, leadership, now = server.state, server.leadership, server.environment.clock.now()
     silence = now - server.election_timer.last_contact
@@ -138,6 +152,15 @@ def take_statistics(server: Server) -> Statistics:
             follower.id: _peer_statistics(server, follower, now)
             for follower in (leadership.followers.values() if leadership else ())
         },
+        timings={
+            "commit": server.counts.commit.copy(),
+            "fsync": server.journal.write_seconds.copy(),
+            "apply": server.counts.apply.copy(),
+        },
+        leader_changes=server.counts.leader_changes,
+        failed_proposals=server.counts.failed_proposals + server.ended_calls.failed,
+        diverged=dict(server.digests.diverged),
+        certificate_expires=certificate_expires,
     )
 
 
@@ -176,6 +199,7 @@ def _peer_statistics(server: Server, follower: Follower, now: float) -> PeerStat
         failures=follower.failures,
         snapshot=_transfer_statistics(server.snapshots.sending.get(follower.id), now),
         lost_data=progress.lost_data,
+        timings={name: each.copy() for name, each in follower.timings.items()},
     )
 
 

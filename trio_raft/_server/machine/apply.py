@@ -36,6 +36,7 @@ from trio_raft._entry import (
     commands_in,
     index_and_term,
     is_in_session,
+    no_op_data_in,
     seconds_of,
     session_command_in,
     times_in,
@@ -51,12 +52,13 @@ from trio_raft._errors import (
     StorageError,
     StorageFull,
 )
+from trio_raft._server.core.digests import FRESH_SECONDS, MARK
 from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.expiry import Expiry
 from trio_raft._server.machine.history import History
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.lifetime import defines_both, problem_of
+from trio_raft._server.machine.lifetime import defines_both, defines_digest, problem_of
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft.abc import Committed, SavedState, SnapshotStore, StateMachine, StoredSnapshot
 from trio_raft.events import StateRestored
@@ -116,6 +118,7 @@ class Applier(Generic[CommandT, ResultT]):
         self._apply = machine.apply if self._expiry is None else self._expiry.apply
         if notes is not None:
             self._apply = self._apply_unless_stored
+        self._has_digest = defines_digest(machine)
         self._seconds = 0.0
         """The log time of the last applied entry, in seconds since 1970."""
         self._expires_at = math.inf
@@ -127,6 +130,7 @@ class Applier(Generic[CommandT, ResultT]):
         """Records that were read from the log store, because memory no longer has them."""
         self._first_from_disk = LogIndex(0)
         """Index of the first of them."""
+        self._batch_began = 0.0
         self._rest = 0.0
         """Seconds to pause before the next batch.  Not 0 after a call that blocked the loop, or on a full disk."""
         self._failure: BaseException | None = None
@@ -300,6 +304,8 @@ class Applier(Generic[CommandT, ResultT]):
                 else:
                     if ticket is not None or links:
                         settle(ticket, index, term, record, result, None)
+            else:
+                self._note_no_command(index, record, time)
             now = stopwatch()
             if now - began > shortest and self._is_slow(index, now - before, since_began=now - began):
                 break
@@ -341,6 +347,8 @@ class Applier(Generic[CommandT, ResultT]):
                     result = self._apply(Committed(LogIndex(index), term, command, self._seconds))
                 elif is_in_session(record):
                     result = self._apply_in_session(LogIndex(index), term, record, wanted=True)
+                else:
+                    self._note_no_command(LogIndex(index), record, time)
             except Exception as error:
                 problem = error
             outcomes.append((result, problem))
@@ -365,14 +373,24 @@ class Applier(Generic[CommandT, ResultT]):
 
     # ------------------------------------------------------------------------------------ what both loops share
 
+    def _note_no_command(self, index: LogIndex, record: bytes, time: LogTime) -> None:
+        """At a fresh mark, capture the state for a digest."""
+        if self._has_digest and no_op_data_in(record) == MARK and index > self._stored_through:
+            now = sum(self._server.log_clock.last_known())
+            if now and now - seconds_of(time) < FRESH_SECONDS:
+                self._server.digests.capture(index, self._machine.state_digest)
+
     def _begin_batch(self, records: list[bytes], term: Term) -> None:
-        state = self._server.state
+        state, self._batch_began = self._server.state, self._stopwatch()
         _check_positions(records, state.last_applied, term)
         if self._expiry is not None:
             self._expiry.before_batch = LogPosition(state.last_applied, state.log.term_at(state.last_applied))
 
     def _end_batch(self, applied: list[bytes]) -> None:
         server = self._server
+        server.counts.apply.observe(self._stopwatch() - self._batch_began)
+        if server.digests.captured:
+            server.digests.lot.unpark_all()
         server.snapshots.note_applied(len(applied), sum(map(len, applied)))
         server.note_applied(LogIndex(server.state.last_applied + len(applied)))
 

@@ -109,6 +109,11 @@ def defines_both(machine: StateMachine[Any, Any], *methods: str) -> bool:
     return not missing
 
 
+def defines_digest(machine: StateMachine[Any, Any]) -> bool:
+    """Does the machine define ``state_digest``?"""
+    return type(machine).state_digest is not StateMachine[Any, Any].state_digest and callable(machine.state_digest)
+
+
 def defines_check(machine: StateMachine[Any, Any]) -> bool:
     """Does the machine define ``check``?  Raises ConfigurationError if it also runs in a thread."""
     found = hooks_of(machine).check

@@ -24,6 +24,7 @@ import trio
 from trio_raft._calls.leader_calls import (
     AddMember,
     LeaderCall,
+    MarkForDigest,
     ReadIndex,
     Result,
     TellCommits,
@@ -120,6 +121,14 @@ async def submit(server: Server, data: bytes, kind: EntryKind = EntryKind.COMMAN
 
     Cancelled: the command is not in the log, and never will be.
     """
+    try:
+        return await _submit(server, data, kind)
+    except (NoLeader, NotLeader, ProposalDropped):
+        server.counts.failed_proposals += 1
+        raise
+
+
+async def _submit(server: Server, data: bytes, kind: EntryKind) -> Ticket[Any]:
     while True:
         await find_leader(server)
         if server.links.are_returning:
@@ -176,7 +185,7 @@ async def ask_leader(server: Server, call: LeaderCall) -> Result:
             _require_leader_knows(server, link.leader, call)
             return await link.ask(call)
         except NotLeader:
-            may_be_appended = not isinstance(call, ReadIndex | TellCommits | TransferLeadership)
+            may_be_appended = not isinstance(call, ReadIndex | TellCommits | MarkForDigest | TransferLeadership)
             raise
 
     try:

@@ -19,6 +19,7 @@ from trio_raft._calls.leader_calls import (
     AddMember,
     ChangeMembers,
     LeaderCall,
+    MarkForDigest,
     ReadIndex,
     RemoveMember,
     ReplaceMember,
@@ -31,7 +32,7 @@ from trio_raft._calls.leader_calls import (
 )
 from trio_raft._calls.tickets import Ticket, WaitingCommand
 from trio_raft._entry import COMMAND_ID_BYTES, EntryKind
-from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError, Rejected
+from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError, Rejected, StorageFull
 from trio_raft._messages import (
     CommandsReply,
     Feature,
@@ -42,12 +43,13 @@ from trio_raft._messages import (
     ServerId,
     Term,
 )
+from trio_raft._server.core.digests import MARK
 from trio_raft._server.core.leader_link import MOST_CALLS, MOST_UNANSWERED
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._server.elections.transfer import transfer_leadership
 from trio_raft._server.membership.reconfiguration import add_member, change_members, remove_member, replace_member
-from trio_raft._server.reads.read_index import confirm_read_index
+from trio_raft._server.reads.read_index import confirm_own_entry, confirm_read_index
 from trio_raft._transport.channel import Channel
 from trio_raft._transport.codec import MAX_FORWARDED_COMMANDS, MAX_HEADER_BYTES, encode_frame
 
@@ -68,6 +70,8 @@ async def carry_out(server: Server, call: LeaderCall, caller: ServerId | None = 
             return await confirm_read_index(server)
         case TellCommits():
             await _tell_commits(server, caller)
+        case MarkForDigest():
+            return await _mark_for_digest(server)
         case AddMember():
             expected, member = _index(call.expected), ServerId(call.member)
             await add_member(server, member, call.address, voter=call.voter, expected=expected)
@@ -91,6 +95,16 @@ async def _tell_commits(server: Server, member: ServerId | None) -> None:
         while server.leadership is leadership:
             await server.jobs.lot.park()
     raise server.not_leader()
+
+
+async def _mark_for_digest(server: Server) -> LogIndex:
+    leadership = server.require_leadership()
+    if server.journal.full is not None:
+        raise StorageFull(server.journal.full.path, server.journal.full.needed)
+    server.knows_log_time(leadership)
+    index = server.append_no_op(leadership, MARK)
+    await confirm_own_entry(server, index)
+    return index
 
 
 def _index(expected: int | None) -> LogIndex | None:

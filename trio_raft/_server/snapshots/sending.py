@@ -118,7 +118,7 @@ async def _open_snapshot(server: Server, follower: Follower) -> tuple[Offer, Sna
         if offer is None:
             if snapshots.newest is None:
                 raise AssertionError(f"the log begins at {server.state.log.first_index}, but there is no snapshot")
-            offer = Offer(snapshots.newest)
+            offer = Offer(snapshots.newest, began=server.environment.clock.now())
         # Pin it before the first await.  Otherwise the log could be compacted beyond it while the file is being opened.
         snapshots.pin(follower.id, offer.snapshot.position.index)
         try:
@@ -310,6 +310,7 @@ class _SnapshotSender:
             follower.progress.last_append_contact = max(follower.progress.last_append_contact, sent_at)
         if message.status is SnapshotStatus.INSTALLED:
             follower.forget_refusals()
+            follower.timings["install_snapshot"].observe(now - self._offer.began)
             if follower.progress.counts_for_quorum:
                 server.advance_commit()
                 server.apply_now()

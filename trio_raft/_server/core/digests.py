@@ -1,0 +1,48 @@
+"""The digests of this server's state, for comparing it with the others' (``status/verifying.py``).
+
+The leader appends a *mark*: a no-op entry with the data ``MARK``.  Every server calls ``StateMachine.state_digest``
+when it reaches that entry, so all look at the same state.  To earlier releases it is an ordinary no-op entry.
+"""
+
+from collections import deque
+from collections.abc import Callable
+
+import trio
+
+from trio_raft._entry import LogIndex
+from trio_raft._messages import ServerId
+
+MARK = b"digest"
+
+KEPT = 4
+"""Digests that a server can tell, so that several comparisons may overlap."""
+
+FRESH_SECONDS = 60.0
+"""Nobody waits for the digest at an older mark, such as one that is replayed at a start."""
+
+
+class Digests:
+    """See the top of this module."""
+
+    def __init__(self) -> None:
+        self.by_index: dict[LogIndex, str] = {}
+        """The newest ones, oldest first; empty while one is being computed."""
+        self.captured: deque[tuple[LogIndex, object]] = deque(maxlen=1)
+        """What the machine has returned or raised at the newest mark, until it is hashed."""
+        self.lot = trio.lowlevel.ParkingLot()
+        """Where the task that hashes waits."""
+        self.diverged: dict[ServerId, LogIndex] = {}
+        """Who differed in the last comparison that this server has made, and at which index."""
+
+    def capture(self, index: LogIndex, state_digest: Callable[[], object]) -> None:
+        """The machine has reached a mark.  Runs where it is called."""
+        try:
+            self.captured.append((index, state_digest()))
+        except Exception as error:
+            self.captured.append((index, error))  # It has not changed the state, so the node goes on.
+
+    def note(self, index: LogIndex, digest: str) -> None:
+        """Keep a digest, and forget the oldest."""
+        self.by_index[index] = digest
+        if len(self.by_index) > KEPT:
+            del self.by_index[next(iter(self.by_index))]

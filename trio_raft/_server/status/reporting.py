@@ -1,0 +1,186 @@
+"""What one server says about itself: its progress, and its current problems with their remedies.
+
+House rule: a report is small, takes a moment also while the disk hangs, and has nothing of the program's data.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+
+import attrs
+
+from trio_raft import events
+from trio_raft._environment import Worker, date_of, unix_time
+from trio_raft._errors import one_line
+from trio_raft._messages import LogIndex, Problem, ServerId, StatusReply, StatusRequest
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.statistics import why_no_leader
+from trio_raft._transport.chain import Validity
+from trio_raft._transport.channel import Channel, expect
+from trio_raft._version import VERSION
+
+DISK_SECONDS = 0.2
+"""Then the report leaves out the disk."""
+
+LOW_DISK_SEGMENTS = 16
+"""With room for fewer log files, or for less than a copy of the data, the disk is nearly full."""
+
+MOST_PROBLEMS = 12
+"""Of one report, which must fit into the header of a frame."""
+
+SKEW_SECONDS = 5.0
+
+
+@attrs.define
+class Reporter:
+    """Makes the reports of one server."""
+
+    server: Server
+    measure_disk: Callable[[], tuple[int, int]] | None
+    """Blocks, and returns the bytes used and free.  None for a log store of the program's own."""
+    certificates: Callable[[], Sequence[Validity]]
+    has_digests: bool
+
+    @property
+    def certificate_expires(self) -> float | None:
+        """In seconds since 1970; None without TLS."""
+        return min((each.ends for each in self.certificates()), default=None)
+
+    async def serve(self, channel: Channel) -> None:
+        """Answer another member, until it has asked nothing for ``request_timeout``."""
+        clock, timeout = self.server.environment.clock, self.server.config.timeouts.request_timeout
+        with clock.move_on_after(timeout) as idle:
+            while True:
+                frame = await channel.receive()
+                expect(frame.message, StatusRequest, channel.peer)
+                clock.set_deadline(idle, clock.now() + timeout)
+                await channel.send(await self.report(), request_id=frame.request_id)
+
+    async def report(self) -> StatusReply:
+        """This server, now."""
+        server, state, clock = self.server, self.server.state, self.server.environment.clock
+        used = free = 0
+        if self.measure_disk is not None:
+            # In the worker whose delay does least harm, because a hung disk would keep it.
+            with clock.move_on_after(DISK_SECONDS), suppress(OSError):
+                used, free = await server.environment.run_blocking(Worker.CERTIFICATES, self.measure_disk)
+        followers = server.leadership.followers.values() if server.leadership is not None else ()
+        found = [*self._disk(used, free), *self._membership(), *self._certificate(), *self._leading(), *self._recent()]
+        return StatusReply(
+            role=state.role.value,
+            term=state.current_term,
+            commit_index=state.commit_index,
+            last_applied=state.last_applied,
+            version=VERSION,
+            votes=server.ready and not server.lost_data and server.journal.full is None and not self._is_stalled(),
+            why_no_leader=_cut(why_no_leader(server)),
+            disk_used=used,
+            disk_free=free,
+            certificate_expires=max(self.certificate_expires or 0.0, 0.0),
+            match_indexes={each.id: each.progress.match_index for each in followers},
+            contact_ages={each.id: max(clock.now() - each.progress.last_contact, 0.0) for each in followers},
+            has_digests=self.has_digests,
+            digests={str(index): digest for index, digest in self._digests().items()},
+            problems=tuple(attrs.evolve(each, text=_cut(each.text)) for each in found[:MOST_PROBLEMS]),
+        )
+
+    def _digests(self) -> dict[LogIndex, str]:
+        digests = self.server.digests
+        return {**digests.by_index, **{index: "" for index, _ in digests.captured.copy()}}
+
+    def _is_stalled(self) -> bool:
+        return self.server.journal.overdue(self.server.environment.clock.now())
+
+    def _own(self, code: str, text: str, remedy: str, *, degrades: bool = True) -> Problem:
+        return Problem(code, self.server.node_id, text, remedy, degrades)
+
+    def _disk(self, used: int, free: int) -> Iterator[Problem]:
+        remedy = "Free space or enlarge the volume, without deleting files of the data directory"
+        if self.server.journal.full is not None:
+            yield self._own("disk_full", "its disk is full, so it stores nothing new", remedy)
+        elif used and free < max(used, LOW_DISK_SEGMENTS * self.server.config.limits.segment_bytes):
+            yield self._own("disk_low", f"its disk has only {free >> 20} MiB free", remedy, degrades=False)
+        if self._is_stalled():
+            yield self._own(
+                "disk_stalled", "the disk of its log does not answer", "Check the disk, or replace the member"
+            )
+
+    def _membership(self) -> Iterator[Problem]:
+        server = self.server
+        if server.quarantined_for:
+            text = f"it is quarantined: {server.quarantined_for}"
+            yield self._own("quarantined", text, "Start it with an empty data directory and the setting join")
+        elif server.bootstrap.admission_problem and not (server.ready and server.state.is_member):
+            yield self._own("joiner_waits", why_no_leader(server) or server.bootstrap.admission_problem, _ADD)
+        elif not server.ready:
+            yield self._own("first_start", why_no_leader(server), "Start all members, with the same settings")
+        if server.lost_data:
+            yield self._own(
+                "lost_data", "it has lost entries, and does not vote", "Wait until the leader has repaired it"
+            )
+        outgrown: list[events.Event] = []
+        server.warn_if_outgrown(outgrown.append)
+        for event in outgrown:
+            yield self._own(
+                "cannot_return", f"it {event}", "Correct its settings before its next start", degrades=False
+            )
+
+    def _certificate(self) -> Iterator[Problem]:
+        now = unix_time()
+        for each in self.certificates():
+            if each.warnings_due(now):
+                subject = f"the certificate of the CA {each.authority}" if each.authority else "its certificate"
+                text = f"{subject} {'has expired' if each.ends <= now else 'expires'} at {date_of(each.ends)}"
+                yield self._own("certificate_expires", text, "Renew the files; the node loads them without a restart")
+
+    def _leading(self) -> Iterator[Problem]:
+        server = self.server
+        if server.leadership is None:
+            return
+        for each in server.leadership.followers.values():
+            if each.stalled_since is not None:
+                text = "it answers heartbeats, but stores no new entries" + (
+                    f": {each.problem}" if each.problem else ""
+                )
+                yield Problem("replication_stalled", each.id, text, "Check its disk, its log and the network")
+        if abs(skew := server.log_clock.skew) >= SKEW_SECONDS:
+            yield self._own("clock_skew", str(events.ClockSkew(skew)), "Synchronize the clocks", degrades=False)
+
+    def _recent(self) -> Iterator[Problem]:
+        """Problems that only events show.  Each lasts for a while, or until the event that ends it."""
+        hub, members = self.server.events, self.server.state.configuration.members
+        for refusal in hub.recent_refusals(within=10.0):
+            # Anybody may claim to be a new server, so this does not count against the cluster's health.
+            if refusal.code == "unknown" and refusal.peer not in (*members, self.server.node_id):
+                text = f"it asks to join: {refusal.reason}"
+                yield Problem("joiner_waits", ServerId(refusal.peer), text, _ADD, degrades=False)
+        awaited = hub.last(events.MemberAwaited, within=60.0, unless=events.ConfigurationChanged)
+        if awaited is not None:
+            remedy = "Start it with the setting join, or remove it"
+            yield Problem("member_awaited", awaited.member, f"the leader {awaited}", remedy, degrades=False)
+        for code, event, remedy, degrades in (
+            (
+                "snapshot_failed",
+                hub.last(events.SnapshotFailed, within=90.0, unless=events.SnapshotTaken),
+                _GROWS,
+                True,
+            ),
+            (
+                "certificate_not_loaded",
+                hub.last(events.CertificateNotLoaded, unless=events.CertificateRenewed),
+                _FILES,
+                True,
+            ),
+            ("digest_failed", hub.last(events.DigestFailed, within=60.0), "Correct state_digest", False),
+            ("loop_blocked", hub.last(events.LoopBlocked, within=60.0), "Split the call, or set runs_in_thread", False),
+        ):
+            if event is not None:
+                yield self._own(code, str(event), remedy, degrades=degrades)
+
+
+_ADD = "If it belongs to this cluster, add it: trio-raft member add"
+_GROWS = "Remove the cause; until then the log grows"
+_FILES = "Correct the files before its next start"
+
+
+def _cut(text: str) -> str:
+    return one_line(text, longest=500)

@@ -1,0 +1,121 @@
+"""Finding replicas that have diverged: all members hash their state at one mark in the log (``core/digests.py``).
+
+The leader compares the digests now and then, and any member does when its program asks.
+
+House rule: a missing digest is no mismatch.  Equal states never raise an alarm (V1).
+"""
+
+from contextlib import suppress
+from typing import cast
+
+import trio
+
+from trio_raft._calls.leader_calls import MarkForDigest
+from trio_raft._entry import LogIndex
+from trio_raft._errors import RaftError, error_text
+from trio_raft._messages import ServerId
+from trio_raft._server.requests.forwarding import ask_leader
+from trio_raft._server.status.gathering import Answers, Gatherer
+from trio_raft._server.status.judging import differing_members, digests_at
+from trio_raft._status import Verification
+from trio_raft._values.digest import digest_of
+from trio_raft.events import DigestFailed, ReplicaDiverged
+
+LONGEST_SECONDS = 600.0
+"""For a member to hash its state."""
+
+HASHING_SHARE, PERIODIC_SHARE = 0.25, 0.01
+"""Of the CPU time: while a state is being hashed, and in the long run."""
+
+
+class Verifier:
+    """The digests and comparisons of one server."""
+
+    def __init__(self, gatherer: Gatherer, state_version: int) -> None:
+        self._gatherer = gatherer
+        self._server = server = gatherer.reporter.server
+        self._clock = server.environment.clock
+        self._state_version = state_version
+        self._hashing_seconds = 0.0
+        """CPU time of the last digest."""
+
+    async def run(self) -> None:
+        """Hash what the machine has captured, and compare while this server leads.  Runs until cancelled."""
+        digests = self._server.digests
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._verify_now_and_then)
+            while True:
+                while not digests.captured:
+                    await digests.lot.park()
+                await self._hash(*digests.captured.pop())
+
+    async def _hash(self, index: LogIndex, state: object) -> None:
+        """In short steps on the event loop.  A thread would delay each of the loop's system calls by milliseconds."""
+        digests, stopwatch = self._server.digests, self._clock.stopwatch
+        digests.note(index, "")
+        steps, self._hashing_seconds = digest_of(state), 0.0
+        try:
+            if isinstance(state, Exception):
+                raise state
+            while True:
+                began = stopwatch()
+                next(steps)
+                self._hashing_seconds += (took := stopwatch() - began)
+                await self._clock.sleep(took * (1 / HASHING_SHARE - 1))
+        except StopIteration as done:
+            digests.note(index, f"{self._state_version}:{done.value.hex()}")
+        except Exception as error:
+            del digests.by_index[index]
+            self._server.events.publish_problem(DigestFailed(error_text(error)), host=self._server.node_id)
+
+    async def verify(self) -> Verification:
+        """See ``Node.verify``."""
+        index = LogIndex(cast("int", await ask_leader(self._server, MarkForDigest())))
+        began, pause = self._clock.now(), self._server.config.timeouts.heartbeat_interval
+        while True:
+            await self._clock.sleep(pause)
+            answers, waited = await self._gatherer.gather(), self._clock.now() - began
+            if not any(self._is_due(answers, member, index, waited) for member in answers.reports):
+                return self._compare(answers, index)
+            pause = min(2 * pause, self._server.config.timeouts.heartbeat_timeout)
+
+    def _is_due(self, answers: Answers, member: ServerId, index: LogIndex, waited: float) -> bool:
+        """Will this member have a digest soon?"""
+        report = answers.reports[member]
+        if report.last_applied < index:
+            return waited < self._server.config.timeouts.replication_stall_timeout
+        return report.digests.get(str(index)) == "" and waited < LONGEST_SECONDS
+
+    def _compare(self, answers: Answers, index: LogIndex) -> Verification:
+        server, digests = self._server, digests_at(answers, index)
+        members, known = server.state.configuration.members, server.digests.diverged
+        diverged = differing_members(digests)
+        for member in diverged:
+            if member not in known:
+                server.events.publish(ReplicaDiverged(member, index))
+        # A member that was not compared stays as it was.
+        kept = {
+            member: at
+            for member, at in known.items()
+            if member in members and (member not in digests or len(digests) < 2)
+        }
+        server.digests.diverged = {**kept, **dict.fromkeys(diverged, index)}
+        return Verification(index, digests, diverged, tuple(member for member in members if member not in digests))
+
+    async def _verify_now_and_then(self) -> None:
+        server, last = self._server, Verification(LogIndex(0), {}, (), ())
+        while True:
+            await self._clock.sleep(max(server.config.timeouts.verify_interval, self._hashing_seconds / PERIODIC_SHARE))
+            if server.leadership is None:
+                server.digests.diverged = {}  # The leader knows better.
+            elif len(server.state.configuration.members) > 1:
+                with suppress(RaftError, trio.ClosedResourceError):
+                    # An idle cluster writes no marks, unless a member has built its state anew.
+                    is_idle = server.state.commit_index == last.index
+                    if not is_idle or await self._has_new_state(last):
+                        last = await self.verify()
+
+    async def _has_new_state(self, last: Verification) -> bool:
+        answers = await self._gatherer.gather()
+        still_known = digests_at(answers, last.index)
+        return any(report.has_digests and member not in still_known for member, report in answers.reports.items())
