@@ -593,7 +593,7 @@ class Problem:
     """Something that is wrong now, and what to do about it."""
 
     code: str
-    """For programs, such as ``disk_full``.  ``docs/monitoring.md`` lists them."""
+    """For programs, such as ``disk_full``.  ``docs/status.md`` lists them."""
     member: ServerId
     """Whom it concerns; empty for the whole cluster."""
     text: str
@@ -630,6 +630,9 @@ class StatusReply:
     digests: Mapping[str, str] = attrs.field(factory=dict[str, str])
     """By log index; empty while it is being computed."""
     problems: tuple[Problem, ...] = ()
+    commit_seconds: float = 0.0
+    """With ``commits_timed``, the sum and the count of its histogram ``commit``."""
+    commits_timed: int = 0
 
 
 # -------------------------------------------------------------------------------------- unknown messages

@@ -48,6 +48,10 @@ class ClusterStatus:
     """How many more voters may fail; 0 also if the cluster is unavailable."""
     members: tuple[MemberStatus, ...]
     problems: tuple[Problem, ...]
+    commit_seconds: float | None = None
+    """The sum of the leader's histogram ``commit`` (``Statistics.timings``).  None if no leader has answered."""
+    commits_timed: int | None = None
+    """The count of that histogram.  Both grow from the leader's start: compare only those of one leader."""
 
 
 @attrs.frozen

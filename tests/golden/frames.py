@@ -254,6 +254,8 @@ MESSAGES: dict[str, Message] = {
         has_digests=True,
         digests={"40": "1:d1", "44": ""},
         problems=(Problem("disk_low", ServerId("n1"), "what", "remedy", degrades=False),),
+        commit_seconds=1.5,
+        commits_timed=300,
     ),
     "unsupported": Unsupported(message_type=77),
 }

@@ -48,6 +48,8 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
         max(spare, 0) if is_available else 0,
         tuple(members),
         tuple(found),
+        led.commit_seconds if led else None,
+        led.commits_timed if led else None,
     )
 
 

@@ -81,6 +81,8 @@ class Reporter:
             has_digests=self.has_digests,
             digests={str(index): digest for index, digest in self._digests().items()},
             problems=tuple(attrs.evolve(each, text=_cut(each.text)) for each in found[:MOST_PROBLEMS]),
+            commit_seconds=server.counts.commit.seconds,
+            commits_timed=sum(server.counts.commit.counts),
         )
 
     def _digests(self) -> dict[LogIndex, str]:
