@@ -62,6 +62,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
     "node": ("_node", ""),
     "store": ("store", "store.*"),
     "without Trio": ("aio", "aio.*", "sync"),
+    "monitoring": ("monitoring", "monitoring.*"),
     "tools": ("_tools", "_tools.*", "recovery", "__main__"),
     "simulated world": ("testing._world", "testing._world.*"),
     "simulation checks": ("testing._checks", "testing._checks.*"),
@@ -89,7 +90,8 @@ MAY_IMPORT = {
     **dict.fromkeys(
         ("requests", "status", "server"), (*CORE, *TOPICS, "replication", "membership", "requests", "status")
     ),
-    "tools": (*CORE, "storage", "client", "node", "store"),
+    "monitoring": ("node", "without Trio"),
+    "tools": (*CORE, "monitoring", "storage", "client", "node", "store"),
     "simulated world": tuple(set(LAYERS) - {"tools"}),
 }
 """Of the lower layers, these may import only the vocabulary and the ones named."""
@@ -131,6 +133,7 @@ SEAM = (
     *("_bridge.thread", "_bridge.from_asyncio", "_bridge.blocking"),
     # Built on public names, as a user's program is.
     *("store._holding", "store._opening"),
+    *("monitoring._access", "_tools.serve_http"),
     # Commands that run only as real processes.
     *("_tools.connection", "_tools.lock_command", "_tools.process_group"),
     # Calls a user's machine in a real thread, outside any simulation.
@@ -166,7 +169,7 @@ ONLY_IN_THE_SEAM = (
 # certificates may be read from real files, because no simulation needs them.
 # check_machine copies the real files of a user's machine.
 FILES = ("_storage.files", "_platform", "testing._checks.machine_files")
-FILE_READERS = ("_config", "_transport.credentials")
+FILE_READERS = ("monitoring._application", "_config", "_transport.credentials")
 FILE_READS = ("builtins.open", "io.open", ".read_bytes", ".read_text")
 OS_FILE_FUNCTIONS = (
     *("access", "chmod", "close", "dup*", "fdopen", "fstat", "link", "listdir", "lseek", "makedirs", "mkdir"),

@@ -25,7 +25,7 @@ DEFAULT_CLUSTER = "store"
 DEFAULTS = {"cluster_id": DEFAULT_CLUSTER, "data_directory": "trio-raft-data", "max_clients": 1024}
 
 TABLES: dict[str, type] = {"tls": TLS, "timeouts": Timeouts, "limits": Limits, "snapshots": Snapshots}
-OWN: dict[str, object] = {"log_format": str, "log_level": str}
+OWN: dict[str, object] = {"log_format": str, "log_level": str, "http": str}
 """Settings of the program, which ``Config`` does not have.  Each is a field of ``Settings``."""
 
 KINDS: dict[str, object] = {
@@ -50,6 +50,8 @@ class Settings:
     config: Config
     log_format: str
     log_level: str
+    http: str | None = None
+    """Where the status page, the metrics and the probes are served."""
 
 
 def flag_of(path: str) -> str:
@@ -91,9 +93,11 @@ def read_settings(
     try:
         log_format = _choice(table, "log_format", ("text", "json"))
         log_level = _choice(table, "log_level", ("info", "debug", "warning", "error"))
+        if (http := table.pop("http", None)) is not None:
+            check_listen_address("http", http)
         if "members" not in table and not table.get("join"):
             table["members"] = {str(table.setdefault("node_id", "n1")): table.get("address") or _address(table)}
-        return Settings(Config.from_mapping(table), log_format, log_level)
+        return Settings(Config.from_mapping(table), log_format, log_level, http)
     except ConfigurationError as error:
         raise ConfigurationError(error.key, f"{error.problem} (settings from {', '.join(sources)})") from None
 

@@ -35,6 +35,7 @@ _SERVE_FLAGS = {
     "tls": ("DIR", "this member's directory from the command certificates, for example tls/n1"),
     "insecure": ("BOOL", "use addresses other than loopback without certificates"),
     "max_clients": ("N", f"clients that may be connected at once (default: {DEFAULTS['max_clients']})"),
+    "http": ("HOST:PORT", "serve a status page, metrics and probes there, without authentication"),
     "log_format": ("FORMAT", "text (default) or json"),
     "log_level": ("LEVEL", "debug, info (default), warning or error"),
 }

@@ -123,6 +123,13 @@ class Statistics:
     """Members whose state differed when this server last compared them, with the index.  The leader does so."""
     certificate_expires: float | None = None
     """When the first certificate of this server's chain ends, in seconds since 1970.  None without TLS."""
+    cluster_id: str = ""
+    disk_full: bool = False
+    """Has the disk no room for more log?"""
+    disk_stalled: bool = False
+    """Has a read or write of the log taken longer than ``disk_stall_timeout``, and not ended?"""
+    closed: bool = False
+    """Has the node ended?"""
 
 
 def take_statistics(server: Server, certificate_expires: float | None = None) -> Statistics:
@@ -161,6 +168,10 @@ def take_statistics(server: Server, certificate_expires: float | None = None) ->
         failed_proposals=server.counts.failed_proposals + server.ended_calls.failed,
         diverged=dict(server.digests.diverged),
         certificate_expires=certificate_expires,
+        cluster_id=server.config.cluster_id,
+        disk_full=server.journal.full is not None,
+        disk_stalled=server.journal.overdue(now),
+        closed=server.closed,
     )
 
 

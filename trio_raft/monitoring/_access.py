@@ -1,0 +1,99 @@
+"""What differs between a node on Trio and one for asyncio: locks, clocks, and how to reach its thread."""
+
+import asyncio
+import math
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from typing import Any, Generic, TypeAlias, TypeVar
+
+import trio
+
+from trio_raft import Node, Statistics, aio
+
+T = TypeVar("T")
+
+AnyNode: TypeAlias = Node[Any] | aio.Node[Any]
+
+PATIENCE = 5.0
+"""Seconds for which another thread waits for the node's event loop."""
+
+
+def check_node(node: object) -> None:
+    if not isinstance(node, Node | aio.Node):
+        raise TypeError(
+            f"expected a Node of trio_raft or trio_raft.aio, not {type(node).__name__}; pass store.node for a store"
+        )
+
+
+async def ask(node: AnyNode, quick_call: Callable[[], T]) -> T:
+    """Make a call of the node that is not async, and leave asyncio's loop free meanwhile."""
+    return await asyncio.to_thread(quick_call) if isinstance(node, aio.Node) else quick_call()
+
+
+async def open_statistics(node: AnyNode) -> Statistics:
+    """Raises ``trio.ClosedResourceError`` if the node is closed."""
+    statistics = await ask(node, node.statistics)
+    if statistics.closed:
+        raise trio.ClosedResourceError
+    return statistics
+
+
+def from_any_thread(node: AnyNode) -> Callable[[], Statistics | None]:
+    """Call this in the node's event loop.  The function that it returns gives None if the node is closed."""
+    if isinstance(node, aio.Node):
+        take = node.statistics
+    elif trio.lowlevel.in_trio_run():
+        token, home = trio.lowlevel.current_trio_token(), threading.get_ident()
+
+        def take() -> Statistics:
+            if threading.get_ident() == home and trio.lowlevel.in_trio_run():
+                return node.statistics()
+            return _through(token, node)
+
+    else:
+        raise RuntimeError("the collector of a trio_raft.Node must be created in the Trio run that has the node")
+
+    def unless_closed() -> Statistics | None:
+        try:
+            statistics = take()
+        except (trio.ClosedResourceError, trio.RunFinishedError, TimeoutError):
+            return None
+        return None if statistics.closed else statistics
+
+    return unless_closed
+
+
+def _through(token: trio.lowlevel.TrioToken, node: Node[Any]) -> Statistics:
+    """``trio.from_thread`` has no time limit."""
+    future = Future[Statistics]()
+
+    def take() -> None:
+        try:
+            future.set_result(node.statistics())
+        except Exception as error:  # It would end Trio's run.
+            future.set_exception(error)
+
+    token.run_sync_soon(take)
+    return future.result(PATIENCE)
+
+
+class Shared(Generic[T]):
+    """A value that all readers share for a short time, so that their number does not matter to the node."""
+
+    def __init__(self, node: AnyNode, make: Callable[[], Awaitable[T]], *, seconds: float) -> None:
+        self._make, self._seconds = make, seconds
+        on_asyncio = isinstance(node, aio.Node)
+        self._turn = asyncio.Lock() if on_asyncio else trio.Lock()
+        self._now = (lambda: asyncio.get_running_loop().time()) if on_asyncio else trio.current_time
+        self._value: T
+        self._stale_at = -math.inf
+
+    async def get(self) -> T:
+        """Cancelled: the next reader makes the value."""
+        asked_at = self._now()
+        async with self._turn:
+            if asked_at >= self._stale_at:
+                self._value = await self._make()
+                self._stale_at = self._now() + self._seconds
+            return self._value

@@ -1,0 +1,151 @@
+"""The ASGI application."""
+
+from collections.abc import Awaitable, Callable, MutableMapping
+from functools import cache
+from importlib import resources
+from typing import Any, TypeAlias
+from urllib.parse import quote
+
+import attrs
+import trio
+from prometheus_client import generate_latest
+
+from trio_raft import ClusterStatus
+from trio_raft.monitoring._access import AnyNode, Shared, ask, check_node, open_statistics
+from trio_raft.monitoring._collector import Taken
+from trio_raft.monitoring._readiness import readiness
+from trio_raft.monitoring._report import report
+
+Receive: TypeAlias = Callable[[], Awaitable[Any]]
+Send: TypeAlias = Callable[[Any], Awaitable[None]]
+
+STATUS_SECONDS, LOCAL_SECONDS = 0.5, 0.1
+"""For so long, readers share a round over all members; and what this server knows alone."""
+
+_HEADERS = (
+    (b"cache-control", b"no-store"),
+    (b"content-security-policy", b"default-src 'self'"),
+    (b"x-content-type-options", b"nosniff"),
+)
+_FILE_TYPES = {
+    "html": "text/html; charset=utf-8",
+    "css": "text/css; charset=utf-8",
+    "js": "text/javascript; charset=utf-8",
+    "svg": "image/svg+xml",
+    "png": "image/png",
+}
+
+
+@attrs.frozen
+class _Response:
+    status: int
+    body: bytes
+    content_type: str = "text/plain; charset=utf-8"
+    headers: tuple[tuple[bytes, bytes], ...] = ()
+
+
+def application(node: AnyNode) -> Callable[[Any, Receive, Send], Awaitable[None]]:
+    """An ASGI application with a page for people, ``/status``, ``/metrics``, ``/livez`` and ``/readyz``.
+
+    Mount it under any prefix.  It must run in the event loop that has opened the node: Trio's for a ``trio_raft.Node``,
+    asyncio's for a ``trio_raft.aio.Node``.  It is read-only, and has no authentication.  Once the node is closed, it
+    answers with 503.
+
+    Raises TypeError for anything but a node.
+    """
+    check_node(node)
+    return _Application(node)
+
+
+class _Application:
+    def __init__(self, node: AnyNode) -> None:
+        self._node = node
+        self._files = _page_files()
+        self._statistics = Shared(node, lambda: open_statistics(node), seconds=LOCAL_SECONDS)
+        self._round = Shared(node, self._make_round, seconds=STATUS_SECONDS)
+        self._routes: dict[str, Callable[[], Awaitable[_Response]]] = {
+            "/metrics": Shared(node, self._metrics, seconds=LOCAL_SECONDS).get,
+            "/status": self._status,
+            "/livez": self._livez,
+            "/readyz": self._readyz,
+        }
+
+    async def __call__(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
+        if scope["type"] == "lifespan":
+            while (await receive())["type"] == "lifespan.startup":
+                await send({"type": "lifespan.startup.complete"})
+            await send({"type": "lifespan.shutdown.complete"})
+        elif scope["type"] == "websocket":
+            await send({"type": "websocket.close"})
+        else:
+            response = await self._respond(scope)
+            headers = [
+                (b"content-type", response.content_type.encode()),
+                (b"content-length", b"%d" % len(response.body)),
+                *_HEADERS,
+                *response.headers,
+            ]
+            await send({"type": "http.response.start", "status": response.status, "headers": headers})
+            await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else response.body})
+
+    async def _respond(self, scope: MutableMapping[str, Any]) -> _Response:
+        if scope["method"] not in ("GET", "HEAD"):
+            return _Response(405, b"only GET and HEAD are allowed\n", headers=((b"allow", b"GET, HEAD"),))
+        route = _route(scope["path"], scope.get("root_path", ""))
+        if not route:
+            # Relative, so that it also holds behind a proxy that changes the prefix.
+            location = f"./{quote(scope['path'].rpartition('/')[2])}/"
+            return _Response(307, b"", headers=((b"location", location.encode()),))
+        if route not in self._routes:
+            return self._files.get(route) or _Response(404, b"not found\n")
+        try:
+            return await self._routes[route]()
+        except trio.ClosedResourceError:
+            return _Response(503, b"the node is closed\n")
+
+    async def _metrics(self) -> _Response:
+        body = generate_latest(Taken([await open_statistics(self._node)]))
+        return _Response(200, body, "text/plain; version=0.0.4; charset=utf-8")
+
+    async def _make_round(self) -> tuple[ClusterStatus, bytes]:
+        node = self._node
+        status = await node.status()
+        return status, report(status, node.commit_index, await ask(node, node.recent_events))
+
+    async def _status(self) -> _Response:
+        await self._statistics.get()
+        _, body = await self._round.get()
+        return _Response(200, body, "application/json")
+
+    async def _livez(self) -> _Response:
+        await self._statistics.get()
+        return _Response(200, b"alive\n")
+
+    async def _readyz(self) -> _Response:
+        status, _ = await self._round.get()
+        is_ready, reason = readiness(status, await self._statistics.get())
+        return _Response(200 if is_ready else 503, f"{'ready' if is_ready else 'not ready'}: {reason}\n".encode())
+
+
+def _route(path: str, root_path: str) -> str:
+    """The path below the mount."""
+    # Servers differ in whether the path includes the prefix that a proxy has removed, so try without its first parts.
+    parts = root_path.rstrip("/").split("/")[1:]
+    for first in range(len(parts)):
+        prefix = "/" + "/".join(parts[first:])
+        if f"{path}/".startswith(f"{prefix}/"):
+            return path.removeprefix(prefix)
+    return path
+
+
+@cache
+def _page_files() -> dict[str, _Response]:
+    """By route.  Read once, so that no request touches the disk or chooses a path."""
+    files: dict[str, _Response] = {}
+    page = resources.files("trio_raft.monitoring") / "page"
+    for file in page.iterdir() if page.is_dir() else ():
+        if content_type := _FILE_TYPES.get(file.name.rpartition(".")[2]):
+            files["/" if file.name == "index.html" else f"/{file.name}"] = _Response(
+                200, file.read_bytes(), content_type
+            )
+    return files

@@ -1,0 +1,167 @@
+"""Metrics for Prometheus, made from ``Node.statistics()``."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate
+from typing import Literal
+
+import attrs
+from prometheus_client import registry
+from prometheus_client.core import Metric
+
+from trio_raft import PeerStatistics, Statistics
+from trio_raft._histogram import Histogram
+from trio_raft.monitoring._access import AnyNode, check_node, from_any_thread
+
+Value = float | Histogram | None
+"""None: no sample."""
+Samples = Iterable[tuple[Mapping[str, str], Value]]
+
+
+@attrs.frozen
+class Family:
+    """One metric.  docs/monitoring.md has a table of them, which a test compares."""
+
+    name: str
+    kind: Literal["gauge", "counter", "histogram"]
+    text: str
+    samples: Callable[[Statistics], Samples]
+
+
+def _own(read: Callable[[Statistics], Value]) -> Callable[[Statistics], Samples]:
+    return lambda statistics: [({}, read(statistics))]
+
+
+def _of_peers(read: Callable[[Statistics, PeerStatistics], Value]) -> Callable[[Statistics], Samples]:
+    return lambda statistics: [({"peer": name}, read(statistics, peer)) for name, peer in statistics.peers.items()]
+
+
+def _round_trips(name: str) -> Callable[[Statistics], Samples]:
+    return _of_peers(lambda _, peer: peer.timings.get(name, Histogram()))
+
+
+FAMILIES = (
+    Family("has_leader", "gauge", "1 if this server knows a leader", _own(lambda s: s.leader is not None)),
+    Family("is_leader", "gauge", "1 if this server leads", _own(lambda s: s.role == "leader")),
+    Family("term", "gauge", "The current term", _own(lambda s: s.term)),
+    Family(
+        "leader_changes_total", "counter", "Leaderships that this server has seen", _own(lambda s: s.leader_changes)
+    ),
+    Family("commit_index", "gauge", "The last log index known to be committed", _own(lambda s: s.commit_index)),
+    Family("applied_index", "gauge", "The last log index that is applied", _own(lambda s: s.last_applied)),
+    Family("first_index", "gauge", "The first index of the log", _own(lambda s: s.first_index)),
+    Family("last_index", "gauge", "The last index of the log", _own(lambda s: s.last_index)),
+    Family(
+        "pending_proposals", "gauge", "Commands that the leader has not applied", _own(lambda s: s.pending_proposals)
+    ),
+    Family(
+        "failed_proposals_total",
+        "counter",
+        "Commands that found no leader, met a full disk, or lost their outcome",
+        _own(lambda s: s.failed_proposals),
+    ),
+    Family("clients", "gauge", "Connected clients", _own(lambda s: s.clients)),
+    Family(
+        "commit_seconds",
+        "histogram",
+        "On the leader, from appending an entry to its commit; one entry is timed at a time",
+        _own(lambda s: s.timings["commit"]),
+    ),
+    Family("fsync_seconds", "histogram", "Each durable write of the log", _own(lambda s: s.timings["fsync"])),
+    Family("apply_seconds", "histogram", "Applying each batch of entries", _own(lambda s: s.timings["apply"])),
+    Family("log_written_bytes_total", "counter", "Bytes written to the log", _own(lambda s: s.journal.bytes)),
+    Family("disk_full", "gauge", "1 while the disk has no room for more log", _own(lambda s: s.disk_full)),
+    Family("disk_stalled", "gauge", "1 while the disk of the log does not answer", _own(lambda s: s.disk_stalled)),
+    Family("snapshot_index", "gauge", "The last log index in the newest snapshot", _own(lambda s: s.snapshots.index)),
+    Family("snapshot_size_bytes", "gauge", "The size of the newest snapshot", _own(lambda s: s.snapshots.size)),
+    Family("snapshots_taken_total", "counter", "Snapshots taken", _own(lambda s: s.snapshots.taken)),
+    Family("snapshots_installed_total", "counter", "Snapshots from a leader", _own(lambda s: s.snapshots.installed)),
+    Family(
+        "certificate_expiry_timestamp_seconds",
+        "gauge",
+        "When the first certificate of the chain ends; absent without TLS",
+        _own(lambda s: s.certificate_expires),
+    ),
+    Family("diverged_members", "gauge", "Members whose state differed when compared", _own(lambda s: len(s.diverged))),
+    Family(
+        "diverged_index",
+        "gauge",
+        "The log index at which the state of this member differed",
+        lambda s: [({"member": member}, index) for member, index in s.diverged.items()],
+    ),
+    Family(
+        "peer_lag_entries",
+        "gauge",
+        "Committed entries that the follower is not known to have",
+        _of_peers(lambda s, peer: max(s.commit_index - peer.match_index, 0)),
+    ),
+    Family(
+        "peer_last_contact_seconds",
+        "gauge",
+        "The age of the newest heartbeat that the follower has answered",
+        _of_peers(lambda _, peer: peer.last_contact_age),
+    ),
+    Family("peer_sent_entries_total", "counter", "Entries sent", _of_peers(lambda _, peer: peer.entries_sent)),
+    Family("peer_sent_bytes_total", "counter", "Bytes of entries sent", _of_peers(lambda _, peer: peer.bytes_sent)),
+    Family("peer_failures_total", "counter", "Failed attempts to replicate", _of_peers(lambda _, peer: peer.failures)),
+    Family("peer_append_entries_seconds", "histogram", "Round trips of AppendEntries", _round_trips("append_entries")),
+    Family("peer_heartbeat_seconds", "histogram", "Round trips of heartbeats", _round_trips("heartbeat")),
+    Family("peer_install_snapshot_seconds", "histogram", "Each installed snapshot", _round_trips("install_snapshot")),
+)
+
+_BOUNDS = (*map(repr, Histogram.BOUNDS), "+Inf")
+
+
+class Collector(registry.Collector):
+    """The metrics of one or more nodes, for a registry of prometheus-client: ``REGISTRY.register(Collector(node))``.
+
+    Create it where the nodes are open.  Any thread may then scrape; it waits for one turn of each node's event loop.
+    A closed node has no samples.  A registry takes one such collector, so pass all your nodes to it.
+
+    Raises TypeError for anything but nodes; ValueError if two have the same cluster id and node id; and RuntimeError
+    for a ``trio_raft.Node`` outside Trio.
+    """
+
+    def __init__(self, node: AnyNode, *more: AnyNode) -> None:
+        for each in (node, *more):
+            check_node(each)
+        self._sources = [from_any_thread(each) for each in (node, *more)]
+        names = [(each.cluster_id, each.node_id) for each in self._statistics()]
+        if len(set(names)) < len(names):
+            raise ValueError("two of the nodes have the same cluster id and node id; pass each node once")
+
+    def describe(self) -> Iterator[Metric]:
+        """The metrics without samples."""
+        return Taken(()).collect()
+
+    def collect(self) -> Iterator[Metric]:
+        """The metrics at this moment.  Uses neither the network nor the disk."""
+        return Taken(self._statistics()).collect()
+
+    def _statistics(self) -> list[Statistics]:
+        return [statistics for take in self._sources if (statistics := take()) is not None]
+
+
+class Taken(registry.Collector):
+    """The metrics of statistics that are at hand."""
+
+    def __init__(self, nodes: Sequence[Statistics]) -> None:
+        self._nodes = nodes
+
+    def collect(self) -> Iterator[Metric]:
+        for family in FAMILIES:
+            name = f"trio_raft_{family.name}"
+            metric = Metric(name.removesuffix("_total"), family.text, family.kind)
+            for node in self._nodes:
+                for labels, value in family.samples(node):
+                    _add(metric, name, {"cluster_id": node.cluster_id, "node_id": node.node_id, **labels}, value)
+            yield metric
+
+
+def _add(metric: Metric, name: str, labels: dict[str, str], value: Value) -> None:
+    if isinstance(value, Histogram):
+        for bound, count in zip(_BOUNDS, accumulate(value.counts), strict=True):
+            metric.add_sample(f"{name}_bucket", {**labels, "le": bound}, count)
+        metric.add_sample(f"{name}_count", labels, sum(value.counts))
+        metric.add_sample(f"{name}_sum", labels, value.seconds)
+    elif value is not None:
+        metric.add_sample(name, labels, float(value))

@@ -1,0 +1,60 @@
+"""The body of ``/status``.
+
+House rule: nothing of the program's data.  An exception from a state machine may quote keys, values or commands, so
+texts that may quote one are replaced.
+"""
+
+import json
+import logging
+from collections.abc import Iterable
+
+import attrs
+
+from trio_raft import ClusterStatus, events
+from trio_raft._errors import one_line
+
+LONGEST_TEXT = 600
+
+_SEE_LOG = "; the log has the details"
+
+_PROBLEM_TEXTS = {
+    "snapshot_failed": "a snapshot failed",
+    "digest_failed": "its state cannot be compared, because state_digest failed",
+    "loop_blocked": "a call blocked its event loop",
+    "replication_stalled": "it answers heartbeats, but stores no new entries",
+}
+
+
+def report(status: ClusterStatus, commit_index: int, recent: Iterable[tuple[float, events.Event]]) -> bytes:
+    fields = attrs.asdict(status)
+    for problem in fields["problems"]:
+        if problem["code"] in _PROBLEM_TEXTS:
+            problem["text"] = _PROBLEM_TEXTS[problem["code"]] + _SEE_LOG
+    shown = [
+        {"age": age, "kind": type(event).__name__, "level": _level(event), "text": text_of(event)}
+        for age, event in recent
+    ]
+    return json.dumps({**fields, "commit_index": commit_index, "events": shown}).encode()
+
+
+def _level(event: events.Event) -> str:
+    return "error" if event.level >= logging.ERROR else "warning" if event.level >= logging.WARNING else "info"
+
+
+def text_of(event: events.Event) -> str:
+    match event:
+        case events.SnapshotFailed():
+            text = _PROBLEM_TEXTS["snapshot_failed"]
+        case events.DigestFailed():
+            text = _PROBLEM_TEXTS["digest_failed"]
+        case events.LoopBlocked():
+            text = f"a call blocked the event loop for {event.seconds:.3f} s"
+        case events.NodeStopped():
+            text = f"stopped because of {type(event.error).__name__}"
+        case events.ReplicationRestarted():
+            text = f"the task {event.task} for {event.peer} failed and was started again"
+        case events.ReplicationStalled():
+            text = str(attrs.evolve(event, problem=""))
+        case _:
+            return one_line(str(event), longest=LONGEST_TEXT)
+    return one_line(text, longest=LONGEST_TEXT) + _SEE_LOG
