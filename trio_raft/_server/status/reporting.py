@@ -43,7 +43,7 @@ class Reporter:
     @property
     def certificate_expires(self) -> float | None:
         """In seconds since 1970; None without TLS."""
-        return min((each.ends for each in self.certificates()), default=None)
+        return min((float(each.ends) for each in self.certificates()), default=None)
 
     async def serve(self, channel: Channel) -> None:
         """Answer another member, until it has asked nothing for ``request_timeout``."""
