@@ -59,6 +59,7 @@ LAYERS: Mapping[str, tuple[str, ...]] = {
         )
     },
     "server": ("_server", "_server.*"),
+    "control": ("_control", "_control.*"),
     "node": ("_node", ""),
     "store": ("store", "store.*"),
     "without Trio": ("aio", "aio.*", "sync"),
@@ -91,7 +92,7 @@ MAY_IMPORT = {
         ("requests", "status", "server"), (*CORE, *TOPICS, "replication", "membership", "requests", "status")
     ),
     "monitoring": ("node", "without Trio"),
-    "tools": (*CORE, "monitoring", "storage", "client", "node", "store"),
+    "tools": (*CORE, "monitoring", "storage", "client", "control", "node", "store"),
     "simulated world": tuple(set(LAYERS) - {"tools"}),
 }
 """Of the lower layers, these may import only the vocabulary and the ones named."""
@@ -136,6 +137,7 @@ SEAM = (
     *("monitoring._access", "_tools.serve_http"),
     # Commands that run only as real processes.
     *("_tools.connection", "_tools.lock_command", "_tools.process_group"),
+    *("_control.address", "_tools.control_link", "_tools.cluster_commands", "_tools.backup"),
     # Calls a user's machine in a real thread, outside any simulation.
     "testing._checks.machine_restarts",
     *(
@@ -168,7 +170,8 @@ ONLY_IN_THE_SEAM = (
 # Only one module uses files, through _platform, so that a simulated disk can replace it. The configuration and the
 # certificates may be read from real files, because no simulation needs them.
 # check_machine copies the real files of a user's machine.
-FILES = ("_storage.files", "_platform", "testing._checks.machine_files")
+# No simulation has a control socket or runs backup.
+FILES = ("_storage.files", "_platform", "testing._checks.machine_files", "_control.address", "_tools.backup")
 FILE_READERS = ("monitoring._application", "_config", "_transport.credentials")
 FILE_READS = ("builtins.open", "io.open", ".read_bytes", ".read_text")
 OS_FILE_FUNCTIONS = (

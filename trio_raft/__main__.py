@@ -1,13 +1,17 @@
-"""``trio-raft``, or ``python -m trio_raft``: run and use a store, inspect a data directory, and recover a cluster.
+"""``trio-raft``, or ``python -m trio_raft``: run and use a store; operate, inspect and recover a cluster.
 
     serve                                       run a member of a store
     get|put|delete|list|watch …                 read and write its keys
     lock NAME -- COMMAND …                      run a command while holding a lock
+    status | events | verify                    show a running cluster, follow a node, compare the members' states
+    member list|add|remove|replace …            change its members
+    transfer [ID]                               let another member lead
+    backup FILE                                 write its present state to a file
     certificates DIR n1=HOST n2=HOST …          create certificates with which the members prove who they are
     init DIR --node-id ID --cluster-id ID       begin a new cluster of one node, which others can join
     log inspect|verify DIR                      show the log: files, terms, vote, members, damage
     snapshot inspect|verify DIR_OR_FILE         show snapshots
-    snapshot save DIR FILE                      copy the newest snapshot to a file, as a backup
+    snapshot save DIR FILE                      copy the newest snapshot to a file; it lacks later writes
     snapshot restore FILE --to NEWDIR …         make a new cluster of one node from such a file
     recover DIR… [--to NEWDIR …]                find the best survivor, and make a new cluster of one node from it
 
@@ -22,11 +26,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from trio_raft import __version__
-from trio_raft._errors import ConfigurationError, RaftError
+from trio_raft._errors import ConfigurationError, RaftError, one_line
 from trio_raft._messages import CLIENT
 from trio_raft._settings.mistakes import is_key, shown
 from trio_raft._settings.names import check_address, check_id
 from trio_raft._tools import commands
+from trio_raft._tools.cluster_parsers import add_cluster_commands
 from trio_raft._tools.console import program, say, say_json
 from trio_raft._tools.directories import absolute
 from trio_raft._tools.plain import error_line
@@ -56,7 +61,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options, unknown = parser.parse_known_args(given, argparse.Namespace(words=words))
     if unknown:
         advice = "; put -- before the command" if given[0] == "lock" else ""
-        parser.error(f"unrecognized arguments: {' '.join(unknown)}{advice}")
+        parser.error(f"unrecognized arguments: {one_line(' '.join(unknown))}{advice}")
     command: Command = options.command
     try:
         return command(options)
@@ -73,15 +78,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog=program(),
-        description="Run and use a store, begin a cluster, inspect a data directory, and recover a cluster that lost "
-        "its majority.",
-        epilog=f"{EXIT_STATUSES} The commands of the store have more: see their --help.",
+        description="Run and use a store, begin and operate a cluster, inspect a data directory, and recover a cluster "
+        "that lost its majority.",
+        epilog=f"{EXIT_STATUSES} The commands for a store or a running cluster have more: see their --help.",
     )
     parser.add_argument("--version", action="version", version=f"trio-raft {__version__}")
     groups = parser.add_subparsers(required=True)
     add_serve(groups)
     add_key_commands(groups)
     add_lock(groups)
+    add_cluster_commands(groups)
     _add_certificates(groups)
     _add_init(groups)
     _add_log(groups)
@@ -164,7 +170,8 @@ def _add_snapshot(groups: Verbs) -> None:
         verbs,
         "save",
         "Copy the newest undamaged snapshot of a data directory to a file.",
-        "The copy is checked, and gets its name when it is durable. Works also while a node has the directory open.",
+        "The copy is checked, and gets its name when it is durable. Works also while a node has the directory open. "
+        "The copy lacks the writes after that snapshot; the command backup writes a file that has them.",
     )
     save.set_defaults(command=commands.snapshot_save)
     save.add_argument("directory", type=_path, metavar="DIR", help="a data directory")

@@ -36,6 +36,7 @@ from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._calls.session import SESSION_LIFETIME, Session
 from trio_raft._calls.tickets import Ticket
 from trio_raft._config import Config
+from trio_raft._control.service import ControlService
 from trio_raft._entry import EntryKind, LogIndex, Term
 from trio_raft._environment import Environment, refuse_simulated_time, require_trio
 from trio_raft._errors import ConfigurationError, NotYet, RaftError, SessionExpired, StorageFull, leaves
@@ -734,6 +735,9 @@ async def open_node(
     When the block begins, the data is recovered and the node listens.  There may be no leader yet (``wait_leader``).
     At the end of the block the node is closed, like ``Node.aclose``.
 
+    The user of this process can operate the node with ``trio-raft status`` and its kin (docs/command-line.md), unless
+    you pass a ``log_store`` or an ``environment``.
+
     ``log_store`` and ``snapshot_store`` replace the files in ``config.data_directory``, ``transport`` replaces TCP and
     ``config.tls``, and ``environment`` replaces clock, random numbers and threads.
 
@@ -793,7 +797,9 @@ async def open_node(
         finally:
             _close(workers)
         raise
-    node, services = _assemble(server, stores, listeners, machine, codec, codecs, history=history, notes=notes)
+    node, services = _assemble(
+        server, stores, listeners, machine, codec, codecs, history=history, notes=notes, is_real=workers is not None
+    )
     body_error: BaseException | None = None
     async with trio.open_nursery() as nursery:
         body_scope = trio.CancelScope()
@@ -836,8 +842,9 @@ def _assemble(
     *,
     history: History,
     notes: MachineNotes | None,
+    is_real: bool,
 ) -> tuple[Node[MachineT], Services]:
-    """The node and its tasks, which do not run yet."""
+    """The node and its tasks, which do not run yet.  ``is_real``: False with an environment of the caller's."""
     server.features.use(codec)
     snapshot_taker = SnapshotTaker(server, machine, history=history, is_stored=notes is not None)
     extra_tasks: list[ExtraTask] = []
@@ -865,6 +872,11 @@ def _assemble(
     )
     node = Node(server, services, machine, codec, snapshot_taker, history=history, gatherer=gatherer, verifier=verifier)
     serve_client = Channel.drop if client_codecs is None else ClientService(server, client_codecs, node.read).serve
+    if is_real and stores.directory is not None:
+        control = ControlService(
+            node, stores.directory, server.environment, server.events.publish_finding, lambda: server.bootstrap.removed
+        )
+        extra_tasks.append(("control", control.run))
     return node, services
 
 

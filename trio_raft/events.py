@@ -25,6 +25,7 @@ __all__ = [
     "CertificateNotLoaded",
     "CertificateRenewed",
     "ClockSkew",
+    "CommandsUnavailable",
     "ConfigurationChanged",
     "ContactLost",
     "ContactResumed",
@@ -831,6 +832,16 @@ class ReplicaDiverged(Event, subsystem="node", level=logging.ERROR):
             f"{self.member} has diverged: the digest of its state differs from the others' at log index {self.index}. "
             f"Correct what makes apply differ, then start {self.member} with an empty data directory"
         )
+
+
+@attrs.frozen
+class CommandsUnavailable(Event, subsystem="node", level=logging.WARNING):
+    """The node has no control socket, so ``trio-raft status`` and its kin cannot reach it.  It serves all the same."""
+
+    problem: str
+
+    def __str__(self) -> str:
+        return f"cannot be reached by trio-raft status and its kin: {self.problem}. Remove the cause, then restart it"
 
 
 @attrs.frozen

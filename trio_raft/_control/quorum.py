@@ -1,0 +1,36 @@
+"""Would a change of the members cost the quorum?
+
+The leader has the last word (M7), but needs seconds to say no.  This says it at once, and names the members.
+
+House rule: no I/O.
+"""
+
+from trio_raft._errors import MembershipRefused, RaftError
+from trio_raft._status import ClusterStatus
+
+NOT_WORKING = ("disk_full", "disk_stalled", "first_start", "lost_data", "quarantined", "replication_stalled")
+"""The problems of a member that answers, but does not help to commit."""
+
+
+class NoQuorum(RaftError):
+    """The cluster cannot commit anything."""
+
+
+def require_quorum(status: ClusterStatus, *, leaving: str = "", coming: str = "") -> None:
+    """Raise NoQuorum, or MembershipRefused if too few voters would work after the change.
+
+    The voter that is ``coming`` counts as working, because it votes only when it has caught up.
+    """
+    for problem in status.problems:
+        if problem.code == "no_quorum":
+            raise NoQuorum(f"the members cannot be changed without a quorum: {problem.text}. {problem.remedy}")
+    voters = {str(each.id) for each in status.members if each.membership == "voter"}
+    down = {str(each.id) for each in status.members if each.role == "unreachable"}
+    down |= {each.member for each in status.problems if each.code in NOT_WORKING}
+    after = (voters | {coming}) - {leaving, ""}
+    working = after - down
+    if leaving in voters and after and 2 * len(working) <= len(after):
+        raise MembershipRefused(
+            f"without {leaving}, only {len(working)} of {len(after)} voters would work, which is no quorum. First "
+            f"repair, replace or remove {', '.join(sorted(after - working))}"
+        )

@@ -1,0 +1,163 @@
+"""What the node does for each command.
+
+House rule: a request may be cancelled at any time, which is what Ctrl-C in the command does.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractContextManager, suppress
+from typing import Any, Protocol
+
+import attrs
+import trio
+
+from trio_raft._control.quorum import require_quorum
+from trio_raft._errors import RaftError, one_line
+from trio_raft._event_hub import LONGEST_LINE, EventReceiver
+from trio_raft._server.core.statistics import Statistics
+from trio_raft._server.membership.reconfiguration import Member
+from trio_raft._status import ClusterStatus, Verification
+from trio_raft.abc import StoredSnapshot
+from trio_raft.events import Event
+
+Plain = dict[str, Any]
+
+
+class Operated(Protocol):
+    """The calls of ``Node`` that the commands use."""
+
+    @property
+    def node_id(self) -> str: ...
+    @property
+    def leader(self) -> str | None: ...
+    @property
+    def members(self) -> Mapping[str, Member]: ...
+    def statistics(self) -> Statistics: ...
+    def recent_events(self) -> list[tuple[float, Event]]: ...
+    def events(self) -> AbstractContextManager[EventReceiver]: ...
+    async def status(self) -> ClusterStatus: ...
+    async def verify(self) -> Verification: ...
+    async def barrier(self) -> None: ...
+    async def snapshot(self) -> StoredSnapshot: ...
+    async def add_member(self, member: str, address: str, *, voter: bool) -> None: ...
+    async def remove_member(self, member: str) -> None: ...
+    async def replace_member(self, old: str, new: str, address: str) -> None: ...
+    async def transfer_leadership(self, to: str | None) -> str: ...
+
+
+class UnknownMember(RaftError):
+    """The command names an id that no member has."""
+
+
+class Refused(RaftError):
+    """The node cannot serve this request."""
+
+
+@attrs.define
+class Request:
+    """One request.  The methods that ``VERBS`` names take its arguments, and return its result."""
+
+    _node: Operated
+    _send: Callable[[Plain], Awaitable[None]]
+    _wall_time: Callable[[], float]
+    _step: str = attrs.field(default="", init=False)
+    _newcomer: str = attrs.field(default="", init=False)
+
+    VERBS = ("status", "members", "add", "remove", "replace", "transfer", "events", "snapshot", "verify")
+
+    async def status(self) -> Plain:
+        return attrs.asdict(await self._node.status())
+
+    async def members(self) -> Plain:
+        return {"leader": self._node.leader, "members": [attrs.asdict(each) for each in self._node.members.values()]}
+
+    async def add(self, member: str, address: str, *, voter: bool) -> Plain:
+        require_quorum(await self._node.status(), leaving="" if voter else member, coming=member if voter else "")
+        self._await_newcomer(member, address)
+        await self._node.add_member(member, address, voter=voter)
+        return await self.members()
+
+    async def remove(self, member: str) -> Plain:
+        status = await self._node.status()
+        self._require_member(member)
+        require_quorum(status, leaving=member)
+        self._step = f"removing {member}"
+        await self._node.remove_member(member)
+        return await self.members()
+
+    async def replace(self, old: str, new: str, address: str) -> Plain:
+        status = await self._node.status()
+        self._require_member(old)
+        require_quorum(status, leaving=old, coming=new)
+        self._await_newcomer(new, address)
+        await self._node.replace_member(old, new, address)
+        return await self.members()
+
+    async def transfer(self, to: str | None) -> Plain:
+        if to is not None:
+            self._require_member(to)
+        self._step = "waiting for the new leader"
+        return {"leader": await self._node.transfer_leadership(to)}
+
+    async def snapshot(self) -> Plain:
+        self._step = "waiting until this member has every acknowledged write"
+        await self._node.barrier()
+        self._step = "taking a snapshot"
+        return {"index": (await self._node.snapshot()).position.index}
+
+    async def verify(self) -> Plain:
+        self._step = "waiting for the members' digests"
+        try:
+            return attrs.asdict(await self._node.verify())
+        except (TypeError, ValueError) as error:
+            raise Refused(str(error)) from None
+
+    async def events(self, *, follow: bool) -> Plain:
+        """A reader that stalls holds up only this task.  The receiver's buffer is bounded."""
+        with self._node.events() as events:
+            # The first subscriber gets those of the start, which are among the recent ones.
+            with suppress(trio.WouldBlock, trio.EndOfChannel):
+                while True:
+                    events.receive_nowait()
+            now, dropped = self._wall_time(), events.dropped
+            for age, event in self._node.recent_events():
+                await self._send({"event": _plain_event(event, now - age)})
+            while follow:
+                event = await events.receive()
+                if missed := events.dropped - dropped:
+                    dropped += missed
+                    text = f"{missed} events are missing here, because they were read too slowly"
+                    notice = {"time": self._wall_time(), "kind": "EventsDropped", "level": "warning", "text": text}
+                    await self._send({"event": notice})
+                await self._send({"event": _plain_event(event, self._wall_time())})
+        return {}
+
+    async def progress(self) -> str:
+        """What the request waits for; empty if that is not worth telling."""
+        if not (member := self._newcomer):
+            return self._step
+        peers = {str(peer): each for peer, each in self._node.statistics().peers.items()}
+        if member in peers and (sending := peers[member].snapshot):
+            return f"{member} has received {100 * sending.done // max(sending.total, 1)} % of the snapshot"
+        status = await self._node.status()
+        row = next((each for each in status.members if each.id == member), None)
+        if row is None:
+            return self._step
+        if row.role == "unreachable":
+            return f"{member} does not answer; start it, or give up the change with: trio-raft member remove {member}"
+        return f"{member} is catching up" + (f": {row.lag} entries to go" if row.lag else "")
+
+    def _await_newcomer(self, member: str, address: str) -> None:
+        self._newcomer = member
+        self._step = f"waiting for {member} to answer at {address}; start it with an empty directory and join"
+
+    def _require_member(self, member: str) -> None:
+        if member not in (members := self._node.members):
+            known = f"the members are {', '.join(members)}" if members else "this node has not joined a cluster yet"
+            raise UnknownMember(f"{member} is not a member; {known}")
+
+
+def _plain_event(event: Event, time: float) -> Plain:
+    level = "error" if event.level >= logging.ERROR else "warning" if event.level >= logging.WARNING else "info"
+    text = one_line(str(event), longest=LONGEST_LINE)
+    return {"time": time, "kind": type(event).__name__, "level": level, "text": text}

@@ -1,0 +1,215 @@
+"""The control socket of a node: it accepts connections, checks who calls, and runs one request for each.
+
+House rule: connections, the size of a request and the wait for it are bounded.  A request ends when its caller leaves.
+"""
+
+import hmac
+import json
+import socket
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import attrs
+import trio
+
+from trio_raft._control.address import Address, is_trusted, renew_address, user_of_peer
+from trio_raft._control.requests import Operated, Plain, Refused, Request
+from trio_raft._environment import Environment, Worker
+from trio_raft._errors import RaftError, error_text
+from trio_raft._forks import close_socket_in_children
+from trio_raft.events import CommandsUnavailable, Event
+
+MOST_CONNECTIONS = 32
+MOST_FOLLOWERS = 8
+"""Of these, readers of events.  They stay for long, and must leave room for the other commands."""
+
+LONGEST_REQUEST = 8192
+"""Bytes."""
+REQUEST_SECONDS = 5.0
+
+ALIVE_SECONDS = 0.25
+"""Between two signs of life."""
+
+
+class NotPermitted(RaftError):
+    """The caller is not the node's user."""
+
+    def __init__(self) -> None:
+        super().__init__("the node serves only its own user and root; run the command as one of them")
+
+
+@attrs.define(eq=False)
+class ControlService:
+    """Serves the commands for one node."""
+
+    _node: Operated
+    _directory: Path
+    _environment: Environment
+    _publish: Callable[[Event], None]
+    _is_removed: Callable[[], bool]
+    _connections: int = attrs.field(default=0, init=False)
+    _followers: int = attrs.field(default=0, init=False)
+
+    async def run(self) -> None:
+        """Serve until cancelled.  Returns if there can be no socket."""
+        with ExitStack() as stack:
+            try:
+                address = await self._environment.run_blocking(Worker.READ, renew_address, self._directory)
+                listener = stack.enter_context(trio.socket.socket(trio.socket.AF_UNIX))
+                close_socket_in_children(listener)
+                address.prepare()
+                stack.callback(address.remove)
+                await listener.bind(address.path)
+                listener.listen(4 * MOST_CONNECTIONS)
+            except OSError as error:
+                self._publish(CommandsUnavailable(str(error)))
+                return
+            async with trio.open_nursery() as nursery:
+                while True:
+                    try:
+                        connection, _ = await listener.accept()
+                    except OSError:
+                        # For example, too many files are open.
+                        await self._environment.clock.sleep(ALIVE_SECONDS)
+                    else:
+                        close_socket_in_children(connection)
+                        self._admit(_Caller(connection), address, nursery)
+
+    def _admit(self, caller: "_Caller", address: Address, nursery: trio.Nursery) -> None:
+        # Before the count, so that other users take no room.
+        if not caller.is_trusted(address):
+            caller.end(_failure(NotPermitted()))
+        elif self._connections >= MOST_CONNECTIONS:
+            caller.end(_failure(Refused(f"the node serves {MOST_CONNECTIONS} commands already; end one of them")))
+        else:
+            self._connections += 1
+            nursery.start_soon(self._serve, caller, address)
+
+    async def _serve(self, caller: "_Caller", address: Address) -> None:
+        try:
+            with suppress(OSError):
+                await caller.send(await self._answer(caller, address))
+        finally:
+            self._connections -= 1
+            # The caller reads this only if the node ends before it has answered.
+            caller.end({"stopped": self._node.node_id, "removed": self._is_removed()})
+
+    async def _answer(self, caller: "_Caller", address: Address) -> Plain:
+        try:
+            line = b""
+            with self._environment.clock.move_on_after(REQUEST_SECONDS):
+                line = await caller.receive_line()
+            verb, arguments = _parsed(line, address)
+        except RaftError as error:
+            return _failure(error)
+        request = Request(self._node, caller.send, self._environment.clock.wall_time)
+        answer: Plain = {}
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(caller.wait_gone, nursery.cancel_scope)
+            nursery.start_soon(self._show_life, caller)
+            nursery.start_soon(self._show_progress, caller, request)
+            answer = await self._outcome(request, verb, arguments)
+            # Not in the middle of another task's line.
+            async with caller.turn:
+                nursery.cancel_scope.cancel()
+        return answer
+
+    async def _outcome(self, request: Request, verb: str, arguments: Plain) -> Plain:
+        follows = verb == "events"
+        self._followers += follows
+        try:
+            if follows and self._followers > MOST_FOLLOWERS:
+                return _failure(Refused(f"{MOST_FOLLOWERS} commands read this node's events already; end one of them"))
+            return {"result": await getattr(request, verb)(**arguments)}
+        except (trio.ClosedResourceError, trio.EndOfChannel):
+            return {}  # The node is closing.
+        except Exception as error:
+            return _failure(error)
+        finally:
+            self._followers -= follows
+
+    async def _show_life(self, caller: "_Caller") -> None:
+        with suppress(OSError):
+            while True:
+                await caller.send({})
+                await self._environment.clock.sleep(ALIVE_SECONDS)
+
+    async def _show_progress(self, caller: "_Caller", request: Request) -> None:
+        with suppress(OSError, RaftError, trio.ClosedResourceError):
+            while True:
+                await self._environment.clock.sleep(1.0)
+                if text := await request.progress():
+                    await caller.send({"progress": text})
+
+
+class _Caller:
+    """One connection."""
+
+    def __init__(self, connection: trio.socket.SocketType) -> None:
+        self._socket = connection
+        self.turn = trio.Lock()
+
+    def is_trusted(self, address: Address) -> bool:
+        try:
+            return is_trusted(user_of_peer(self._socket), address)
+        except OSError:
+            return False
+
+    async def receive_line(self) -> bytes:
+        """Ends early at the limit, or if the caller leaves."""
+        line = b""
+        while not line.endswith(b"\n") and len(line) < LONGEST_REQUEST:
+            if not (more := await self._socket.recv(LONGEST_REQUEST - len(line))):
+                break
+            line += more
+        return line
+
+    async def wait_gone(self, scope: trio.CancelScope) -> None:
+        with suppress(OSError):
+            await self._socket.recv(1)
+        scope.cancel()
+
+    async def send(self, message: Plain) -> None:
+        data = _line(message)
+        async with self.turn:
+            while data:
+                data = data[await self._socket.send(data, _NO_SIGNAL) :]
+
+    def end(self, message: Plain) -> None:
+        """Close, after a last line if there is room for it.  Never waits."""
+        with self._socket, suppress(OSError):
+            borrowed = socket.socket(fileno=self._socket.fileno())
+            try:
+                borrowed.setblocking(False)
+                borrowed.send(_line(message), _NO_SIGNAL)
+            finally:
+                borrowed.detach()
+
+
+_NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
+"""The program may not ignore SIGPIPE."""
+
+
+def _parsed(line: bytes, address: Address) -> tuple[str, Plain]:
+    try:
+        request: Any = json.loads(line)
+        secret, verb, arguments = request["secret"].encode(), request["verb"], {**request["arguments"]}
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        raise Refused("the node cannot read the request") from None
+    if not hmac.compare_digest(secret, address.secret.encode()):
+        raise NotPermitted
+    if verb not in Request.VERBS:
+        raise Refused("the node does not know this command; use the trio-raft of its version")
+    return verb, arguments
+
+
+def _failure(error: Exception) -> Plain:
+    message = str(error) if isinstance(error, RaftError) else error_text(error)
+    kinds = [kind.__name__ for kind in type(error).__mro__ if issubclass(kind, RaftError)]
+    return {"error": {"type": type(error).__name__, "message": message, "kinds": kinds}}
+
+
+def _line(message: Plain) -> bytes:
+    return json.dumps(message).encode() + b"\n"
