@@ -1,0 +1,23 @@
+# The image for compose.yaml and kubernetes/. In the root of the repository:
+#
+#     docker build --file examples/deploy/Dockerfile --tag trio-raft:local .
+#
+# Tested: the files that it copies and the extras that it installs exist. No container runtime has built it.
+
+FROM python:3.13-slim AS build
+WORKDIR /source
+COPY pyproject.toml README.md LICENSE* ./
+COPY trio_raft trio_raft
+RUN python -m venv /opt/trio-raft && /opt/trio-raft/bin/pip install --no-cache-dir '.[monitoring,tls]'
+
+FROM python:3.13-slim
+COPY --from=build /opt/trio-raft /opt/trio-raft
+# A new Docker volume takes its owner from the directory on which it is mounted.
+RUN useradd --uid 10001 --user-group --no-create-home trio-raft \
+    && install -d -o trio-raft -g trio-raft -m 0700 /data /tls /tls/n1 /tls/n2 /tls/n3 /tls/client
+ENV PATH=/opt/trio-raft/bin:$PATH
+# By number, so that Kubernetes can see that it is not root.
+USER 10001:10001
+EXPOSE 7101 8101
+ENTRYPOINT ["trio-raft"]
+CMD ["serve"]

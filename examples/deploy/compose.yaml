@@ -1,0 +1,88 @@
+# A store of three members on one machine. It outlasts the failure of a container, but not of the machine.
+#
+#     docker compose up --build --detach
+#     docker compose exec n1 trio-raft status
+#     docker compose run --rm client put config/mode fast
+#
+# Tested: `docker-compose config` accepts this file, and its commands, variables and health checks work as local
+# processes, with loopback addresses and temporary directories. No container runtime has run it.
+
+x-container: &container
+  image: trio-raft:local
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-member: &member
+  <<: *container
+  command: [serve]
+  depends_on:
+    certificates: {condition: service_completed_successfully}
+  restart: unless-stopped
+  # SIGTERM hands over the leadership.
+  stop_grace_period: 30s
+  healthcheck:
+    # The image has no curl.
+    test:
+      - CMD
+      - python
+      - -c
+      - >-
+        import http.client, sys; connection = http.client.HTTPConnection('127.0.0.1:8101');
+        connection.request('GET', '/readyz'); sys.exit(connection.getresponse().status != 200)
+    interval: 5s
+    timeout: 4s
+    start_period: 60s
+
+x-settings: &settings
+  TRIO_RAFT_MEMBERS: n1=n1:7101,n2=n2:7101,n3=n3:7101
+  TRIO_RAFT_LISTEN: 0.0.0.0:7101
+  TRIO_RAFT_HTTP: 0.0.0.0:8101
+  TRIO_RAFT_DATA_DIRECTORY: /data/store
+
+services:
+  # Creates the certificates, and renews them at each later `up`. Only this container sees the key of the CA.
+  certificates:
+    <<: *container
+    build: {context: ../.., dockerfile: examples/deploy/Dockerfile}
+    command: [certificates, /tls, n1, n2, n3, client]
+    network_mode: none
+    volumes: ["authority:/tls", "tls-n1:/tls/n1", "tls-n2:/tls/n2", "tls-n3:/tls/n3", "tls-client:/tls/client"]
+
+  n1:
+    <<: *member
+    environment: {<<: *settings, TRIO_RAFT_NODE_ID: n1, TRIO_RAFT_TLS: /tls/n1}
+    volumes: ["data-n1:/data", "tls-n1:/tls/n1:ro"]
+    ports: ["127.0.0.1:8101:8101"]
+
+  n2:
+    <<: *member
+    environment: {<<: *settings, TRIO_RAFT_NODE_ID: n2, TRIO_RAFT_TLS: /tls/n2}
+    volumes: ["data-n2:/data", "tls-n2:/tls/n2:ro"]
+    ports: ["127.0.0.1:8102:8101"]
+
+  n3:
+    <<: *member
+    environment: {<<: *settings, TRIO_RAFT_NODE_ID: n3, TRIO_RAFT_TLS: /tls/n3}
+    volumes: ["data-n3:/data", "tls-n3:/tls/n3:ro"]
+    ports: ["127.0.0.1:8103:8101"]
+
+  # For `run`; `up` does not start it. Your own services need the same variables and volume, and the user 10001.
+  client:
+    <<: *container
+    profiles: [client]
+    command: [list]
+    environment:
+      TRIO_RAFT_ADDRESS: n1:7101,n2:7101,n3:7101
+      TRIO_RAFT_TLS: /tls/client
+    volumes: ["tls-client:/tls/client:ro"]
+
+volumes:
+  authority:
+  data-n1:
+  data-n2:
+  data-n3:
+  tls-n1:
+  tls-n2:
+  tls-n3:
+  tls-client:
