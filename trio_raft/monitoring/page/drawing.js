@@ -24,15 +24,16 @@ function shorten(label, width) {
 /** Draws the members on a ring, where each keeps its place, with a line from the leader to each other one. */
 export function drawMembers(svg, members) {
   const count = members.length;
-  const [size, room] = count > 6 ? [18, 78] : count > 3 ? [22, 112] : [26, 150];
+  // The radius of a member, the width of its label, and the two radii of the ring.
+  const [r, room] = count > 6 ? [18, 78] : count > 3 ? [22, 112] : [26, 132];
   const [across, down] = count > 6 ? [130, 145] : count > 3 ? [112, 100] : [count > 1 ? 104 : 0, count > 2 ? 74 : 0];
   const places = members.map((member, index) => {
     const angle = 2 * Math.PI * (index / count - (count === 2 ? 0.25 : 0));
     return { ...member, x: across * Math.sin(angle), y: -down * Math.cos(angle) };
   });
-  const margin = size + 44;
+  const margin = r + 44;
   const bottom = Math.max(0, ...places.map(({ y }) => y)) + margin;
-  const top = -down - (down ? margin : size + 16);
+  const top = -down - (down ? margin : r + 16); // Without a ring, no label is above.
   svg.setAttribute("viewBox", `-175 ${top} 350 ${bottom - top}`);
   svg.replaceChildren();
 
@@ -41,11 +42,12 @@ export function drawMembers(svg, members) {
     add(svg, "line", { x1: leader.x, y1: leader.y, x2: x, y2: y, class: tone === "error" ? "broken" : "" });
   }
   for (const { x, y, id, role, tone, isVoter, isHere } of places) {
-    const group = add(svg, "g", { transform: `translate(${x} ${y})`, "data-tone": tone, class: isVoter ? "" : "learner" });
+    const group = add(svg, "g", { transform: `translate(${x} ${y})`, "data-tone": tone });
+    group.classList.toggle("learner", !isVoter);
     add(group, "title", {}, id);
-    add(group, "circle", { r: size });
-    add(group, "use", { href: `#sign-${tone}`, x: -0.6 * size, y: -0.6 * size, width: 1.2 * size, height: 1.2 * size });
-    const line = y < -1 ? -size - 22 : size + 18; // On the outside, away from the lines.
+    add(group, "circle", { r });
+    add(group, "use", { href: `#sign-${tone}`, x: -0.6 * r, y: -0.6 * r, width: 1.2 * r, height: 1.2 * r });
+    const line = y < -1 ? -r - 22 : r + 18; // On the outside, away from the lines.
     shorten(add(group, "text", { y: line, class: "id" }, id), room);
     const here = count > 6 ? "this page" : `${role} · this page`;
     add(group, "text", { y: line + 14 }, isHere ? here : role);

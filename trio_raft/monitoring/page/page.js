@@ -3,6 +3,7 @@
 import { LONGEST_SPAN, drawChart, drawMembers } from "./drawing.js";
 
 const INTERVAL = 1;
+const LEAST_PAUSE = 0.6; // The node repeats an answer for half a second, which would look like an idle cluster.
 const TIMEOUT = 5; // A node answers within two seconds, also without a quorum.
 const SMOOTHING = 3; // Rates span so many polls: a poll may share a round of questions that began before it.
 const NEWEST_EVENTS = 6;
@@ -13,6 +14,7 @@ const HEALTH = {
   degraded: ["Degraded", "warning"],
   unavailable: ["Unavailable", "error"],
 };
+const NO_STATUS = "answers with something that is not a status"; // The login page of a proxy, for example.
 const ROLE_TONES = { leader: "leader", follower: "good", candidate: "warning", unreachable: "error" };
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
@@ -24,8 +26,8 @@ let status = null; // The last answer,
 let answeredAt = 0;
 let failure = ""; // and why the last poll brought none.
 let samples = []; // The last few readings of the present leader's counters.
-let lastLeader = null;
-let points = [];
+let lastLeader = null; // Its cluster, id and term.
+let points = []; // Of the lines, oldest first.
 
 // ---------------------------------------------------------------------------------------------------- measuring
 
@@ -94,7 +96,7 @@ function tolerance({ health, tolerates }) {
 }
 
 function showSummary(age) {
-  const [health, tone] = failure ? ["This node is unreachable", "unknown"] : HEALTH[status.health];
+  const [health, tone] = failure ? ["This node is unreachable", "error"] : HEALTH[status.health];
   const advice = "The cluster may still work: open the page of another member.";
   document.title = `${health} · ${status?.cluster_id ?? "trio_raft"}`;
   document.body.classList.toggle("stale", Boolean(failure));
@@ -102,8 +104,8 @@ function showSummary(age) {
   write("#health", health);
   write("#tolerance", failure ? `${status?.node_id ?? "It"} ${failure}. ${advice}` : tolerance(status));
   find("#stale").hidden = !failure;
-  const known = status ? `What you see is stale: the last answer came ${duration(age)} ago.` : "It has not answered yet.";
-  write("#stale", `${known} This page keeps trying.`);
+  const known = status ? `What you see is stale: the last answer came ${duration(age)} ago` : "It has not answered yet";
+  write("#stale", `${known}. This page keeps trying.`);
   if (!status) return;
   const own = status.members.find(({ id }) => id === status.node_id);
   write("#cluster", status.cluster_id);
@@ -144,12 +146,12 @@ function showMembers() {
 
 function showProblems() {
   find("#problems .empty").hidden = status.problems.length > 0;
-  fill("#problems ul", "#problem", status.problems, (item, { member, text, remedy, degrades }) => {
+  fill("#problems ul", "#problem", status.problems, (item, { code, member, text, remedy, degrades }) => {
     const level = !degrades ? "info" : status.health === "unavailable" ? "error" : "warning";
     setTone(item, level, level);
-    write(".member", `${member || "Cluster"}:`, item);
+    write(".title", `${member || "Cluster"}: ${code.replaceAll("_", " ")}`, item);
     write(".text", text, item);
-    write(".remedy", `Remedy: ${remedy}`, item);
+    write(".remedy", remedy, item);
   });
 }
 
@@ -195,12 +197,13 @@ async function ask() {
   try {
     const response = await fetch("status", { cache: "no-store", signal: AbortSignal.timeout(1000 * TIMEOUT) });
     if (!response.ok) return `gives no status (HTTP ${response.status})`;
-    const answer = await response.json().catch((error) => (error instanceof SyntaxError ? null : Promise.reject(error)));
+    const answer = await response.json();
     const isStatus = answer?.health in HEALTH && [answer.members, answer.problems, answer.events].every(Array.isArray);
-    if (!isStatus) return "answers with something that is not a status"; // The login page of a proxy, for example.
+    if (!isStatus) return NO_STATUS;
     [status, answeredAt] = [answer, clock()];
     return "";
   } catch (error) {
+    if (error instanceof SyntaxError) return NO_STATUS;
     return error instanceof TypeError ? "does not answer" : `does not answer within ${TIMEOUT} s`;
   }
 }
@@ -213,7 +216,7 @@ async function poll() {
     measure(askedAt);
     show();
   } finally {
-    setTimeout(poll, 1000 * Math.min(INTERVAL, askedAt + INTERVAL - clock()));
+    setTimeout(poll, 1000 * Math.min(INTERVAL, Math.max(LEAST_PAUSE, askedAt + INTERVAL - clock())));
   }
 }
 
