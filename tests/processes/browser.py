@@ -46,7 +46,7 @@ class Tab:
     def __init__(self, browser, width, **options):
         self.page = browser.new_page(viewport={"width": width, "height": 800}, **options)
         self.requests, self.errors = [], []
-        self.page.on("request", lambda request: self.requests.append(request))
+        self.page.on("request", lambda request: self.requests.append(request))  # noqa: PLW0108  (takes no builtin)
         self.page.on("pageerror", lambda error: self.errors.append(str(error)))
         self.page.on(
             "console", lambda message: message.type in ("error", "warning") and self.errors.append(message.text)

@@ -258,6 +258,7 @@ def test_node_without_members_or_leader(browser):
     tab.poll(status(leader=None, health="unavailable", tolerates=0, members=[], problems=[outage]))
     expect(tab.page.get_by_role("status")).to_contain_text("Unavailable")
     expect(tab["#leader"]).to_have_text("none")
+    expect(tab["#members .empty"]).to_be_visible()
     expect(tab["#problems .title"]).to_have_text("Cluster: no quorum")
     tab.check(tab.URL)
     photograph(tab, "joiner")

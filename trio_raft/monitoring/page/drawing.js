@@ -49,7 +49,7 @@ export function drawMembers(svg, members) {
     add(group, "use", { href: `#sign-${tone}`, x: -0.6 * r, y: -0.6 * r, width: 1.2 * r, height: 1.2 * r });
     const line = y < -1 ? -r - 22 : r + 18; // On the outside, away from the lines.
     shorten(add(group, "text", { y: line, class: "id" }, id), room);
-    const here = count > 6 ? "this page" : `${role} · this page`;
+    const here = count > 4 ? "this page" : `${role} · this page`;
     add(group, "text", { y: line + 14 }, isHere ? here : role);
   }
 }

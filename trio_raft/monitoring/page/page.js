@@ -131,6 +131,7 @@ function describe(member) {
 
 function showMembers() {
   const members = status.members.map(describe);
+  find("#members .empty").hidden = members.length > 0;
   drawMembers(find("#picture"), members);
   find("#picture").setAttribute("aria-label", members.map(({ id, role }) => `${id}: ${role}`).join(", "));
   fill("#members tbody", "#member", members, (row, member) => {
