@@ -32,6 +32,8 @@ class MemberStatus:
     """Of trio_raft."""
     certificate_expires: float | None = None
     """When the first certificate of its chain ends, in seconds since 1970."""
+    is_down: bool = False
+    """It is unreachable, and its port refuses connections or its host name is unknown.  False if it may be cut off."""
 
 
 @attrs.frozen

@@ -15,6 +15,7 @@ program keeps it, and so does a transport that makes a new ``TCPTransport`` for 
 import ipaddress
 import socket
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -22,6 +23,7 @@ import attrs
 import trio
 
 from trio_raft._config import split_address
+from trio_raft._errors import ConfigurationError
 
 PATIENCE = 0.75
 """Seconds to wait for a lookup, counted from its start, if no address is known.  Less than the default of
@@ -59,6 +61,8 @@ class HostName:
     """The IP addresses on which a node of this program listens."""
     missing: tuple[str, ...] = ()
     """The others, on which it could not listen, each with the reason."""
+    is_unknown: bool = False
+    """Did the newest answer say that there is no such host?"""
     _lookup: _Lookup | None = None
     """The lookup that runs, or that ended after all calls had given up.  The next call uses its result."""
 
@@ -111,6 +115,7 @@ class HostName:
             lookup.problem = error.errno or socket.EAI_FAIL, error.strerror or str(error)
         except Exception as error:
             lookup.problem = socket.EAI_FAIL, f"{type(error).__name__}: {error}"
+        self.is_unknown = lookup.problem is not None and lookup.problem[0] == socket.EAI_NONAME
         lookup.ended.set()
 
 
@@ -130,6 +135,13 @@ def host_name(address: str) -> HostName:
     if (host, port) not in names:
         names[host, port] = HostName(host, port, ask_system, found=(host,) if _is_ip_address(host) else ())
     return names[host, port]
+
+
+def is_unknown(address: str) -> bool:
+    """Did the last lookup of this address find no such host?  It may be any text, as of a program's own transport."""
+    with suppress(LookupError, ConfigurationError):
+        return _names.get()[split_address("address", address)].is_unknown
+    return False
 
 
 def addresses_behind(address: str) -> list[str]:

@@ -14,6 +14,8 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.membership.reconfiguration import Member, members_of
 from trio_raft._server.status.gathering import Answers
 from trio_raft._status import ClusterStatus, MemberStatus
+from trio_raft._transport.channel import ConnectionRefused
+from trio_raft._transport.names import is_unknown
 
 
 def judge(server: Server, answers: Answers) -> ClusterStatus:
@@ -62,6 +64,8 @@ def _row(
     if report is None:
         is_heard = age is not None and age < patience and not answers.is_gone(member.id)
         role = "leader" if member.id == leader else "unknown" if is_heard else row.role
+        is_absent = isinstance(answers.failures.get(member.id), ConnectionRefused) or is_unknown(member.address)
+        row = attrs.evolve(row, is_down=is_absent and role == "unreachable")
         stored = led.match_indexes.get(member.id) if led else None
         return attrs.evolve(row, role=role, lag=max(led.commit_index - stored, 0) if led and stored else None)
     return attrs.evolve(
