@@ -46,6 +46,9 @@ LAST_CHECK_SECONDS = 5.0
 LINES_AFTER_LIVE = 10
 """The live view leaves nothing on the screen, so this many events are printed after it."""
 
+FOR_PAGES = ("hypercorn", "prometheus_client")
+"""The packages of the extra monitoring. Without them the nodes serve no status pages."""
+
 GOOD, BAD, WRONG_INPUT, TIMED_OUT, INTERRUPTED = 0, 1, 2, 3, 130
 """The exit statuses; the help describes them."""
 
@@ -89,6 +92,7 @@ async def run(arguments: argparse.Namespace, directory: Path) -> int:
                 ],
                 timeout_seconds=arguments.patience,
                 tls=arguments.tls,
+                pages=arguments.script is None and all(map(importlib.util.find_spec, FOR_PAGES)),
             )
             writes = Writes(cluster, writers=arguments.writers, to_any_node=arguments.clients == "any")
             writes.on_failover_ended = lambda failover: children.start_soon(report_failover, cluster, writes, failover)
@@ -109,6 +113,8 @@ async def start_and_work(
     try:
         cluster.feed.say(f"starting {arguments.nodes} nodes, data in {directory}")
         await cluster.start()
+        for name, address in cluster.pages.items():
+            cluster.feed.say(f"status page of {name}: http://{address}/")
         if arguments.script is not None:
             # The first election needs every node, so a script may stop nodes only after it.
             await cluster.leader_in_time("start")

@@ -75,7 +75,7 @@ class Cluster:
     """The nodes n1, n2, … as child processes.
 
     ``timeout_seconds`` bounds every wait except the start of a node. Every node gets ``node_options``. With ``tls`` the
-    nodes use certificates, which are created in the directory.
+    nodes use certificates, which are created in the directory. With ``pages`` each node serves a status page.
     """
 
     def __init__(
@@ -88,6 +88,7 @@ class Cluster:
         node_options: list[str],
         timeout_seconds: float,
         tls: bool = False,
+        pages: bool = False,
     ) -> None:
         self.feed = feed
         self.timeout_seconds = timeout_seconds
@@ -101,6 +102,9 @@ class Cluster:
         self._nursery = nursery
         self._directory = directory
         self._node_options = node_options
+        self._has_pages = pages
+        self.pages: dict[str, str] = {}
+        """The ``host:port`` of each node's status page."""
         self._certificates = directory / "certificates" if tls else None
         self._changed = trio.lowlevel.ParkingLot()
         self._leaders_paused: list[Child] = []
@@ -118,13 +122,26 @@ class Cluster:
 
     def _make_child(self, name: str, membership: list[str]) -> Child:
         tls = [f"--tls={self._certificates / name}"] if self._certificates else []
+        options = [f"--directory={self.directory_of(name)}", *tls, *self._node_options]
+        if self._has_pages:
+            self.pages[name] = self._free_address()
+            options.append(f"--http={self.pages[name]}")
         return Child(
             name,
-            [name, *membership, f"--directory={self.directory_of(name)}", *tls, *self._node_options],
+            [name, *membership, *options],
             log=self._directory / f"{name}.log",
             on_change=self._note_change,
             on_event=self.feed.say,
         )
+
+    def _free_address(self) -> str:
+        [port] = free_ports(1, used=[*self.addresses.values(), *self.pages.values()])
+        return f"127.0.0.1:{port}"
+
+    def page(self) -> str:
+        """The URL of the status page of a running node; if possible a follower. Empty if there is none."""
+        followers = [child for child in self.running() if child is not self.leader()] or self.running()
+        return f"http://{self.pages[followers[-1].name]}/" if self.pages and followers else ""
 
     def directory_of(self, name: str) -> Path:
         """The data directory of a node."""
@@ -136,8 +153,7 @@ class Cluster:
             raise NotPossibleNow(f"the cluster has {MAX_NODES} nodes, and that is enough for one machine")
         name = f"n{len(self.children) + 1}"
         known = [self.addresses[member] for member in self.members]
-        [port] = free_ports(1, used=self.addresses.values())
-        self.addresses[name] = f"127.0.0.1:{port}"
+        self.addresses[name] = self._free_address()
         self.children[name] = self._make_child(name, [f"--address={self.addresses[name]}", "--join", *known])
         return self.children[name]
 

@@ -41,6 +41,7 @@ async def show_live(cluster: Cluster, writes: Writes) -> None:
 def _screen(console: Console, cluster: Cluster, writes: Writes) -> RenderableType:
     top: list[RenderableType] = [
         Text(f"trio_raft: {len(cluster.members)} nodes, real processes, sockets and disks", style="bold"),
+        *([Text(f"status page: {page}")] if (page := cluster.page()) else []),
         _nodes(cluster),
         _bars(cluster),
         _figures(writes),

@@ -49,8 +49,8 @@ STATUS_INTERVAL = 0.25
 KeyValueNode = trio_raft.Node[KeyValue]
 
 
-async def serve(config: trio_raft.Config) -> None:
-    """Run the node until standard input ends."""
+async def serve(config: trio_raft.Config, http: str | None = None) -> None:
+    """Run the node until standard input ends. ``http``: the address of its status page."""
     # Duplicates, because the streams close their descriptors, and the interpreter needs its own until the end.
     requests = trio.lowlevel.FdStream(os.dup(sys.stdin.fileno()))
     sender = MessageSender(trio.lowlevel.FdStream(os.dup(sys.stdout.fileno())))
@@ -60,6 +60,8 @@ async def serve(config: trio_raft.Config) -> None:
         with node.events() as events:
             try:
                 async with node.session() as session, trio.open_nursery() as nursery:
+                    if http:
+                        await nursery.start(serve_page, node, http)
                     await sender.send({"ready": True})
                     nursery.start_soon(report_status, node, machine, sender)
                     nursery.start_soon(report_events, events, node, machine, sender)
@@ -68,6 +70,16 @@ async def serve(config: trio_raft.Config) -> None:
                     nursery.cancel_scope.cancel()
             except* trio.BrokenResourceError:
                 pass  # the controller has ended; then standard input ends too
+
+
+async def serve_page(node: KeyValueNode, address: str, *, task_status: trio.TaskStatus[list[str]]) -> None:
+    """Serve the status page, the metrics and the probes."""
+    import hypercorn.trio  # noqa: PLC0415  # these two need the extra monitoring
+
+    from trio_raft import monitoring  # noqa: PLC0415
+
+    settings = hypercorn.Config.from_mapping(bind=[address], graceful_timeout=0)
+    await hypercorn.trio.serve(monitoring.application(node), settings, task_status=task_status)
 
 
 async def answer(
@@ -267,6 +279,7 @@ def main() -> None:
     parser.add_argument("--snapshot-threshold", type=int, required=True, metavar="ENTRIES")
     parser.add_argument("--trailing", type=int, required=True, metavar="ENTRIES")
     parser.add_argument("--segment-bytes", type=int, metavar="BYTES", help="the size of a log file, at least 131072")
+    parser.add_argument("--http", metavar="HOST:PORT", help="serve the status page there")
     parser.add_argument("--thread", action="store_true", help="has no effect: a thread always writes the log")
     arguments = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
@@ -290,7 +303,7 @@ def main() -> None:
             limits=trio_raft.Limits() if arguments.segment_bytes is None else small_limits(arguments.segment_bytes),
         )
         tune_garbage_collector()
-        trio.run(serve, config)
+        trio.run(serve, config, arguments.http)
     except trio_raft.Removed as error:
         print(f"{arguments.node_id}: {error}", file=sys.stderr)
         sys.exit(REMOVED_STATUS)

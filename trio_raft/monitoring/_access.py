@@ -5,11 +5,12 @@ import math
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Generic, TypeAlias, TypeVar
 
 import trio
 
-from trio_raft import Node, Statistics, aio
+from trio_raft import Node, RaftError, Statistics, aio
 
 T = TypeVar("T")
 
@@ -39,8 +40,20 @@ async def open_statistics(node: AnyNode) -> Statistics:
     return statistics
 
 
+async def passes_barrier(node: AnyNode, *, within: float) -> bool:
+    """Has the node all that was committed before this call, after at most so many seconds?"""
+    with suppress(RaftError, TimeoutError, trio.TooSlowError):
+        if isinstance(node, aio.Node):
+            await asyncio.wait_for(node.barrier(), within)
+        else:
+            with trio.fail_after(within):
+                await node.barrier()
+        return True
+    return False
+
+
 def from_any_thread(node: AnyNode) -> Callable[[], Statistics | None]:
-    """Call this in the node's event loop.  The function that it returns gives None if the node is closed."""
+    """Call this in the node's event loop.  The function that it returns gives None if the node is closed or hangs."""
     if isinstance(node, aio.Node):
         take = node.statistics
     elif trio.lowlevel.in_trio_run():

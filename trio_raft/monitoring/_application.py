@@ -10,7 +10,6 @@ import attrs
 import trio
 from prometheus_client import generate_latest
 
-from trio_raft import ClusterStatus
 from trio_raft.monitoring._access import AnyNode, Shared, ask, check_node, open_statistics
 from trio_raft.monitoring._collector import Taken
 from trio_raft.monitoring._readiness import readiness
@@ -20,7 +19,7 @@ Receive: TypeAlias = Callable[[], Awaitable[Any]]
 Send: TypeAlias = Callable[[Any], Awaitable[None]]
 
 STATUS_SECONDS, LOCAL_SECONDS = 0.5, 0.1
-"""For so long, readers share a round over all members; and what this server knows alone."""
+"""For so long, readers share a round over all members; and a response."""
 
 _HEADERS = (
     (b"cache-control", b"no-store"),
@@ -61,13 +60,12 @@ class _Application:
     def __init__(self, node: AnyNode) -> None:
         self._node = node
         self._files = _page_files()
-        self._statistics = Shared(node, lambda: open_statistics(node), seconds=LOCAL_SECONDS)
-        self._round = Shared(node, self._make_round, seconds=STATUS_SECONDS)
+        self._round = Shared(node, node.status, seconds=STATUS_SECONDS)
         self._routes: dict[str, Callable[[], Awaitable[_Response]]] = {
             "/metrics": Shared(node, self._metrics, seconds=LOCAL_SECONDS).get,
-            "/status": self._status,
-            "/livez": self._livez,
-            "/readyz": self._readyz,
+            "/status": Shared(node, self._status, seconds=LOCAL_SECONDS).get,
+            "/livez": Shared(node, self._livez, seconds=LOCAL_SECONDS).get,
+            "/readyz": Shared(node, self._readyz, seconds=LOCAL_SECONDS).get,
         }
 
     async def __call__(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
@@ -107,23 +105,18 @@ class _Application:
         body = generate_latest(Taken([await open_statistics(self._node)]))
         return _Response(200, body, "text/plain; version=0.0.4; charset=utf-8")
 
-    async def _make_round(self) -> tuple[ClusterStatus, bytes]:
-        node = self._node
-        status = await node.status()
-        return status, report(status, node.commit_index, await ask(node, node.recent_events))
-
     async def _status(self) -> _Response:
-        await self._statistics.get()
-        _, body = await self._round.get()
-        return _Response(200, body, "application/json")
+        status, recent = await self._round.get(), await ask(self._node, self._node.recent_events)
+        # Last, because the events of a node that has failed quote the error.
+        own = await open_statistics(self._node)
+        return _Response(200, report(status, own.commit_index, recent), "application/json")
 
     async def _livez(self) -> _Response:
-        await self._statistics.get()
+        await open_statistics(self._node)
         return _Response(200, b"alive\n")
 
     async def _readyz(self) -> _Response:
-        status, _ = await self._round.get()
-        is_ready, reason = readiness(status, await self._statistics.get())
+        is_ready, reason = await readiness(self._node, await self._round.get())
         return _Response(200 if is_ready else 503, f"{'ready' if is_ready else 'not ready'}: {reason}\n".encode())
 
 
@@ -142,8 +135,7 @@ def _route(path: str, root_path: str) -> str:
 def _page_files() -> dict[str, _Response]:
     """By route.  Read once, so that no request touches the disk or chooses a path."""
     files: dict[str, _Response] = {}
-    page = resources.files("trio_raft.monitoring") / "page"
-    for file in page.iterdir() if page.is_dir() else ():
+    for file in (resources.files("trio_raft.monitoring") / "page").iterdir():
         if content_type := _FILE_TYPES.get(file.name.rpartition(".")[2]):
             files["/" if file.name == "index.html" else f"/{file.name}"] = _Response(
                 200, file.read_bytes(), content_type

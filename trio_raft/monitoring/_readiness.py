@@ -1,20 +1,31 @@
 """The rule of ``/readyz``: may an orchestrator go on to the next member?"""
 
-from trio_raft import ClusterStatus, Statistics
+from trio_raft import ClusterStatus
+from trio_raft.monitoring._access import AnyNode, open_statistics, passes_barrier
+
+BARRIER_SECONDS = 0.5
 
 _DOES_NOT_COUNT = ("first_start", "joiner_waits", "quarantined", "lost_data", "disk_full", "disk_stalled", "lagging")
+"""Problems of a member with which the cluster cannot rely on it."""
 
 
-def readiness(status: ClusterStatus, own: Statistics) -> tuple[bool, str]:
-    """Whether this member is ready, and why."""
-    codes = [each.code for each in status.problems if each.member == own.node_id and each.code in _DOES_NOT_COUNT]
-    if any(each.code == "no_quorum" for each in status.problems) and set(codes) <= {"first_start"}:
-        return True, "it waits for other members to start"
-    if codes:
-        return False, codes[0]
+async def readiness(node: AnyNode, status: ClusterStatus) -> tuple[bool, str]:
+    """Whether this member is ready, and why.  Raises ``trio.ClosedResourceError``."""
+    own = await open_statistics(node)
+    down = [each.id for each in status.members if each.is_down and each.membership == "voter"]
+    if down and any(each.code == "no_quorum" for each in status.problems):
+        # An orchestrator may start them only when this member is ready.  Those that are only unreachable do not count:
+        # then this member may be the one at fault, and an update must not go on to the next.
+        return True, f"there is no quorum until other members start: {', '.join(down)}"
+    for problem in status.problems:
+        if problem.member == own.node_id and problem.code in _DOES_NOT_COUNT:
+            return False, problem.code
     row = next((each for each in status.members if each.id == own.node_id), None)
     if row is None or row.membership == "joining":
         return False, "it is not a member yet"
-    if own.leader is None or row.lag is None:
-        return False, "it does not reach a leader"
+    if own.leader is None or status.health == "unavailable":
+        return False, "it knows no leader with a quorum"
+    # Without a lag, the leader has reported nothing; for example, it runs an older version.
+    if row.lag is None and not await passes_barrier(node, within=BARRIER_SECONDS):
+        return False, "the leader does not confirm that it has caught up"
     return True, "it has caught up"

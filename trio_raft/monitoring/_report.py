@@ -31,7 +31,7 @@ def report(status: ClusterStatus, commit_index: int, recent: Iterable[tuple[floa
         if problem["code"] in _PROBLEM_TEXTS:
             problem["text"] = _PROBLEM_TEXTS[problem["code"]] + _SEE_LOG
     shown = [
-        {"age": age, "kind": type(event).__name__, "level": _level(event), "text": text_of(event)}
+        {"age": age, "kind": type(event).__name__, "level": _level(event), "text": _text_of(event)}
         for age, event in recent
     ]
     return json.dumps({**fields, "commit_index": commit_index, "events": shown}).encode()
@@ -41,7 +41,7 @@ def _level(event: events.Event) -> str:
     return "error" if event.level >= logging.ERROR else "warning" if event.level >= logging.WARNING else "info"
 
 
-def text_of(event: events.Event) -> str:
+def _text_of(event: events.Event) -> str:
     match event:
         case events.SnapshotFailed():
             text = _PROBLEM_TEXTS["snapshot_failed"]
@@ -49,8 +49,8 @@ def text_of(event: events.Event) -> str:
             text = _PROBLEM_TEXTS["digest_failed"]
         case events.LoopBlocked():
             text = f"a call blocked the event loop for {event.seconds:.3f} s"
-        case events.NodeStopped():
-            text = f"stopped because of {type(event.error).__name__}"
+        case events.BadInput():
+            text = f"closed the connection with {event.peer}"
         case events.ReplicationRestarted():
             text = f"the task {event.task} for {event.peer} failed and was started again"
         case events.ReplicationStalled():

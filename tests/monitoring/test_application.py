@@ -1,0 +1,189 @@
+"""The ASGI application: mounting, what it shows, and what its readers cost."""
+
+import functools
+import json
+import subprocess
+import sys
+
+import fastapi
+import pytest
+import quart
+import trio
+from hypercorn.middleware import DispatcherMiddleware
+from starlette.applications import Starlette
+from starlette.routing import Mount
+
+import trio_raft
+from tests.aio import support as with_asyncio
+from tests.monitoring.support import Notes, client_of, web_of
+from trio_raft import monitoring
+
+LIVE_ROUTES = ("status", "metrics", "livez", "readyz")
+
+
+def in_starlette(application, prefix):
+    return Starlette(routes=[Mount(prefix, application)])
+
+
+def in_fastapi(application, prefix):
+    app = fastapi.FastAPI()
+    app.mount(prefix, application)
+    return app
+
+
+def in_quart(application, prefix):
+    app = quart.Quart(__name__)
+    app.add_url_rule("/own", "own", view_func=lambda: "of Quart")
+    return DispatcherMiddleware({prefix: application, "": app})
+
+
+async def check_routes(web, base):
+    page = await web.get(f"{base}/")
+    assert page.headers["content-type"].startswith("text/html")
+    assert page.headers["content-security-policy"] == "default-src 'self'"
+    assert (await web.get(f"{base}/page.js")).headers["content-type"].startswith("text/javascript")
+    assert (await web.get(base, follow_redirects=True)).url == page.url
+    for route in LIVE_ROUTES:
+        assert (await web.get(f"{base}/{route}")).status_code == 200
+    assert (await web.get(f"{base}/status")).json()["health"] == "healthy"
+    assert (await web.get(f"{base}/other")).status_code == 404
+
+
+@pytest.mark.parametrize("prefix", ["/raft", "/a/b", "/status", "/räft"])
+@pytest.mark.parametrize(
+    ("mount", "root_path"), [(in_starlette, ""), (in_starlette, "/api"), (in_fastapi, "/api"), (in_quart, "")]
+)
+async def test_mounted_on_trio(raft_cluster, mount, root_path, prefix):
+    async with raft_cluster(Notes) as cluster:
+        node = await cluster.wait_leader()
+        await trio.sleep(1)
+        web = client_of(mount(monitoring.application(node), prefix), root_path=root_path)
+        await check_routes(web, root_path + prefix)
+
+
+@with_asyncio.on_asyncio
+async def test_mounted_on_asyncio(tmp_path):
+    async with with_asyncio.cluster(tmp_path) as (node,):
+        application = monitoring.application(node)
+        for mount in (in_starlette, in_fastapi, in_quart):
+            await check_routes(client_of(mount(application, "/raft")), "/raft")
+        assert (await client_of(in_quart(application, "/raft")).get("/own")).text == "of Quart"
+        # Hypercorn passes the path on as the proxy has sent it, without the root path.
+        await check_routes(client_of(in_quart(application, "/raft"), root_path="/api"), "/raft")
+        await check_routes(client_of(application, root_path="/api"), "/api")
+        assert (await client_of(application, root_path="/api").get("/livez")).status_code == 200
+        unused = monitoring.application(node)
+    for route in LIVE_ROUTES:
+        assert (await client_of(unused).get(route)).status_code == 503
+
+
+async def test_read_only(raft_cluster):
+    async with raft_cluster(Notes) as cluster:
+        web = await web_of(cluster)
+        for method in ("POST", "PUT", "DELETE"):
+            refused = await web.request(method, "/status")
+            assert (refused.status_code, refused.headers["allow"]) == (405, "GET, HEAD")
+        assert (await web.head("/livez")).headers["content-length"] == str(len((await web.get("/livez")).content))
+        for path in ("/%2e%2e/__init__.py", "/page/index.html", "/alerts.yml", "/%00"):
+            assert (await web.get(path)).status_code == 404
+
+
+async def test_status_without_a_quorum_and_after_the_end(raft_cluster):
+    async with raft_cluster(Notes) as cluster:
+        node = await cluster.wait_leader()
+        web = client_of(monitoring.application(node))
+        await node.propose("a")
+        status = (await web.get("/status")).json()
+        assert (status["leader"], status["commit_index"]) == (node.node_id, node.commit_index)
+        assert {"kind": "LeaderChanged", "level": "info"}.items() <= next(
+            each for each in status["events"] if each["text"].endswith(f"is {node.node_id}")
+        ).items()
+        await cluster.kill(*(each for each in cluster.nodes if each != node.node_id))
+        await trio.sleep(5)
+        # Browsers refuse NaN and Infinity.
+        assert json.loads((await web.get("/status")).text, parse_constant=pytest.fail)["health"] == "unavailable"
+        await cluster.kill(node.node_id)
+        await trio.sleep(0.2)
+        for route in LIVE_ROUTES:
+            response = await web.get(route)
+            assert (response.status_code, response.text) == (503, "the node is closed\n")
+
+
+class Indiscreet(Notes):
+    """Its errors quote the state."""
+
+    def snapshot(self):
+        raise KeyError(self.notes)
+
+    def state_digest(self):
+        raise KeyError(self.notes)
+
+
+async def test_shows_nothing_of_the_state(tmp_path):
+    def slow_read(key, machine):
+        sum(range(1_000_000))
+
+    config = trio_raft.Config(
+        node_id="n1",
+        cluster_id="c",
+        members={"n1": "127.0.0.1:1"},
+        listen="127.0.0.1:0",
+        data_directory=tmp_path,
+        timeouts=trio_raft.Timeouts(loop_blocked_threshold=0.001),
+    )
+    async with trio_raft.open_node(config, Indiscreet()) as node:
+        await node.wait_leader()
+        await node.propose("hunter2")
+        with pytest.raises(trio_raft.SnapshotUnavailable):
+            await node.snapshot()
+        await node.verify()
+        await node.read(functools.partial(slow_read, "hunter2"))
+        quoting = {type(event).__name__ for _, event in node.recent_events() if "hunter2" in str(event)}
+        assert quoting == {"SnapshotFailed", "DigestFailed", "LoopBlocked"}
+        web = client_of(monitoring.application(node))
+        for route in LIVE_ROUTES:
+            assert "hunter2" not in (await web.get(route)).text
+        status = (await web.get("/status")).json()
+        assert quoting <= {each["kind"] for each in status["events"]}
+        assert {"snapshot_failed", "digest_failed", "loop_blocked"} <= {each["code"] for each in status["problems"]}
+
+
+async def test_readers_share_rounds_and_bodies(raft_cluster, monkeypatch):
+    rounds, bodies, status = [], [], trio_raft.Node.status
+
+    async def counted(node):
+        rounds.append(node)
+        return await status(node)
+
+    async def stall(message):
+        if message["type"] == "http.response.body":
+            bodies.append(message["body"])
+            await trio.sleep_forever()
+
+    monkeypatch.setattr(trio_raft.Node, "status", counted)
+    async with raft_cluster(Notes) as cluster, trio.open_nursery() as readers:
+        application = monitoring.application(await cluster.wait_leader())
+        await client_of(application).get("/metrics")
+        assert rounds == []
+        for _ in range(200):
+            for route in LIVE_ROUTES:
+                readers.start_soon(application, {"type": "http", "method": "GET", "path": f"/{route}"}, None, stall)
+            await trio.sleep(0.005)
+        await trio.sleep(2)
+        assert len(bodies) == 800
+        assert len(rounds) <= 3
+        assert len(set(map(id, bodies))) <= 4 * 11
+        assert (await client_of(application).get("/status")).status_code == 200
+        readers.cancel_scope.cancel()
+
+
+def test_wrong_argument():
+    with pytest.raises(TypeError, match=r"not str; pass store\.node"):
+        monitoring.application("n1")
+
+
+def test_import_without_the_extra():
+    program = "import sys; sys.modules['prometheus_client'] = None; import trio_raft.monitoring"
+    errors = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False).stderr
+    assert errors.count("Traceback") == 1
+    assert errors.endswith("needs prometheus-client: pip install 'trio-raft[monitoring]'\n")

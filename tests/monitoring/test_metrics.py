@@ -1,0 +1,165 @@
+"""The collector, and the files and tables that depend on its names."""
+
+import asyncio
+import re
+import subprocess
+from importlib import resources
+from pathlib import Path
+
+import pytest
+import trio
+from prometheus_client import CollectorRegistry, generate_latest
+
+import trio_raft
+from tests.aio import support as with_asyncio
+from tests.monitoring.support import Notes, client_of, needs_prometheus, samples_of, web_of
+from trio_raft import monitoring
+
+PACKAGE = resources.files("trio_raft.monitoring")
+MANUAL = Path(__file__).parents[2] / "docs" / "monitoring.md"
+ALERT_TESTS = Path(__file__).with_name("alerts_test.yml")
+
+
+class Compared(Notes):
+    def state_digest(self):
+        return list(self.notes)
+
+
+def registry_of(*nodes):
+    registry = CollectorRegistry()
+    registry.register(monitoring.Collector(*nodes))
+    return registry
+
+
+def value_of(registry, name, node, **labels):
+    own = {"cluster_id": node.statistics().cluster_id, "node_id": node.node_id}
+    return registry.get_sample_value(f"trio_raft_{name}", own | labels)
+
+
+async def test_metrics_follow_the_cluster(raft_cluster):
+    async with raft_cluster(Notes) as cluster:
+        leader = await cluster.wait_leader()
+        away, other = (each for each in cluster.nodes if each != leader.node_id)
+        registry = registry_of(*cluster.nodes.values())
+        await leader.propose("first")
+        await trio.sleep(1)
+        closed = cluster.nodes[away]
+        await cluster.kill(away)
+        for number in range(30):
+            await leader.propose(str(number))
+        await trio.sleep(10)
+
+        def value(name, **labels):
+            return value_of(registry, name, leader, **labels)
+
+        assert (value("is_leader"), value_of(registry, "is_leader", cluster.nodes[other])) == (1, 0)
+        assert value_of(registry, "term", closed) is None
+        assert (value("term"), value("commit_index")) == (leader.term, leader.commit_index)
+        assert (value("peer_lag_entries", peer=away), value("peer_lag_entries", peer=other)) == (30, 0)
+        assert value("peer_last_contact_seconds", peer=away) > 10 > value("peer_last_contact_seconds", peer=other)
+        assert value("peer_sent_entries_total", peer=other) > 30
+        for name in ("commit", "fsync", "apply"):
+            assert value(f"{name}_seconds_count") == value(f"{name}_seconds_bucket", le="+Inf") > 30
+        for name in ("append_entries", "heartbeat"):
+            assert value(f"peer_{name}_seconds_count", peer=other) > 30
+        assert value("certificate_expiry_timestamp_seconds") is None
+
+        assert value("peer_install_snapshot_seconds_count", peer=away) == 0
+        await cluster.start(away)
+        await trio.sleep(10)
+        assert value("peer_install_snapshot_seconds_count", peer=away) == 1
+
+        await cluster.kill(away, other)
+        with pytest.raises(trio_raft.RaftError):
+            await leader.propose("lost")
+        assert (value("has_leader"), value("failed_proposals_total")) == (0, 1)
+
+
+async def test_full_disk(raft_cluster):
+    async with raft_cluster(Notes) as cluster:
+        web, leader = await web_of(cluster), await cluster.wait_leader()
+        member = next(each for each in cluster.nodes if each != leader.node_id)
+        registry = registry_of(cluster.nodes[member])
+        assert value_of(registry, "disk_full", cluster.nodes[member]) == 0
+        cluster.disks[member].capacity = 0
+        for _ in range(500):
+            await leader.propose("x" * 500)
+            if value_of(registry, "disk_full", cluster.nodes[member]):
+                break
+        assert value_of(registry, "disk_full", cluster.nodes[member]) == 1
+        assert (await web.get(f"http://{member}/readyz")).text == "not ready: disk_full\n"
+        assert (await web.get(f"http://{member}/livez")).status_code == 200
+        cluster.disks[member].capacity = None
+
+
+async def test_diverged_member(raft_cluster):
+    async with raft_cluster(Compared) as cluster:
+        leader = await cluster.wait_leader()
+        member = next(each for each in cluster.nodes if each != leader.node_id)
+        registry = registry_of(leader)
+        cluster.machines[member].state_digest = lambda: "other"
+        index = (await leader.verify()).index
+        assert value_of(registry, "diverged_members", leader) == 1
+        assert value_of(registry, "diverged_index", leader, member=member) == index
+
+
+async def test_scrape_from_another_thread_with_markup(tmp_path):
+    name = '<b a="\\n">{x},ä'
+    config = trio_raft.Config(
+        node_id=name, cluster_id=name, members={name: "127.0.0.1:1"}, listen="127.0.0.1:0", data_directory=tmp_path
+    )
+    async with trio_raft.open_node(config, Notes()) as node:
+        await node.wait_leader()
+        registry = registry_of(node)
+        expected = [({"cluster_id": name, "node_id": name}, 1)]
+        text = await trio.to_thread.run_sync(generate_latest, registry)
+        assert samples_of(text.decode(), "trio_raft_is_leader") == expected
+        served = await client_of(monitoring.application(node)).get("/metrics")
+        assert samples_of(served.text, "trio_raft_is_leader") == expected
+        with pytest.raises(ValueError, match="pass each node once"):
+            monitoring.Collector(node, node)
+        with pytest.raises(RuntimeError, match="in the Trio run"):
+            await trio.to_thread.run_sync(monitoring.Collector, node)
+
+
+def test_scrape_after_trio_has_ended(tmp_path):
+    async def run():
+        config = with_asyncio.config_of(tmp_path, None, members={"n1": "127.0.0.1:1"}, listen="127.0.0.1:0")
+        async with trio_raft.open_node(config, Notes()) as node:
+            return registry_of(node)
+
+    assert samples_of(generate_latest(trio.run(run)).decode(), "trio_raft_term") == []
+
+
+@with_asyncio.on_asyncio
+async def test_scrape_of_asyncio_nodes(tmp_path):
+    async with with_asyncio.cluster(tmp_path, 3) as nodes:
+        registry = registry_of(*nodes)
+        for text in (generate_latest(registry), await asyncio.to_thread(generate_latest, registry)):
+            assert [labels["node_id"] for labels, _ in samples_of(text.decode(), "trio_raft_term")] == [
+                node.node_id for node in nodes
+            ]
+    assert samples_of(generate_latest(registry).decode(), "trio_raft_term") == []
+
+
+async def test_manual_and_files_name_the_metrics(raft_cluster):
+    async with raft_cluster(Notes) as cluster:
+        text = generate_latest(registry_of(await cluster.wait_leader())).decode()
+    metrics = re.findall(r"^# HELP trio_raft_(\w+) (.*)\n# TYPE \w+ (\w+)$", text, re.MULTILINE)
+    table = re.findall(r"^\| `(\w+)` \| (gauge|counter|histogram) \| (.*) \|$", MANUAL.read_text(), re.MULTILINE)
+    assert table == [(name, kind, meaning) for name, meaning, kind in metrics]
+    for file in ("alerts.yml", "dashboard.json"):
+        used = set(re.findall(r"trio_raft_(\w+?)(?:_bucket|_sum)?\b", (PACKAGE / file).read_text()))
+        assert set() < used <= {name for name, _, _ in metrics}
+
+
+def test_each_alert_is_tested_and_in_the_manual():
+    alerts = set(re.findall(r"alert: (\w+)", (PACKAGE / "alerts.yml").read_text()))
+    assert alerts == set(re.findall(r"- alertname: (\w+)", ALERT_TESTS.read_text()))
+    assert alerts == set(re.findall(r"`(TrioRaft\w+)`", MANUAL.read_text()))
+
+
+@needs_prometheus
+def test_promtool_accepts_the_rules():
+    subprocess.run(["promtool", "check", "rules", str(PACKAGE / "alerts.yml")], check=True)
+    subprocess.run(["promtool", "test", "rules", ALERT_TESTS], check=True)
