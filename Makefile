@@ -26,7 +26,7 @@ help:
 	@echo 'make lint             run ruff check, ruff format --check, mypy and pyright'
 	@echo 'make docs             build the manual in build/docs'
 	@echo 'make format           sort imports and format the code'
-	@echo 'make bench            measure writes per second, what forwarding and sessions cost, and reads'
+	@echo 'make bench            measure writes per second, what forwarding, sessions and monitoring cost, and reads'
 	@echo 'make bench-snapshots  measure starting, catching up and installing snapshots, beside their goals'
 	@echo 'make bench-store      measure the store beside etcd, and with a million keys'
 	@echo 'make compare          measure writes and clients beside the systems that benchmarks/peers/install.sh has installed'
@@ -77,6 +77,7 @@ format: $(WITH)-dev
 bench: $(WITH)-test
 	@$(RUN) benchmarks/throughput.py --callers 1,64,1024 --seconds 2
 	@$(RUN) benchmarks/throughput.py --forwarded --sessions --callers 64,1024 --seconds 10
+	@$(RUN) benchmarks/throughput.py --monitoring --callers 64 --seconds 20
 	@$(RUN) benchmarks/reads.py --seconds 1
 
 bench-snapshots: $(WITH)-test

@@ -7,6 +7,9 @@ other systems too.
 With ``--forwarded``, the callers run beside the leader and beside a follower in turns. The follower passes their
 commands on to the leader. With ``--sessions``, the callers beside the leader also share a session in turns.
 
+With ``--monitoring``, every node's ``/metrics`` is scraped once in every second turn. A turn lasts --seconds / 20, so
+``--seconds 20`` gives one scrape a second. ``ratio`` then compares the turns with scrapes with those without.
+
 Columns:
   beside                     where the callers run
   ratio                      writes, divided by those beside the leader without a session; median over the rounds
@@ -32,6 +35,7 @@ except (ImportError, AttributeError) as error:  # missing, or too old
 from comparison.children import progress
 from comparison.interleaving import warm_up
 from comparison.machine import file_system
+from comparison.monitoring import compare_monitored
 from comparison.program import GOOD, INTERRUPTED, add_common_options, counts, positive, work_until_signal
 from comparison.systems import OVER_TLS, SUBJECT, Cluster
 from comparison.tables import Row, medians, print_table
@@ -65,6 +69,10 @@ async def run(arguments: argparse.Namespace) -> int:
             progress(f"{leader} leads; data in {directory} ({file_system(directory)})")
             await warm_up(cluster, leader, arguments.command_bytes)
             for callers in arguments.callers:
+                if arguments.monitoring:
+                    load = {"callers": callers, "command_bytes": arguments.command_bytes}
+                    rows.extend(await compare_monitored(cluster, leader, ROUNDS, arguments.seconds / ROUNDS, **load))
+                    continue
                 if arguments.forwarded or arguments.sessions:
                     rows.extend(await compare(cluster, leader, callers, arguments))
                     continue
@@ -81,6 +89,8 @@ async def run(arguments: argparse.Namespace) -> int:
     status = await work_until_signal(measure_all, prefix="throughput-", inside=arguments.directory)
     if status == GOOD and arguments.json:
         print(json.dumps(rows), flush=True)
+    elif status == GOOD and arguments.monitoring:
+        print_table(rows, {"scraped": "{}", **COLUMNS, "ratio": "{:.3f}", "ratio_quartiles": "{}"})
     elif status == GOOD:
         print_table(rows, {"beside": "{}", **COLUMNS, "ratio": "{:.2f}"} if rows and "ratio" in rows[0] else COLUMNS)
     return status
@@ -128,13 +138,17 @@ def read_arguments() -> argparse.Namespace:
         "--forwarded", action="store_true", help="also measure callers beside a follower, and compare the two"
     )
     parser.add_argument("--sessions", action="store_true", help="also measure callers that share a session")
+    parser.add_argument("--monitoring", action="store_true", help="compare turns with and without scrapes of /metrics")
     parser.add_argument("--seconds", type=positive, default=2.0, metavar="S", help="time for each row (default: 2)")
     parser.add_argument("--tls", action="store_true", help="encrypt the connections between the nodes")
     add_common_options(parser)
     parser.add_argument(
         "--json", action="store_true", help="instead of a table, print a JSON list of rows as the last line"
     )
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    if arguments.monitoring and (arguments.forwarded or arguments.sessions):
+        parser.error("argument --monitoring: not with --forwarded or --sessions; make two runs")
+    return arguments
 
 
 if __name__ == "__main__":

@@ -71,9 +71,11 @@ BenchmarkNode = trio_raft.Node[Table]
 async def serve(config: trio_raft.Config) -> None:
     """Run the node, and answer requests until standard input ends."""
     table = PublicTable() if config.max_clients else Table()
-    async with trio_raft.open_node(config, table) as node:
+    async with trio_raft.open_node(config, table) as node, trio.open_nursery() as nursery:
 
         async def handle_request(request: Request) -> Answer:
+            if request["do"] == "monitor":
+                return {"port": await nursery.start(monitor, node)}
             if request["do"] == "clients" and isinstance(table, PublicTable):
                 return {"address": config.members[config.node_id], "put_off": table.put_off}
             try:
@@ -83,6 +85,16 @@ async def serve(config: trio_raft.Config) -> None:
             raise RequestFailed(str(problem.exceptions[0]))
 
         await serve_requests(handle_request)
+        nursery.cancel_scope.cancel()
+
+
+async def monitor(node: BenchmarkNode, *, task_status: trio.TaskStatus[int]) -> None:
+    """Serve the metrics on a free port, as ``trio-raft serve --http`` does."""
+    from trio_raft._tools.serve_http import listening, serve_http  # noqa: PLC0415  # needs the extra monitoring
+
+    with listening("127.0.0.1:0") as sockets:
+        task_status.started(sockets[0].getsockname()[1])
+        await serve_http(node, sockets)
 
 
 async def handle(node: BenchmarkNode, request: Request) -> Answer:

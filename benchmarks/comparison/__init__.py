@@ -9,6 +9,7 @@ In reading order:
 * ``outside``: clients in their own processes.
 * ``writes``, ``clients``, ``submits``, ``sizes``, ``nodes``, ``failover``, ``idle``, ``elections``, ``steady``: one
   measurement each.
+* ``monitoring``: what scrapes cost, for ``throughput.py``.
 * ``measures``: the list of the measurements, with their defaults.
 * ``tables``, ``plot``, ``program``: tables, the picture, options and signals.
 """

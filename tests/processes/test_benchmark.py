@@ -35,6 +35,16 @@ async def test_benchmark_over_tls(tmp_path: Path) -> None:
     assert row["writes_per_second"] > 0
 
 
+async def test_benchmark_of_monitoring(tmp_path: Path) -> None:
+    """With --monitoring, there is a row without scrapes, and one with them."""
+    options = ("--monitoring", "--callers=4", "--seconds=1", "--json", f"--directory={tmp_path}")
+    ended = await run_program(THROUGHPUT, *options)
+    assert ended.status == 0, ended
+    without, scraped = ended.last_json
+    assert (without["scraped"], without["ratio"], scraped["scraped"]) == ("no", 1, "yes")
+    assert scraped["ratio"] > 0
+
+
 async def test_benchmark_interrupted(tmp_path: Path) -> None:
     """Ctrl-C ends the benchmark and its nodes, and removes its directory."""
     options = ("--callers=4", "--seconds=600", f"--directory={tmp_path}")
