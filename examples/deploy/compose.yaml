@@ -45,7 +45,7 @@ services:
   certificates:
     <<: *container
     build: {context: ../.., dockerfile: examples/deploy/Dockerfile}
-    command: [certificates, /tls, n1, n2, n3, client]
+    command: [certificates, /tls, n1=n1, n2=n2, n3=n3, client]
     network_mode: none
     volumes: ["authority:/tls", "tls-n1:/tls/n1", "tls-n2:/tls/n2", "tls-n3:/tls/n3", "tls-client:/tls/client"]
 
