@@ -3,6 +3,7 @@
 import asyncio
 import math
 import threading
+import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -98,7 +99,7 @@ class Shared(Generic[T]):
         self._make, self._seconds = make, seconds
         on_asyncio = isinstance(node, aio.Node)
         self._turn = asyncio.Lock() if on_asyncio else trio.Lock()
-        self._now = (lambda: asyncio.get_running_loop().time()) if on_asyncio else trio.current_time
+        self._now: Callable[[], float] = time.monotonic if on_asyncio else trio.current_time
         self._value: T
         self._stale_at = -math.inf
 
