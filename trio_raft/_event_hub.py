@@ -12,7 +12,6 @@ House rule: no other module writes to a logger.
 """
 
 import logging
-import math
 import traceback
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -149,10 +148,10 @@ class EventHub:
         now = self._stopwatch()
         return [(now - at, event) for at, event in self._recent]
 
-    def last(self, kind: type[EventT], *, within: float = math.inf, unless: type[Event] = Event) -> EventT | None:
-        """The newest event of this kind, if it is from the last seconds, and none of the other kind has followed."""
+    def last(self, kind: type[EventT], *, within: float, unless: tuple[type[Event], ...] = ()) -> EventT | None:
+        """The newest event of this kind, if it is from the last seconds, and none of the other kinds has followed."""
         for each, (at, event) in reversed(self._last.items()):
-            if each in (kind, unless):
+            if each in (kind, *unless):
                 return cast("EventT", event) if each is kind and at >= self._stopwatch() - within else None
         return None
 

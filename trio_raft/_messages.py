@@ -620,7 +620,8 @@ class StatusReply:
     """Can it vote, and store entries?"""
     why_no_leader: str = ""
     disk_used: int = 0
-    disk_free: int = 0
+    disk_free: int = -1
+    """Negative if it is not known, because 0 is a full disk."""
     certificate_expires: float = 0.0
     match_indexes: Mapping[ServerId, LogIndex] = attrs.field(factory=dict[ServerId, LogIndex])
     """Of the followers, if it leads."""

@@ -854,6 +854,7 @@ def _assemble(
         credentials = server.transport.credentials
         extra_tasks.append(("certificates", partial(credentials.keep_current, server.environment, server.events)))
         reporter.certificates = lambda: credentials.current.chain
+        reporter.certificate_problem = lambda: credentials.problem
     gatherer = Gatherer(reporter)
     verifier = Verifier(gatherer, machine.state_version) if reporter.has_digests else None
     if verifier is not None:

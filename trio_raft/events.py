@@ -826,8 +826,15 @@ class ReplicaDiverged(Event, subsystem="node", level=logging.ERROR):
     member: ServerId
     index: LogIndex
     """The entry after which the states were compared.  They may have differed earlier."""
+    is_tie: bool = False
+    """No digest has a majority, so this member's state may be the right one."""
 
     def __str__(self) -> str:
+        if self.is_tie:
+            return (
+                f"{self.member} or another member has diverged: their digests differ at log index {self.index}, and "
+                f"none has a majority. Delete nothing before you know which state is right"
+            )
         return (
             f"{self.member} has diverged: the digest of its state differs from the others' at log index {self.index}. "
             f"Correct what makes apply differ, then start {self.member} with an empty data directory"

@@ -148,7 +148,7 @@ class PeerService:
             problem = "; ".join(str(getattr(error, "reason", error)) for error in leaves(group))
             self._report(channel, BadInput(channel.peer, problem))
         except* ChannelBroken:
-            ended_by_peer = True
+            ended_by_peer = channel.purpose is not Purpose.STATUS
         finally:
             self._connections.remove(connection)
             await channel.drop()
@@ -168,7 +168,7 @@ class PeerService:
                 timeouts=server.config.timeouts,
                 arriving=self._arriving,
             )
-            if channel.peer == CLIENT:
+            if channel.peer == CLIENT or channel.purpose is Purpose.STATUS:
                 return channel
             server.bootstrap.meet(channel.peer, channel.peer_boot_id)
             is_member = self._is_member(channel)

@@ -363,13 +363,13 @@ class OsFiles:
         os.rmdir(path)
 
 
-def disk_use(directory: Path) -> tuple[int, int]:
-    """Bytes of the files in a directory, and those that are free beside it.  Raises OSError."""
+def disk_use(directory: Path) -> tuple[int, int | None]:
+    """Bytes of the files in a directory, and those that are free beside it, if that is known.  Raises OSError."""
     used = 0
     for entry in os.scandir(directory):
         with contextlib.suppress(FileNotFoundError):
             used += entry.stat(follow_symlinks=False).st_size
-    return used, OsFiles().free_bytes(directory) or 0
+    return used, OsFiles().free_bytes(directory)
 
 
 def _open_directory(path: Path) -> int:

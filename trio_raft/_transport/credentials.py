@@ -69,6 +69,8 @@ class CurrentCredentials:
         """Used by all handshakes that begin from now on."""
         # The program may change its working directory.
         self.settings = attrs.evolve(settings, **{name: getattr(settings, name).absolute() for name in FILES})
+        self.problem = ""
+        """Why the files cannot be used as they are now; empty if they can."""
         self._config = config
         self._warned: dict[Validity, int] = {}
         """Warnings so far about the end of each certificate in the current chain."""
@@ -78,24 +80,25 @@ class CurrentCredentials:
 
         If the new files cannot be used, an event says why, the old ones stay in use, and this tries again.
         """
-        found, reported = self.current.files, ""
+        found = self.current.files
         while True:
             self._warn(events)
             await environment.clock.sleep(LOOK_SECONDS)
             before = found
             found = await environment.run_blocking(Worker.CERTIFICATES, digest_files, self.settings)
             if found == self.current.files:
-                reported = ""
+                self.problem = ""
             elif found == before:
                 try:
                     self.current = await environment.run_blocking(
                         Worker.CERTIFICATES, load_credentials, self._config, self.settings
                     )
                 except ConfigurationError as error:
-                    if str(error) != reported:
-                        reported = str(error)
-                        events.publish(CertificateNotLoaded(reported))
+                    if str(error) != self.problem:
+                        self.problem = str(error)
+                        events.publish(CertificateNotLoaded(self.problem))
                 else:
+                    self.problem = ""
                     self._warned.clear()
                     events.publish(CertificateRenewed(date_of(self.current.ends)))
 

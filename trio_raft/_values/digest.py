@@ -64,7 +64,7 @@ class _Hasher:
     def _leaf(self, value: Any) -> bytes | None:
         """None if the value has parts."""
         self._work += 1
-        if isinstance(value, str | bytes | bytearray):
+        if isinstance(value, _TEXTS):
             self._work += len(value) >> 10
             if isinstance(value, str):
                 return b"s%d:%s" % (len(data := value.encode(errors="surrogatepass")), data)
@@ -82,12 +82,16 @@ class _Hasher:
         return None
 
 
+_TEXTS = (str, bytes, bytearray)
 _AS_TEXT = (decimal.Decimal, datetime.date, datetime.time, datetime.timedelta, uuid.UUID)
 
 
 def _as_text(value: object) -> str:
     if isinstance(value, decimal.Decimal) and value.is_finite():
-        return "{:x}/{:x}".format(*value.as_integer_ratio())
+        # Not as a fraction: that of 1e999999999 would block the event loop.
+        sign, digits, exponent = value.as_tuple()
+        text = "".join(map(str, digits)).rstrip("0")
+        return f"{'-' * sign}{text}e{int(exponent) + len(digits) - len(text)}" if text else "0"
     if isinstance(value, datetime.datetime) and value.tzinfo is not None:
         return str(value.astimezone(datetime.UTC))
     return str(value)
@@ -96,6 +100,8 @@ def _as_text(value: object) -> str:
 def _fields_of(value: Any) -> Mapping[Any, Any] | Sequence[Any] | Set[Any]:
     """A collection as it is; of a class, the fields that count for equality."""
     kind: Any = type(value)
+    if kind in (tuple, list, dict):  # Only faster.
+        return value  # type: ignore[no-any-return]
     if attrs.has(kind):
         return {each.name: getattr(value, each.name) for each in attrs.fields(kind) if each.eq}
     if dataclasses.is_dataclass(kind):

@@ -286,7 +286,8 @@ class StoreMachine(StateMachine[Command, Result]):
         ]
 
     def state_digest(self) -> object:
-        return {(kind, name): items for kind, name, items in self._capture()}
+        # A dict is hashed much faster than the pairs of its items.
+        return {(kind, name): getattr(items, "mapping", items) for kind, name, items in self._capture()}
 
     def snapshot(self) -> Iterator[bytes]:
         """Format 1: a stream of msgpack arrays ``[kind, name, items]``.  A section may have several."""

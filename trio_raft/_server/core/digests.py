@@ -29,10 +29,12 @@ class Digests:
         """The newest ones, oldest first; empty while one is being computed."""
         self.captured: deque[tuple[LogIndex, object]] = deque(maxlen=1)
         """What the machine has returned or raised at the newest mark, until it is hashed."""
+        self.failure = ""
+        """Why the last digest has failed; empty if it has not."""
         self.lot = trio.lowlevel.ParkingLot()
         """Where the task that hashes waits."""
-        self.diverged: dict[ServerId, LogIndex] = {}
-        """Who differed in the last comparison that this server has made, and at which index."""
+        self.diverged: dict[ServerId, tuple[int, bool]] = {}
+        """Who differed when this server last compared it, at which index, and whether that was a tie."""
 
     def capture(self, index: LogIndex, state_digest: Callable[[], object]) -> None:
         """The machine has reached a mark.  Runs where it is called."""

@@ -114,6 +114,11 @@ class Leadership:
     pending_bytes: int = 0
     """Size of these proposals."""
 
+    awaited_learners: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
+    """Members for which a change of the voters waits, with the reason."""
+    awaited_newcomers: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
+    """The same for servers that a call wants to add, and that do not answer."""
+
     timed: tuple[LogIndex, float] | None = None
     """An entry whose commit is being timed, and the stopwatch when it was appended.  One at a time costs little."""
 

@@ -24,7 +24,8 @@ SECOND_CLUSTER = "it belongs to a second cluster"
 
 def note_hello(server: Server, hello: Hello, accepted: bool) -> None:
     """A peer has connected that has this cluster id and, if there are certificates, has proved who it is."""
-    if not server.bootstrap.done or hello.sender == CLIENT or hello.receiver != server.node_id:
+    only_asks = hello.sender == CLIENT or hello.purpose == Purpose.STATUS.value
+    if not server.bootstrap.done or only_asks or hello.receiver != server.node_id:
         return
     if hello.origin == server.bootstrap.origin:
         if accepted and hello.has_diverged and hello.receiver_incarnation == server.state.incarnation:

@@ -166,7 +166,7 @@ def take_statistics(server: Server, certificate_expires: float | None = None) ->
         },
         leader_changes=server.counts.leader_changes,
         failed_proposals=server.counts.failed_proposals + server.ended_calls.failed,
-        diverged=dict(server.digests.diverged),
+        diverged={member: LogIndex(index) for member, (index, _) in server.digests.diverged.items()},
         certificate_expires=certificate_expires,
         cluster_id=server.config.cluster_id,
         disk_full=server.journal.full is not None,

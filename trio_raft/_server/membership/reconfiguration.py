@@ -102,7 +102,6 @@ async def _take_steps(server: Server, leadership: Leadership) -> None:
     """Lead the configuration to the voters that were asked for, and say what that waits for."""
     state, clock, timeouts = server.state, server.environment.clock, server.config.timeouts
     wanted = server.config.automatic_voters if server.config.admission == "automatic" else 0
-    reported: dict[ServerId, str] = {}
 
     def step(seen: Configuration, caught_up: Container[ServerId], current: Configuration) -> Configuration:
         if current.index != seen.index:
@@ -114,7 +113,7 @@ async def _take_steps(server: Server, leadership: Leadership) -> None:
         spares = configuration.spares if membership.has_vacancy(configuration, wanted) else ()
         is_unfinished = configuration.is_joint or configuration.planned_voters or spares
         if not is_unfinished or configuration is not server.committed_configuration:
-            reported = {}
+            leadership.awaited_learners = {}
             await server.membership_lot.park()
             continue
         learners = {*configuration.planned_voters, *spares} & {*configuration.learners}
@@ -132,10 +131,10 @@ async def _take_steps(server: Server, leadership: Leadership) -> None:
             pass  # The next look is soon.
         if server.leadership is leadership and state.configuration is configuration:
             awaited = _awaited(server, leadership, learners, refusal)
-            for member, problem in sorted(awaited.items() - reported.items()):
+            for member, problem in sorted(awaited.items() - leadership.awaited_learners.items()):
                 event = MemberAwaited(member, server.addresses.of(member) or "", problem)
                 server.events.publish_problem(event, host=member)
-            reported = awaited
+            leadership.awaited_learners = awaited
             with clock.move_on_after(timeouts.heartbeat_interval):
                 await server.membership_lot.park()
 
@@ -286,7 +285,15 @@ async def _meet(server: Server, member: ServerId, address: str) -> _Met:
     Raises MembershipRefused if something else answers, or a server of another cluster;
     ConfigurationError if this server must not connect to the address.
     """
-    backoff, reported = Backoff(server.config.timeouts), ""
+    awaited = _require_leadership(server).awaited_newcomers
+    try:
+        return await _dial_newcomer(server, member, address, awaited)
+    finally:
+        awaited.pop(member, None)
+
+
+async def _dial_newcomer(server: Server, member: ServerId, address: str, awaited: dict[ServerId, str]) -> _Met:
+    backoff = Backoff(server.config.timeouts)
     clock, timeouts = server.environment.clock, server.config.timeouts
     refused_since: float | None = None
     while True:
@@ -307,8 +314,8 @@ async def _meet(server: Server, member: ServerId, address: str) -> _Met:
             if isinstance(error.__cause__, ConfigurationError):
                 # This server must not connect to this address.  Trying again would not help.
                 raise error.__cause__ from None
-            if error.reason != reported:
-                reported = error.reason
+            if error.reason != awaited.get(member):
+                awaited[member] = error.reason
                 server.events.publish_problem(MemberAwaited(member, address, error.reason), host=member)
         else:
             await channel.drop()

@@ -115,6 +115,8 @@ class ReplicateTask:
             elif size > channel.max_frame_body:
                 raise self._exchange.note_oversized(request.entries[0], channel)
             sent_at = self._clock.now()
+            self._follower.entries_sent += len(request.entries)
+            self._follower.bytes_sent += sum(len(entry.record) for entry in request.entries)
             reply = await self._ask(channel, request)
             if not self._exchange.leads():
                 return False

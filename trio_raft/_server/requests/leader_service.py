@@ -98,7 +98,9 @@ async def _tell_commits(server: Server, member: ServerId | None) -> None:
 
 
 async def _mark_for_digest(server: Server) -> LogIndex:
-    leadership = server.require_leadership()
+    while (leadership := server.require_leadership()).transfer is not None:
+        await server.change_lot.park()  # The successor must have every entry (T1, T2).
+        server.check_open()
     if server.journal.full is not None:
         raise StorageFull(server.journal.full.path, server.journal.full.needed)
     server.knows_log_time(leadership)

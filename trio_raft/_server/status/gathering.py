@@ -7,13 +7,16 @@ House rule: one round at a time, since a member keeps only two such connections 
 """
 
 import math
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
 
 import attrs
 import trio
 
+from trio_raft._configuration import Configuration
 from trio_raft._errors import HandshakeRefused, ProtocolError
 from trio_raft._messages import Purpose, ServerId, StatusReply, StatusRequest
+from trio_raft._server.membership.reconfiguration import Member, members_of
 from trio_raft._server.status.reporting import Reporter
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, dial
 
@@ -27,6 +30,9 @@ CATCH_UP_SECONDS = 0.5
 class Answers:
     """The outcome of a round."""
 
+    configuration: Configuration
+    members: Mapping[ServerId, Member]
+    """These two are from the beginning of the round."""
     reports: dict[ServerId, StatusReply] = attrs.field(factory=dict[ServerId, StatusReply])
     failures: dict[ServerId, ChannelBroken | ProtocolError] = attrs.field(
         factory=dict[ServerId, ChannelBroken | ProtocolError]
@@ -64,10 +70,10 @@ class Gatherer:
         self._server = reporter.server
         self._clock = reporter.server.environment.clock
         self._turn = trio.Lock()
-        self._last, self._ended_at = Answers(), -math.inf
+        self._last, self._ended_at = Answers(self._server.state.configuration, {}), -math.inf
 
     async def gather(self) -> Answers:
-        """Ask all members.  Callers that come during a round share it.  Cancelled: no effect."""
+        """Ask all members.  Callers that come during a round share it.  Cancelled: the next caller begins anew."""
         asked_at = self._clock.now()
         async with self._turn:
             if self._ended_at <= asked_at:
@@ -76,17 +82,21 @@ class Gatherer:
             return self._last
 
     async def _round(self) -> Answers:
-        server, answers, ends = self._server, Answers(), self._clock.now() + ROUND_SECONDS
+        server, ends = self._server, self._clock.now() + ROUND_SECONDS
+        answers = Answers(server.state.configuration, members_of(server))
         channels: dict[ServerId, Channel] = {}
         async with AsyncExitStack() as stack:
             async with trio.open_nursery() as nursery:
-                for member in server.state.configuration.members:
+                for member in answers.members:
                     if member != server.node_id:
                         nursery.start_soon(self._ask_first, member, answers, channels, stack)
                 answers.reports[server.node_id] = await self.reporter.report()
             # Under load, every member is a moment behind.
             with self._clock.move_on_at(min(ends, self._clock.now() + CATCH_UP_SECONDS)):
                 async with trio.open_nursery() as nursery:
+                    if answers.failures and (leader := answers.leader) and leader not in answers.behind():
+                        # By now it can tell whether it still hears the silent ones.
+                        nursery.start_soon(self._ask_again, leader, answers, channels.get(leader))
                     for member in answers.behind():
                         nursery.start_soon(self._ask_until_current, member, answers, channels.get(member))
         return answers
@@ -117,12 +127,20 @@ class Gatherer:
             answers.failures[member] = error
 
     async def _ask_until_current(self, member: ServerId, answers: Answers, channel: Channel | None) -> None:
-        with suppress(ChannelBroken, ProtocolError):
-            while member in answers.behind():
-                await self._clock.sleep(CATCH_UP_SECONDS / 10)
-                report = await (
-                    self.reporter.report() if channel is None else channel.request(StatusRequest(), StatusReply)
-                )
-                # The leader's commit index is the mark for all, so it must not move on.
-                committed = answers.reports[member].commit_index if member == answers.leader else report.commit_index
-                answers.reports[member] = attrs.evolve(report, commit_index=committed)
+        while member in answers.behind():
+            await self._clock.sleep(CATCH_UP_SECONDS / 10)
+            if not await self._ask_again(member, answers, channel):
+                return
+
+    async def _ask_again(self, member: ServerId, answers: Answers, channel: Channel | None) -> bool:
+        """False if it no longer answers.  Then its earlier report stays."""
+        try:
+            report = await (
+                self.reporter.report() if channel is None else channel.request(StatusRequest(), StatusReply)
+            )
+        except (ChannelBroken, ProtocolError):
+            return False
+        # The leader's commit index is the mark for all, so it must not move on.
+        committed = answers.reports[member].commit_index if member == answers.leader else report.commit_index
+        answers.reports[member] = attrs.evolve(report, commit_index=committed)
+        return True

@@ -11,31 +11,39 @@ import attrs
 from trio_raft._entry import LogIndex
 from trio_raft._messages import Problem, ServerId, StatusReply
 from trio_raft._server.core.server import Server
-from trio_raft._server.membership.reconfiguration import Member, members_of
+from trio_raft._server.membership.reconfiguration import Member
 from trio_raft._server.status.gathering import Answers
 from trio_raft._status import ClusterStatus, MemberStatus
 from trio_raft._transport.channel import ConnectionRefused
 from trio_raft._transport.names import is_unknown
 
+MISSED_HEARTBEATS = 5
+"""A member that cannot be asked counts as working if the leader has heard it within so many intervals."""
+
+_NETWORK = "Check the network between the two"
+
 
 def judge(server: Server, answers: Answers) -> ClusterStatus:
     """The status of the cluster."""
-    configuration, own = server.state.configuration, answers.reports[server.node_id]
-    leader = answers.leader
+    leader, timeouts = answers.leader, server.config.timeouts
     led = answers.reports[leader] if leader else None
     if leader is None and server.state.leader in answers.failures and server.election_timer.leader_is_fresh():
         # Its heartbeats arrive, although it cannot be asked.
         leader = None if answers.is_gone(server.state.leader) else server.state.leader
-    patience = server.config.timeouts.heartbeat_timeout
-    members = [_row(each, answers, leader, led, patience) for each in members_of(server).values()]
+    patience = min(timeouts.heartbeat_timeout, MISSED_HEARTBEATS * timeouts.heartbeat_interval)
+    members = [_row(each, answers, leader, led, patience) for each in answers.members.values()]
+    problems = [problem for each in members for problem in _of_member(each, answers, timeouts.heartbeat_timeout)]
+    problems += [problem for _, report in sorted(answers.reports.items()) for problem in report.problems]
+    problems += [*_of_cluster(answers), *_diverged(answers)]
     working = {each.id for each in members if each.role != "unreachable"}
     working -= {member for member, report in answers.reports.items() if not report.votes}
-    spare = min((len(working & {*each}) - len(each) // 2 - 1 for each in configuration.voter_sets), default=-1)
-    is_available = leader is not None and (spare >= 0 or led is None)
-    problems = [] if is_available else [_outage(server, own, working, has_quorum=spare >= 0)]
-    problems += [problem for each in members for problem in _of_member(each, answers, led)]
-    problems += [problem for _, report in sorted(answers.reports.items()) for problem in report.problems]
-    problems += _of_cluster(server, answers)
+    has_quorum = _spare(answers, working) >= 0
+    is_available = leader is not None and (has_quorum or led is None)
+    if not is_available:
+        problems.insert(0, _outage(server, answers, working, has_quorum=has_quorum))
+    # These could vote, but do not help this leader to commit.
+    working -= {each.member for each in problems if each.code == "replication_stalled"}
+    working -= {each.id for each in members if (each.last_contact_age or 0) >= timeouts.heartbeat_timeout}
     # Several members may report the same.
     distinct: dict[tuple[str, ServerId], Problem] = {}
     for each in problems:
@@ -47,12 +55,17 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
         server.node_id,
         health,  # type: ignore[arg-type]  # one of the three
         leader,
-        max(spare, 0) if is_available else 0,
+        max(_spare(answers, working), 0) if is_available else 0,
         tuple(members),
         tuple(found),
         led.commit_seconds if led else None,
         led.commits_timed if led else None,
     )
+
+
+def _spare(answers: Answers, working: set[ServerId]) -> int:
+    """How many more voters work than a quorum needs."""
+    return min((len(working & {*each}) - len(each) // 2 - 1 for each in answers.configuration.voter_sets), default=-1)
 
 
 def _row(
@@ -63,6 +76,8 @@ def _row(
     row = MemberStatus(member.id, member.address, member.role, "unreachable", last_contact_age=age)
     if report is None:
         is_heard = age is not None and age < patience and not answers.is_gone(member.id)
+        # An earlier version refuses the question, and so shows that it runs.
+        is_heard |= age is None and answers.refusal_of(member.id) == "purpose"
         role = "leader" if member.id == leader else "unknown" if is_heard else row.role
         is_absent = isinstance(answers.failures.get(member.id), ConnectionRefused) or is_unknown(member.address)
         row = attrs.evolve(row, is_down=is_absent and role == "unreachable")
@@ -75,69 +90,98 @@ def _row(
         commit_index=report.commit_index,
         lag=max(led.commit_index - report.last_applied, 0) if led else None,
         disk_used=report.disk_used or None,
-        disk_free=report.disk_free if report.disk_used else None,
+        disk_free=report.disk_free if report.disk_free >= 0 else None,
         version=report.version,
         certificate_expires=report.certificate_expires or None,
     )
 
 
-def _outage(server: Server, own: StatusReply, working: set[ServerId], *, has_quorum: bool) -> Problem:
+def _outage(server: Server, answers: Answers, working: set[ServerId], *, has_quorum: bool) -> Problem:
+    voters, why = answers.configuration.voters, answers.reports[server.node_id].why_no_leader
+    text = f"there is no leader: {why or 'the last one is gone'}"
+    if not (voters and server.ready):
+        # Nothing is lost, so no word of a recovery.
+        return Problem("no_leader", ServerId(""), text, "See the problems of the members")
     if has_quorum:
-        text = f"there is no leader: {own.why_no_leader or 'the last one is gone'}"
         return Problem("no_leader", ServerId(""), text, "Wait for the election. If this lasts, check the network")
-    voters = server.state.configuration.voters
-    text = f"only {len(working & {*voters})} of {len(voters)} voters work, as far as {server.node_id} can see"
+    # In a joint configuration, the set that lacks its majority.
+    lacking = min(answers.configuration.voter_sets, key=lambda each: len(working & {*each}) - len(each) // 2)
+    text = f"only {len(working & {*lacking})} of {len(lacking)} voters work, as far as {server.node_id} can see"
     remedy = "Start or repair the others. If their data is lost for ever, see trio-raft recover --help"
-    return Problem("no_quorum", ServerId(""), text if voters else own.why_no_leader, remedy)
+    return Problem("no_quorum", ServerId(""), text, remedy)
 
 
-def _of_member(row: MemberStatus, answers: Answers, led: StatusReply | None) -> Iterator[Problem]:
+def _of_member(row: MemberStatus, answers: Answers, heartbeat_timeout: float) -> Iterator[Problem]:
     failure, refusal = answers.failures.get(row.id), answers.refusal_of(row.id)
     if failure is None:
-        if row.lag:
+        if (age := row.last_contact_age or 0) >= heartbeat_timeout:
+            text = f"it runs, but the leader has not heard it for {age:.0f} s"
+            yield Problem("cut_off", row.id, text, _NETWORK)
+        elif row.lag:
             text = f"it is {row.lag} entries behind the leader"
-            yield Problem(
-                "lagging", row.id, text, "Wait while the number falls. If not, check its disk, CPU and network"
-            )
-        elif led and row.role == "candidate":
-            yield Problem("cut_off", row.id, "it does not hear the leader", "Check the network between the two")
+            remedy = "Wait while the number falls. If not, check its disk, CPU and network"
+            yield Problem("lagging", row.id, text, remedy)
     elif refusal == "purpose":
         text = "its version of trio_raft reports no status"
-        yield Problem("old_version", row.id, text, "Finish the upgrade", degrades=row.role == "unreachable")
+        if row.role == "unreachable":
+            yield Problem("cut_off", row.id, "it runs, but the leader does not hear it", _NETWORK)
+        yield Problem("old_version", row.id, text, "Finish the upgrade", degrades=False)
     elif refusal in ("quarantined", "disowned"):
-        yield Problem(
-            "quarantined", row.id, failure.reason, "Start it with an empty data directory and the setting join"
-        )
+        remedy = "Start it with an empty data directory and the setting join"
+        yield Problem("quarantined", row.id, failure.reason, remedy)
     elif row.role == "unreachable":
-        yield Problem("unreachable", row.id, failure.reason, "Start it, or replace it: trio-raft member replace")
+        remedy = f"{'Correct it' if refusal else 'Start it'}, or replace it: trio-raft member replace"
+        yield Problem("unreachable", row.id, failure.reason, remedy)
     else:
-        text = f"it works, but cannot be asked from here: {failure.reason}"
-        yield Problem("cut_off", row.id, text, "Check the network between the two")
+        text = f"it was heard a moment ago, but cannot be asked from here: {failure.reason}"
+        yield Problem("cut_off", row.id, text, _NETWORK)
 
 
-def _of_cluster(server: Server, answers: Answers) -> Iterator[Problem]:
-    configuration = server.state.configuration
+def _of_cluster(answers: Answers) -> Iterator[Problem]:
+    configuration = answers.configuration
     if configuration.is_joint or configuration.planned_voters:
-        voters = ", ".join(configuration.planned_voters or configuration.voters)
-        text = f"the voters are being changed to {voters}"
-        yield Problem(
-            "change_in_progress", ServerId(""), text, "Wait until the new ones have caught up", degrades=False
-        )
+        text = f"the voters are being changed to {', '.join(configuration.planned_voters or configuration.voters)}"
+        remedy = "Wait until the new ones have caught up"
+        yield Problem("change_in_progress", ServerId(""), text, remedy, degrades=False)
     if len(versions := sorted({each.version for each in answers.reports.values()})) > 1:
         text = f"the members run the versions {', '.join(versions)}"
         yield Problem("mixed_versions", ServerId(""), text, "Finish the upgrade", degrades=False)
-    indexes = sorted({int(key) for each in answers.reports.values() for key in each.digests if key.isdecimal()})
-    newest: dict[ServerId, tuple[int, bool]] = {}
-    for index in indexes:
-        digests = digests_at(answers, LogIndex(index))
+
+
+def _diverged(answers: Answers) -> Iterator[Problem]:
+    """By the newest digest of each member that can be compared."""
+    found: dict[ServerId, tuple[int, bool]] = {}
+    for index in sorted({int(key) for each in answers.reports.values() for key in each.digests if key.isdecimal()}):
         # While some are still being computed, a tie would blame a correct member.
-        if len(digests) > 1 and all(each.digests.get(str(index)) != "" for each in answers.reports.values()):
-            differing = differing_members(digests)
-            newest.update({member: (index, member in differing) for member in digests})
-    for member, (index, differs) in sorted(newest.items()):
-        if differs:
-            remedy = "Correct what makes apply differ. Then start this member with an empty data directory"
-            yield Problem("diverged", member, f"its state differs from the others' at log index {index}", remedy)
+        if all(each.digests.get(str(index)) != "" for each in answers.reports.values()):
+            digests = digests_at(answers, LogIndex(index))
+            found = verdicts(found, digests, index)
+    for member, (index, is_tie) in sorted(found.items()):
+        text = f"its state differs from the others' at log index {index}"
+        remedy = "Correct what makes apply differ. Then start this member with an empty data directory"
+        if is_tie:
+            text = f"the states differ at log index {index}, and no majority says which is right"
+            remedy = "Delete nothing before you know which state is right. Start all members, then run trio-raft verify"
+        yield Problem("diverged", member, text, remedy)
+
+
+def verdicts(
+    earlier: Mapping[ServerId, tuple[int, bool]], digests: Mapping[ServerId, str], index: int
+) -> dict[ServerId, tuple[int, bool]]:
+    """Who has diverged after one more comparison, each with the index and whether it was a tie.
+
+    A member that was not compared stays as it was.  So do those in a tie with one that a majority has found before.
+    """
+    found, differing = dict(earlier), differing_members(digests)
+    for version in {each.partition(":")[0] for each in digests.values()}:
+        compared = [member for member, each in digests.items() if each.partition(":")[0] == version]
+        is_tie = all(member in differing for member in compared)
+        is_explained = is_tie and any(member in earlier and not earlier[member][1] for member in compared)
+        for member in compared if len(compared) > 1 and not is_explained else ():
+            found.pop(member, None)
+            if member in differing:
+                found[member] = index, is_tie
+    return found
 
 
 def digests_at(answers: Answers, index: LogIndex) -> dict[ServerId, str]:

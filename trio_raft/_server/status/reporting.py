@@ -5,13 +5,15 @@ House rule: a report is small, takes a moment also while the disk hangs, and has
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from itertools import accumulate
 
 import attrs
 
 from trio_raft import events
 from trio_raft._environment import Worker, date_of, unix_time
-from trio_raft._errors import one_line
+from trio_raft._errors import one_line, shown_id
 from trio_raft._messages import LogIndex, Problem, ServerId, StatusReply, StatusRequest
+from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import why_no_leader
 from trio_raft._transport.chain import Validity
@@ -24,8 +26,8 @@ DISK_SECONDS = 0.2
 LOW_DISK_SEGMENTS = 16
 """With room for fewer log files, or for less than a copy of the data, the disk is nearly full."""
 
-MOST_PROBLEMS = 12
-"""Of one report, which must fit into the header of a frame."""
+MOST_PROBLEMS, LONGEST_TEXT, FOLLOWERS_BYTES = 12, 500, 7 << 10
+"""A report must fit into the header of a frame, also if each id has 1000 bytes and each character of a text four."""
 
 SKEW_SECONDS = 5.0
 
@@ -35,10 +37,12 @@ class Reporter:
     """Makes the reports of one server."""
 
     server: Server
-    measure_disk: Callable[[], tuple[int, int]] | None
+    measure_disk: Callable[[], tuple[int, int | None]] | None
     """Blocks, and returns the bytes used and free.  None for a log store of the program's own."""
     certificates: Callable[[], Sequence[Validity]]
     has_digests: bool
+    certificate_problem: Callable[[], str] = str
+    """Why the files of ``Config.tls`` cannot be loaded; empty if they can."""
 
     @property
     def certificate_expires(self) -> float | None:
@@ -52,19 +56,28 @@ class Reporter:
             while True:
                 frame = await channel.receive()
                 expect(frame.message, StatusRequest, channel.peer)
+                if not self._may_ask(channel):
+                    return
                 clock.set_deadline(idle, clock.now() + timeout)
                 await channel.send(await self.report(), request_id=frame.request_id)
+
+    def _may_ask(self, channel: Channel) -> bool:
+        """The handshake also lets a server pass that only claims to be in a newer configuration."""
+        server, configuration = self.server, self.server.state.configuration
+        is_new = not server.bootstrap.done or not configuration.members
+        return is_new or channel.peer in configuration.members or channel.peer == server.state.leader
 
     async def report(self) -> StatusReply:
         """This server, now."""
         server, state, clock = self.server, self.server.state, self.server.environment.clock
-        used = free = 0
+        used, free = 0, None
         if self.measure_disk is not None:
             # In the worker whose delay does least harm, because a hung disk would keep it.
             with clock.move_on_after(DISK_SECONDS), suppress(OSError):
                 used, free = await server.environment.run_blocking(Worker.CERTIFICATES, self.measure_disk)
-        followers = server.leadership.followers.values() if server.leadership is not None else ()
-        found = [*self._disk(used, free), *self._membership(), *self._certificate(), *self._leading(), *self._recent()]
+        followers = self._followers()
+        found = [*self._disk(used, free), *self._membership(), *self._certificate(), *self._leading(), *self._machine()]
+        found = [*sorted(found, key=lambda each: not each.degrades), *self._joiners()]
         return StatusReply(
             role=state.role.value,
             term=state.current_term,
@@ -74,7 +87,7 @@ class Reporter:
             votes=server.ready and not server.lost_data and server.journal.full is None and not self._is_stalled(),
             why_no_leader=_cut(why_no_leader(server)),
             disk_used=used,
-            disk_free=free,
+            disk_free=-1 if free is None else free,
             certificate_expires=max(self.certificate_expires or 0.0, 0.0),
             match_indexes={each.id: each.progress.match_index for each in followers},
             contact_ages={each.id: max(clock.now() - each.progress.last_contact, 0.0) for each in followers},
@@ -84,6 +97,12 @@ class Reporter:
             commit_seconds=server.counts.commit.seconds,
             commits_timed=sum(server.counts.commit.counts),
         )
+
+    def _followers(self) -> list[Follower]:
+        """As many as a report has room for: about 200 with short ids."""
+        followers = [*self.server.leadership.followers.values()] if self.server.leadership is not None else []
+        sizes = accumulate(2 * (len(each.id.encode()) + 12) for each in followers)
+        return [each for each, size in zip(followers, sizes, strict=True) if size <= FOLLOWERS_BYTES]
 
     def _digests(self) -> dict[LogIndex, str]:
         digests = self.server.digests
@@ -95,11 +114,11 @@ class Reporter:
     def _own(self, code: str, text: str, remedy: str, *, degrades: bool = True) -> Problem:
         return Problem(code, self.server.node_id, text, remedy, degrades)
 
-    def _disk(self, used: int, free: int) -> Iterator[Problem]:
+    def _disk(self, used: int, free: int | None) -> Iterator[Problem]:
         remedy = "Free space or enlarge the volume, without deleting files of the data directory"
         if self.server.journal.full is not None:
             yield self._own("disk_full", "its disk is full, so it stores nothing new", remedy)
-        elif used and free < max(used, LOW_DISK_SEGMENTS * self.server.config.limits.segment_bytes):
+        elif free is not None and free < max(used, LOW_DISK_SEGMENTS * self.server.config.limits.segment_bytes):
             yield self._own("disk_low", f"its disk has only {free >> 20} MiB free", remedy, degrades=False)
         if self._is_stalled():
             yield self._own(
@@ -133,56 +152,50 @@ class Reporter:
                 subject = f"the certificate of the CA {each.authority}" if each.authority else "its certificate"
                 text = f"{subject} {'has expired' if each.ends <= now else 'expires'} at {date_of(each.ends)}"
                 yield self._own("certificate_expires", text, "Renew the files; the node loads them without a restart")
+        if problem := self.certificate_problem():
+            text = str(events.CertificateNotLoaded(problem))
+            yield self._own("certificate_not_loaded", text, "Correct the files before its next start")
 
     def _leading(self) -> Iterator[Problem]:
-        server = self.server
-        if server.leadership is None:
+        server, leadership = self.server, self.server.leadership
+        if leadership is None:
             return
-        for each in server.leadership.followers.values():
-            if each.stalled_since is not None:
-                text = "it answers heartbeats, but stores no new entries" + (
-                    f": {each.problem}" if each.problem else ""
-                )
+        heard_since = server.environment.clock.now() - server.config.timeouts.heartbeat_timeout
+        for each in leadership.followers.values():
+            is_stalled = each.stalled_since is not None and each.advanced_at <= each.stalled_since
+            if is_stalled and each.progress.last_contact > heard_since:
+                text = f"it answers heartbeats, but stores no new entries{each.problem and ': '}{each.problem}"
                 yield Problem("replication_stalled", each.id, text, "Check its disk, its log and the network")
         if abs(skew := server.log_clock.skew) >= SKEW_SECONDS:
             yield self._own("clock_skew", str(events.ClockSkew(skew)), "Synchronize the clocks", degrades=False)
+        for member, reason in {**leadership.awaited_learners, **leadership.awaited_newcomers}.items():
+            text = f"a change of the members waits for it: {reason}"
+            yield Problem("member_awaited", member, text, "Start it with the setting join, or remove it", False)
 
-    def _recent(self) -> Iterator[Problem]:
-        """Problems that only events show.  Each lasts for a while, or until the event that ends it."""
-        hub, members = self.server.events, self.server.state.configuration.members
-        for refusal in hub.recent_refusals(within=10.0):
-            # Anybody may claim to be a new server, so this does not count against the cluster's health.
-            if refusal.code == "unknown" and refusal.peer not in (*members, self.server.node_id):
-                text = f"it asks to join: {refusal.reason}"
-                yield Problem("joiner_waits", ServerId(refusal.peer), text, _ADD, degrades=False)
-        awaited = hub.last(events.MemberAwaited, within=60.0, unless=events.ConfigurationChanged)
-        if awaited is not None:
-            remedy = "Start it with the setting join, or remove it"
-            yield Problem("member_awaited", awaited.member, f"the leader {awaited}", remedy, degrades=False)
-        for code, event, remedy, degrades in (
-            (
-                "snapshot_failed",
-                hub.last(events.SnapshotFailed, within=90.0, unless=events.SnapshotTaken),
-                _GROWS,
-                True,
-            ),
-            (
-                "certificate_not_loaded",
-                hub.last(events.CertificateNotLoaded, unless=events.CertificateRenewed),
-                _FILES,
-                True,
-            ),
-            ("digest_failed", hub.last(events.DigestFailed, within=60.0), "Correct state_digest", False),
-            ("loop_blocked", hub.last(events.LoopBlocked, within=60.0), "Split the call, or set runs_in_thread", False),
+    def _machine(self) -> Iterator[Problem]:
+        """A problem that only an event shows lasts for a while, or until an event that ends it."""
+        hub = self.server.events
+        if failed := hub.last(
+            events.SnapshotFailed, within=90.0, unless=(events.SnapshotTaken, events.SnapshotInstalled)
         ):
-            if event is not None:
-                yield self._own(code, str(event), remedy, degrades=degrades)
+            yield self._own("snapshot_failed", str(failed), "Remove the cause; until then the log grows")
+        if failure := self.server.digests.failure:
+            yield self._own("digest_failed", str(events.DigestFailed(failure)), "Correct state_digest", degrades=False)
+        if blocked := hub.last(events.LoopBlocked, within=60.0):
+            yield self._own("loop_blocked", str(blocked), "Split the call, or set runs_in_thread", degrades=False)
+
+    def _joiners(self) -> Iterator[Problem]:
+        """Anybody may claim to be a new server.  So this neither degrades the cluster nor displaces other problems."""
+        state = self.server.state
+        for refusal in self.server.events.recent_refusals(within=10.0) if state.is_member else ():
+            if refusal.code == "unknown" and refusal.peer not in state.configuration.members:
+                text = f"it asks to join: {refusal.reason}"
+                yield Problem("joiner_waits", ServerId(shown_id(refusal.peer)), text, _ADD, degrades=False)
 
 
 _ADD = "If it belongs to this cluster, add it: trio-raft member add"
-_GROWS = "Remove the cause; until then the log grows"
-_FILES = "Correct the files before its next start"
 
 
 def _cut(text: str) -> str:
-    return one_line(text, longest=500)
+    """Twice, because escapes make a text longer."""
+    return one_line(one_line(text, longest=LONGEST_TEXT), longest=LONGEST_TEXT)

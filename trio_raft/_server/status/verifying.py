@@ -16,7 +16,7 @@ from trio_raft._errors import RaftError, error_text
 from trio_raft._messages import ServerId
 from trio_raft._server.requests.forwarding import ask_leader
 from trio_raft._server.status.gathering import Answers, Gatherer
-from trio_raft._server.status.judging import differing_members, digests_at
+from trio_raft._server.status.judging import differing_members, digests_at, verdicts
 from trio_raft._status import Verification
 from trio_raft._values.digest import digest_of
 from trio_raft.events import DigestFailed, ReplicaDiverged
@@ -53,28 +53,44 @@ class Verifier:
         """In short steps on the event loop.  A thread would delay each of the loop's system calls by milliseconds."""
         digests, stopwatch = self._server.digests, self._clock.stopwatch
         digests.note(index, "")
-        steps, self._hashing_seconds = digest_of(state), 0.0
-        try:
-            if isinstance(state, Exception):
-                raise state
-            while True:
-                began = stopwatch()
+        self._hashing_seconds = 0.0
+        outcome: bytes | Exception | None = state if isinstance(state, Exception) else None
+        steps = digest_of(state)
+        while outcome is None:
+            began = stopwatch()
+            try:
                 next(steps)
-                self._hashing_seconds += (took := stopwatch() - began)
+            except StopIteration as done:
+                outcome = cast("bytes", done.value)
+            except Exception as error:
+                outcome = error
+            self._hashing_seconds += (took := stopwatch() - began)
+            if outcome is None:
                 await self._clock.sleep(took * (1 / HASHING_SHARE - 1))
-        except StopIteration as done:
-            digests.note(index, f"{self._state_version}:{done.value.hex()}")
-        except Exception as error:
+        if isinstance(outcome, bytes):
+            digests.failure = ""
+            digests.note(index, f"{self._state_version}:{outcome.hex()}")
+        else:
+            digests.failure = error_text(outcome)
             del digests.by_index[index]
-            self._server.events.publish_problem(DigestFailed(error_text(error)), host=self._server.node_id)
+            self._server.events.publish_problem(DigestFailed(digests.failure), host=self._server.node_id)
 
     async def verify(self) -> Verification:
         """See ``Node.verify``."""
-        index = LogIndex(cast("int", await ask_leader(self._server, MarkForDigest())))
+        try:
+            index = LogIndex(cast("int", await ask_leader(self._server, MarkForDigest())))
+        except ValueError as error:
+            leader = self._server.state.leader
+            raise ValueError(
+                f"{leader} leads, and its version of trio_raft cannot compare states. Upgrade it"
+            ) from error
         began, pause = self._clock.now(), self._server.config.timeouts.heartbeat_interval
         while True:
             await self._clock.sleep(pause)
+            self._server.check_open()
             answers, waited = await self._gatherer.gather(), self._clock.now() - began
+            if waited < LONGEST_SECONDS:
+                index = _surviving_mark(answers, index)
             if not any(self._is_due(answers, member, index, waited) for member in answers.reports):
                 return self._compare(answers, index)
             pause = min(2 * pause, self._server.config.timeouts.heartbeat_timeout)
@@ -88,19 +104,14 @@ class Verifier:
 
     def _compare(self, answers: Answers, index: LogIndex) -> Verification:
         server, digests = self._server, digests_at(answers, index)
-        members, known = server.state.configuration.members, server.digests.diverged
-        diverged = differing_members(digests)
-        for member in diverged:
-            if member not in known:
-                server.events.publish(ReplicaDiverged(member, index))
-        # A member that was not compared stays as it was.
-        kept = {
-            member: at
-            for member, at in known.items()
-            if member in members and (member not in digests or len(digests) < 2)
-        }
-        server.digests.diverged = {**kept, **dict.fromkeys(diverged, index)}
-        return Verification(index, digests, diverged, tuple(member for member in members if member not in digests))
+        members, known = answers.members, server.digests.diverged
+        found = {member: each for member, each in verdicts(known, digests, index).items() if member in members}
+        for member, (_, is_tie) in sorted(found.items()):
+            if member not in known or known[member][1] != is_tie:
+                server.events.publish(ReplicaDiverged(member, index, is_tie))
+        server.digests.diverged = found
+        missing = tuple(member for member in members if member not in digests)
+        return Verification(index, digests, differing_members(digests), missing)
 
     async def _verify_now_and_then(self) -> None:
         server, last = self._server, Verification(LogIndex(0), {}, (), ())
@@ -109,7 +120,8 @@ class Verifier:
             if server.leadership is None:
                 server.digests.diverged = {}  # The leader knows better.
             elif len(server.state.configuration.members) > 1:
-                with suppress(RaftError, trio.ClosedResourceError):
+                # ValueError: an earlier version has taken over meanwhile.
+                with suppress(RaftError, ValueError, trio.ClosedResourceError):
                     # An idle cluster writes no marks, unless a member has built its state anew.
                     is_idle = server.state.commit_index == last.index
                     if not is_idle or await self._has_new_state(last):
@@ -119,3 +131,11 @@ class Verifier:
         answers = await self._gatherer.gather()
         still_known = digests_at(answers, last.index)
         return any(report.has_digests and member not in still_known for member, report in answers.reports.items())
+
+
+def _surviving_mark(answers: Answers, index: LogIndex) -> LogIndex:
+    """This mark, or a later one if that has displaced it at a member before it was hashed."""
+    for report in answers.reports.values():
+        if str(index) not in report.digests:
+            index = LogIndex(max([index, *(int(key) for key in report.digests if key.isdecimal())]))
+    return index

@@ -20,12 +20,12 @@ from trio_raft._calls.tickets import Ticket
 from trio_raft._configuration import Configuration
 from trio_raft._messages import Incarnation, ServerId
 from trio_raft._server.core.server import Server
-from trio_raft.events import Event, LeaderGone, MemberContradicts, PeerLostData, ReplicationRestarted
+from trio_raft.events import Event, LeaderGone, MemberContradicts, PeerLostData, ReplicaDiverged, ReplicationRestarted
 from trio_raft.testing._checks.durable_state import DurableState
 from trio_raft.testing._checks.ground_truth import CapturedState, GroundTruth, Identity, Slot
 from trio_raft.testing._checks.majorities import majority_value
 from trio_raft.testing._checks.state_comparison import MakeMachine, difference, late_difference
-from trio_raft.testing._checks.violations import ViolationRecorder
+from trio_raft.testing._checks.violations import TEST_ALONE, ViolationRecorder
 from trio_raft.testing._world.environment import SimulatedClock
 from trio_raft.testing._world.trace import Trace
 
@@ -275,6 +275,13 @@ class ObservedLife:
                 "Replication fails only because of an injected fault (R6, R13)",
                 expected="no such event unless an injected fault explains it",
                 seen=f"{type(event).__name__}: {event}",
+            )
+        if isinstance(event, ReplicaDiverged):
+            self.fail(
+                "All members have the same state after the same entry (V1)",
+                expected="equal results of state_digest",
+                seen=f"that of {event.member} differs at index {event.index}",
+                advice=TEST_ALONE,
             )
         if isinstance(event, MemberContradicts) and not self.explained(event):
             self.fail(
