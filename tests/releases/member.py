@@ -23,6 +23,11 @@ SETTINGS = {
 }
 
 
+class ComparedLedger(Ledger):
+    def state_digest(self):
+        return list(self.lines)
+
+
 class Member:
     def __init__(self, node):
         self.node, self.written = node, trio.Event()
@@ -61,6 +66,17 @@ class Member:
         except ValueError as error:
             return str(error)
 
+    async def verify(self):
+        try:
+            verification = await self.node.verify()
+        except ValueError as error:
+            return str(error)
+        return [sorted(verification.digests), verification.diverged, verification.missing]
+
+    async def status(self):
+        status = await self.node.status()
+        return [status.leader, [[each.code, each.member] for each in status.problems]]
+
     async def restores(self):
         return self.node.machine.restores
 
@@ -69,7 +85,7 @@ class Member:
 
 
 async def main(config, file):
-    async with trio_raft.open_node(config, Ledger()) as node, trio.open_nursery() as nursery:
+    async with trio_raft.open_node(config, ComparedLedger()) as node, trio.open_nursery() as nursery:
         member = Member(node)
         nursery.start_soon(member.write, file)
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):

@@ -110,3 +110,22 @@ async def test_rolling_upgrade_loses_nothing(cluster):
     assert len(acknowledged) > 100
     assert [each for each in acknowledged if first.count(each) != 1] == []
     assert [each[: len(first)] for each in later] == [first] * 2
+
+
+async def test_status_and_digests_beside_the_last_release(cluster):
+    """It takes a mark for an ordinary no-op entry, also from its disk.  As a leader it causes a clear error."""
+    for name, release in zip(FOUNDERS, (OLD, NEW, NEW), strict=True):
+        await cluster.start(name, release)
+    await cluster.call_all("wait_writes")
+    await cluster.call("n1", "lead")
+    await cluster.call_all("wait_writes")
+    assert "n1 leads, and its version of trio_raft cannot compare states" in await cluster.call("n2", "verify")
+    leader, problems = await cluster.call("n2", "status")
+    assert leader == "n1"
+    assert ["old_version", "n1"] in problems
+    await cluster.call("n2", "lead")
+    await cluster.call_all("wait_writes")
+    assert await cluster.call("n3", "verify") == [["n2", "n3"], [], ["n1"]]
+    await cluster.restart("n1", OLD)
+    commands = await cluster.call_all("commands")
+    assert len({tuple(each[: min(map(len, commands))]) for each in commands}) == 1
