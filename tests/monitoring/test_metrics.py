@@ -97,6 +97,7 @@ async def test_diverged_member(raft_cluster):
         leader = await cluster.wait_leader()
         member = next(each for each in cluster.nodes if each != leader.node_id)
         registry = registry_of(leader)
+        cluster.expect_divergence()
         cluster.machines[member].state_digest = lambda: "other"
         index = (await leader.verify()).index
         assert value_of(registry, "diverged_members", leader) == 1

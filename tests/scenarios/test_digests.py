@@ -20,7 +20,6 @@ INTERVAL = trio_raft.Timeouts().verify_interval
 
 @asynccontextmanager
 async def comparing(size=3):
-    """Not the simulator, which would fail the run."""
     async with running_cluster(size, start=False, snapshots=trio_raft.Snapshots()) as cluster:
         cluster.machine = Compared
         await cluster.start()

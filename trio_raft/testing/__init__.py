@@ -66,7 +66,7 @@ What every run checks:
 * No node fails, unless an injected fault explains the failure, or ``cluster.expect_failure`` permits it.
 * At the end of the block all faults are repaired.  Then the cluster must elect a leader, finish all membership changes,
   serve a write and a read, keep its term, and hold every acknowledged write on every disk.
-* Each command must have the same result on every member.
+* Each command must have the same result on every member, and so must ``state_digest`` where the members compare it.
 * Each snapshot must hold the state that the committed commands produce.  Members take one every five commands.  States
   are compared with the machine's ``__eq__`` if it defines one, otherwise by all attributes.
 

@@ -251,6 +251,10 @@ class Cluster(Generic[MachineT_co]):
         expected = self.checker.expected
         expected[node_id] = expected.get(node_id, ()) + kinds
 
+    def expect_divergence(self) -> None:
+        """From now on the event ``ReplicaDiverged`` does not fail the run.  Different results or snapshots still do."""
+        self.checker.may_diverge = True
+
     # ------------------------------------------------------------------------------------ faults
 
     def partition(self, *groups: Iterable[str], one_way: bool = False) -> None:

@@ -170,7 +170,9 @@ class Reporter:
             yield self._own("clock_skew", str(events.ClockSkew(skew)), "Synchronize the clocks", degrades=False)
         for member, reason in {**leadership.awaited_learners, **leadership.awaited_newcomers}.items():
             text = f"a change of the members waits for it: {reason}"
-            yield Problem("member_awaited", member, text, "Start it with the setting join, or remove it", False)
+            yield Problem(
+                "member_awaited", member, text, "Start it with the setting join, or remove it", degrades=False
+            )
 
     def _machine(self) -> Iterator[Problem]:
         """A problem that only an event shows lasts for a while, or until an event that ends it."""

@@ -276,7 +276,7 @@ class ObservedLife:
                 expected="no such event unless an injected fault explains it",
                 seen=f"{type(event).__name__}: {event}",
             )
-        if isinstance(event, ReplicaDiverged):
+        if isinstance(event, ReplicaDiverged) and not self.explained(event):
             self.fail(
                 "All members have the same state after the same entry (V1)",
                 expected="equal results of state_digest",

@@ -17,7 +17,7 @@ from trio_raft._errors import LogCorrupt, Removed, SnapshotCorrupt, StorageError
 from trio_raft._messages import Message
 from trio_raft._server.core.server import Server
 from trio_raft._storage.snapshot_format import MAX_META_BYTES, PIECE_BYTES
-from trio_raft.events import Event, LeaderGone, MemberContradicts, SnapshotIgnored
+from trio_raft.events import Event, LeaderGone, MemberContradicts, ReplicaDiverged, SnapshotIgnored
 from trio_raft.testing._checks.durable_state import DurableLog
 from trio_raft.testing._checks.invariants import Invariants
 from trio_raft.testing._checks.state_comparison import MakeMachine
@@ -72,6 +72,7 @@ class RunChecker:
         self.failure: SimulationFailed | None = None
         self.expected: dict[str, tuple[type[BaseException], ...]] = {}
         """Errors that a member's node may fail with, by member."""
+        self.may_diverge = False
         self.last_lines: list[str] = []
         """The last lines of the trace before the failure, for its report."""
         self.observers: list[Observer] = []
@@ -157,6 +158,8 @@ class RunChecker:
         """
         if isinstance(event, LeaderGone):
             return self.refuses(node_id, event.leader)
+        if isinstance(event, ReplicaDiverged):
+            return self.may_diverge
         if isinstance(event, SnapshotIgnored):
             path = DIRECTORY / Path(event.path).name
             return self._members[node_id].disk.has_flipped_bit(path, start=0, end=WHOLE_FILE)

@@ -1,0 +1,30 @@
+"""docs/status.md lists what the code reports."""
+
+import ast
+import re
+from pathlib import Path
+
+import attrs
+
+import trio_raft
+
+ROOT = Path(__file__).parent.parent
+PAGE = (ROOT / "docs" / "status.md").read_text(encoding="utf-8")
+
+
+def problems_in_the_code():
+    """Each (code, effect)."""
+    for path in (ROOT / "trio_raft" / "_server" / "status").glob("*.py"):
+        for call in ast.walk(ast.parse(path.read_bytes())):
+            makes = isinstance(call, ast.Call) and ast.unparse(call.func) in ("Problem", "self._own")
+            if makes and isinstance(call.args[0], ast.Constant):
+                yield call.args[0].value, "notice" if "degrades=False" in ast.unparse(call) else "degrades"
+
+
+def test_table_has_each_problem():
+    listed = re.findall(r"^\| `(\w+)` \| (degrades|notice) \|", PAGE, flags=re.MULTILINE)
+    assert sorted(listed) == sorted({*problems_in_the_code()} - {("joiner_waits", "degrades")})
+
+
+def test_table_has_each_field():
+    assert [name for name in attrs.fields_dict(trio_raft.ClusterStatus) if f"`{name}`" not in PAGE] == []
