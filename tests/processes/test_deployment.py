@@ -1,0 +1,131 @@
+"""The systemd unit, the Compose file and the Dockerfile of examples/deploy."""
+
+import configparser
+import json
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import tomllib
+from functools import partial
+
+import pytest
+import yaml
+
+from tests.processes.deployed import DEPLOY, Hosts, ended, until
+from tests.processes.programs import ROOT, TIMEOUT_SECONDS
+
+UNIT = DEPLOY / "systemd" / "trio-raft.service"
+COMPOSE = DEPLOY / "compose.yaml"
+DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
+MEMBERS = ("n1", "n2", "n3")
+
+
+def check_with(program, *arguments):
+    """Returns its output. Both programs only warn about some mistakes."""
+    if shutil.which(program) is None:
+        pytest.skip(f"{program} is not installed")
+    done = subprocess.run([program, *arguments], capture_output=True, text=True, check=False, timeout=TIMEOUT_SECONDS)
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+def test_systemd_accepts_the_unit(tmp_path):
+    """It demands that the program exists."""
+    unit = tmp_path / UNIT.name
+    unit.write_text(UNIT.read_text().replace("/opt/trio-raft/bin/trio-raft", sys.executable))
+    # It also reports on the machine's own units.
+    assert UNIT.name not in check_with("systemd-analyze", "verify", unit).stderr
+
+
+def test_compose_accepts_the_file():
+    done = check_with("docker-compose", "--file", COMPOSE, "--profile", "client", "config")
+    assert done.stderr == ""
+    assert set(yaml.safe_load(done.stdout)["services"]) == {"certificates", "client", *MEMBERS}
+
+
+def test_dockerfile_has_what_it_names():
+    """Its sources are in the build context, its extras exist, and its user owns each mount point."""
+    services = yaml.safe_load(COMPOSE.read_text())["services"]
+    build = services["certificates"]["build"]
+    assert (DEPLOY / build["context"]).resolve() == ROOT
+    assert ROOT / build["dockerfile"] == DEPLOY / "Dockerfile"
+    sources = {name for line in re.findall(r"^COPY ([^-].*) \S+$", DOCKERFILE, re.MULTILINE) for name in line.split()}
+    assert sources == set(re.findall(r"^!(.*)", (DEPLOY / "Dockerfile.dockerignore").read_text(), re.MULTILINE))
+    assert [name for name in sources if not any(ROOT.glob(name))] == []
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    assert set(re.search(r"'\.\[(.*)\]'", DOCKERFILE)[1].split(",")) <= extras.keys()
+    mount_points = {volume.split(":")[1] for each in services.values() for volume in each["volumes"]}
+    assert mount_points == set(re.search(r"install -d .* -m 0700 (.*)", DOCKERFILE)[1].split())
+
+
+async def test_unit_runs_a_cluster(tmp_path):
+    """Three machines with the unit's command and serve.toml, in which only ``node_id`` differs."""
+    unit = configparser.ConfigParser(interpolation=None)
+    unit.read(UNIT)
+    service, settings = unit["Service"], (DEPLOY / "systemd" / "serve.toml").read_text()
+    # The only directory that the unit may write.
+    state = f"/var/lib/{service['StateDirectory']}"
+    mounts = {name: {"/etc/trio-raft": tmp_path / f"etc-{name}", state: tmp_path / name} for name in MEMBERS}
+    with Hosts(tmp_path) as hosts:
+        hosts.names |= {f"10.0.0.{name[1]}": name for name in MEMBERS}
+        members = [f"{name}={address}" for address, name in hosts.names.items()]
+        assert (await hosts.run("", ["trio-raft", "certificates", "tls", *members], {}, {})).returncode == 0
+        processes = []
+        for name in MEMBERS:
+            mounts[name][state].mkdir(int(service["StateDirectoryMode"], 8))
+            shutil.copytree(tmp_path / "tls" / name, tmp_path / f"etc-{name}" / "tls")
+            parts = settings.replace('node_id = "n1"', f'node_id = "{name}"').split('"')
+            parts[1::2] = [hosts.translate(text, name, mounts[name]) for text in parts[1::2]]
+            (tmp_path / f"etc-{name}" / "serve.toml").write_text('"'.join(parts))
+            processes.append(hosts.start(name, shlex.split(service["ExecStart"]), {}, mounts[name]))
+
+        async def is_healthy():
+            done = await hosts.run("n2", ["trio-raft", "status", "-d", state, "--json"], {}, mounts["n2"])
+            return done.returncode == 0 and json.loads(done.stdout)
+
+        assert [each["id"] for each in (await until(is_healthy))["members"]] == list(MEMBERS)
+        for process in processes:
+            process.send_signal(signal.SIGTERM)
+            assert await ended(process) == 0
+        (tmp_path / "etc-n1" / "serve.toml").write_text("misspelt = 1")
+        refused = await hosts.run("n1", shlex.split(service["ExecStart"]), {}, mounts["n1"])
+        assert refused.returncode == int(service["RestartPreventExitStatus"])
+
+
+async def test_compose_runs_a_cluster(tmp_path):
+    """The three commands at the top of the file work, and the health check follows the cluster."""
+    services = yaml.safe_load(COMPOSE.read_text())["services"]
+    entrypoint = json.loads(re.search(r"^ENTRYPOINT (.*)", DOCKERFILE, re.MULTILINE)[1])
+    # The container that has all certificates has their volumes inside each other.
+    places = {name: tmp_path / path[1:] for name, path in (x.split(":") for x in services["certificates"]["volumes"])}
+    places |= {name: tmp_path / name for name in yaml.safe_load(COMPOSE.read_text())["volumes"] if name not in places}
+    for place in places.values():
+        place.mkdir()
+
+    def container(name, *command):
+        mounts = {volume.split(":")[1]: places[volume.split(":")[0]] for volume in services[name]["volumes"]}
+        return name, command or [*entrypoint, *services[name]["command"]], services[name].get("environment", {}), mounts
+
+    async def health_is(wanted, name):
+        kind, *command = services[name]["healthcheck"]["test"]
+        assert kind == "CMD"
+        return (await hosts.run(*container(name, *command))).returncode == wanted
+
+    with Hosts(tmp_path) as hosts:
+        hosts.names |= {name: name for name in services}
+        # The second time renews them.
+        for _ in range(2):
+            assert (await hosts.run(*container("certificates"))).returncode == 0
+        processes = [hosts.start(*container(name)) for name in MEMBERS]
+        for name in MEMBERS:
+            await until(partial(health_is, 0, name))
+        assert b"n3" in (await hosts.run(*container("n1", "trio-raft", "status"))).stdout
+        assert (await hosts.run(*container("client", *entrypoint, "put", "config/mode", "fast"))).returncode == 0
+        assert (await hosts.run(*container("client"))).stdout == b"config/mode\tfast\n"
+        for process in processes[1:]:
+            process.send_signal(signal.SIGSTOP)
+        await until(partial(health_is, 1, "n1"))
+        assert processes[0].poll() is None

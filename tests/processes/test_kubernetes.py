@@ -1,0 +1,117 @@
+"""The StatefulSet of examples/deploy/kubernetes, with its own command, variables, certificates and probes."""
+
+import json
+import shutil
+import signal
+from contextlib import asynccontextmanager
+
+import trio
+
+from tests.processes.deployed import Hosts, get, until, writing
+from tests.processes.kubernetes import CertManager, StatefulSet, project, resources
+from trio_raft import TLS
+from trio_raft.store import connect_store
+
+
+@asynccontextmanager
+async def applied(directory):
+    """The pods after their first start, and a client that writes through the Service ``store``."""
+    with Hosts(directory) as hosts:
+        async with trio.open_nursery() as nursery:
+            pods = StatefulSet(hosts, nursery)
+            await pods.create()
+            secret = directory / "client"
+            project(secret, pods.cert_manager.secrets["store-client-tls"])
+            tls = TLS(certificate=secret / "tls.crt", key=secret / "tls.key", authority=secret / "ca.crt")
+            [port] = [each["targetPort"] for each in resources("Service")["store"]["ports"] if each["port"] == 7101]
+            endpoints = [pods.address(pod, port) for pod in pods.pods]
+            async with connect_store(endpoints, tls=tls) as store, writing(store) as writer:
+                yield pods, writer
+            nursery.cancel_scope.cancel()
+
+
+async def status_of(pods, pod):
+    return (await get(pods.address(pod, "http"), "/status")).json()
+
+
+def test_selectors_match():
+    """A selector that finds no pod is no error in Kubernetes: it only has no effect."""
+    [pods] = resources("StatefulSet").values()
+    [budget] = resources("PodDisruptionBudget").values()
+    apart = pods["template"]["spec"]["affinity"]["podAntiAffinity"]
+    [hosts] = apart["requiredDuringSchedulingIgnoredDuringExecution"]
+    [zones] = apart["preferredDuringSchedulingIgnoredDuringExecution"]
+    selectors = [
+        pods["selector"],
+        budget["selector"],
+        hosts["labelSelector"],
+        zones["podAffinityTerm"]["labelSelector"],
+    ]
+    labels = [each["matchLabels"] for each in selectors] + [each["selector"] for each in resources("Service").values()]
+    assert labels == [pods["template"]["metadata"]["labels"]] * 6
+    assert budget["maxUnavailable"] == (pods["replicas"] - 1) // 2
+
+
+async def test_first_start_and_renewal(tmp_path):
+    """The commands need no arguments in a pod. Renewed Secrets reach the pods one by one, also with a renewed CA."""
+    async with applied(tmp_path) as (pods, writer):
+        shown = await pods.execute("store-1", "trio-raft", "member", "list", "--json")
+        assert [(each["id"], each["role"]) for each in json.loads(shown.stdout)["members"]] == [
+            (pod, "voter") for pod in pods.pods
+        ]
+        pods.cert_manager.renew()
+        pods.mount("store-0")
+
+        async def has_renewed():
+            return "CertificateRenewed" in [each["kind"] for each in (await status_of(pods, "store-0"))["events"]]
+
+        await until(has_renewed)
+        # Now store-0 and store-1 have new files and need new connections, and store-2 has the old ones.
+        await pods.delete("store-1", signal.SIGTERM)
+        pods.start("store-1")
+        await pods.wait_ready("store-1")
+        assert (await status_of(pods, "store-1"))["tolerates"] == 1
+        await writer.wait_for_more()
+
+
+async def test_rolling_update(tmp_path):
+    """From the highest pod down, each as soon as the one before is ready."""
+    async with applied(tmp_path) as (pods, writer):
+        assert pods.spec["updateStrategy"] == {"type": "RollingUpdate"}
+        for pod in reversed(pods.pods):
+            assert await pods.delete(pod, signal.SIGTERM) == 0
+            await writer.wait_for_more()
+            await return_of(pods, pod)
+
+
+async def test_faulty_update_stops_at_the_first_pod(tmp_path):
+    """A pod that the others refuse must not become ready, or the update would take the cluster down."""
+    async with applied(tmp_path) as (pods, writer):
+        await pods.delete("store-2", signal.SIGTERM)
+        pods.cert_manager = CertManager()  # with another CA
+        pods.start("store-2")
+        await until(lambda: pods.passes("store-2", "startupProbe"))
+        for _ in range(10):
+            assert not await pods.passes("store-2", "readinessProbe")
+            await writer.wait_for_more(10)
+
+
+async def test_lost_volumes(tmp_path):
+    """Each pod loses its machine and its volume in turn. The next loss shows that it has returned as a voter."""
+    async with applied(tmp_path) as (pods, writer):
+        for pod in pods.pods:
+            await pods.delete(pod, signal.SIGKILL)
+            shutil.rmtree(pods.volume(pod, "data"))
+            await writer.wait_for_more()
+            await return_of(pods, pod)
+
+
+async def return_of(pods, pod):
+    """Start the pod. Once it is ready, it must have what it missed, and the cluster must be able to lose another."""
+    missed = max([(await status_of(pods, other))["commit_index"] for other in pods.pods if other != pod])
+    pods.start(pod)
+    await pods.wait_ready(pod)
+    status = await status_of(pods, pod)
+    assert status["commit_index"] >= missed
+    assert [each["membership"] for each in status["members"]] == ["voter"] * 3
+    assert status["tolerates"] == 1, status
