@@ -19,6 +19,7 @@ House rule: results go to standard output.  Progress and errors go to standard e
 """
 
 import argparse
+import gc
 import ipaddress
 import signal
 import sys
@@ -68,7 +69,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except RaftError as error:
         if options.json:
             say_json({"ok": False, "error": error})
-        say(f"error: {error_line(error)}", stream=sys.stderr)
+        say(f"error: {one_line(error_line(error), longest=100_000)}", stream=sys.stderr)
         return 2 if isinstance(error, ConfigurationError) else 1
     except KeyboardInterrupt:
         say("interrupted", stream=sys.stderr)
@@ -272,6 +273,8 @@ def _entries(text: str) -> tuple[int, int]:
 
 def script() -> int:
     """``main`` for a process of its own."""
+    # Otherwise Python spends about a tenth of a second at its exit on what was imported.
+    gc.freeze()
     # A service manager's stop ends a command as Ctrl-C does: what is half made is removed.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     # Whoever reads the output may have seen enough.

@@ -180,7 +180,7 @@ def test_save_without_any_that_is_whole(tmp_path: Path) -> None:
 def test_save_without_any(tmp_path: Path) -> None:
     """A directory without snapshots has none yet; the error does not suggest damage."""
     directory = simple_directory(tmp_path / "n1")
-    with pytest.raises(RecoveryRefused, match=r"n1 has no snapshot yet\. Nothing was changed"):
+    with pytest.raises(RecoveryRefused, match=r"n1 has no snapshot yet; trio-raft backup .*\. Nothing was changed"):
         recovery.save_snapshot(directory, tmp_path / "saved")
 
 

@@ -17,7 +17,7 @@ import trio
 from trio_raft._control.address import Address, is_trusted, renew_address, user_of_peer
 from trio_raft._control.requests import Operated, Plain, Refused, Request
 from trio_raft._environment import Environment, Worker
-from trio_raft._errors import RaftError, error_text
+from trio_raft._errors import NoLeader, RaftError, error_text
 from trio_raft._forks import close_socket_in_children
 from trio_raft.events import CommandsUnavailable, Event
 
@@ -207,6 +207,9 @@ def _parsed(line: bytes, address: Address) -> tuple[str, Plain]:
 
 def _failure(error: Exception) -> Plain:
     message = str(error) if isinstance(error, RaftError) else error_text(error)
+    if isinstance(error, NoLeader):
+        # Its own text is about a proposal.
+        message = f"no leader after {error.waited:.1f} s: {error.why}. Ask trio-raft status for the remedy"
     kinds = [kind.__name__ for kind in type(error).__mro__ if issubclass(kind, RaftError)]
     return {"error": {"type": type(error).__name__, "message": message, "kinds": kinds}}
 

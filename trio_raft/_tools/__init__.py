@@ -7,8 +7,12 @@ Reading order: ``directories`` (the owner of a directory, and its lock), ``log``
 ``making``, ``snapshot_copies`` and ``audit``.  The command line is ``commands`` with ``texts``, ``plain`` and
 ``console``.
 
-The store's commands are declared in ``store_parsers``.  ``serve`` has ``serve_settings`` and ``serve_log``.  The
-clients are ``key_commands`` with ``value_texts``, and ``lock_command`` with ``process_group``; both use ``connection``.
+The store's commands are declared in ``store_parsers``.  ``serve`` has ``serve_settings``, ``serve_log`` and
+``serve_http``.  The clients are ``key_commands`` with ``value_texts``, and ``lock_command`` with ``process_group``;
+both use ``connection``.
+
+The commands for a running cluster are declared in ``cluster_parsers``: ``cluster_commands`` with ``cluster_texts`` and
+``backup``.  They ask the node through ``control_link``.
 
 House rule: an inspected directory is never changed, not even its lock file.  New files and directories get their names
 only when they are complete.

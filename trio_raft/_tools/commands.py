@@ -4,6 +4,7 @@ House rule: a command prints its result and returns the exit status.  ``__main__
 """
 
 import argparse
+import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
@@ -11,9 +12,9 @@ from trio_raft._entry import Entry
 from trio_raft._errors import ConfigurationError, RecoveryRefused
 from trio_raft._settings.names import canonical_address
 from trio_raft._storage.files import OsFiles
-from trio_raft._tools.console import Bar, say, say_json
+from trio_raft._tools.console import Bar, program, say, say_json
 from trio_raft._tools.directories import is_directory, is_there
-from trio_raft._tools.log import open_log
+from trio_raft._tools.log import entries_after, open_log
 from trio_raft._tools.rebuild import LOSS, NOT_IN_SNAPSHOT, Target, begin_cluster, recover_to, restore_to
 from trio_raft._tools.snapshots import inspect_snapshot, inspect_snapshots, save_newest
 from trio_raft._tools.survey import Survey, majority_of, opened_all, propose
@@ -29,6 +30,7 @@ from trio_raft._tools.texts import (
     snapshots_lines,
     survey_lines,
 )
+from trio_raft.abc import LogPosition
 
 FILES = OsFiles()
 
@@ -142,10 +144,16 @@ def snapshot_save(options: argparse.Namespace) -> int:
     """``snapshot save``."""
     with _bar() as bar:
         saved = save_newest(options.directory, options.file, replace=options.force, files=FILES, progress=bar)
+        lacks = entries_after(FILES, options.directory, LogPosition(saved.saved.index, saved.saved.term), progress=bar)
     if options.json:
-        say_json({"ok": True, "saved": saved})
+        say_json({"ok": True, "saved": saved, "lacks_entries": lacks})
     else:
         _say_all(snapshot_lines(saved.saved))
+    if lacks != 0:
+        # Neither the output nor the exit status changes, because scripts rely on them.
+        what = "any entries" if lacks is None else f"{lacks} {'entry' if lacks == 1 else 'entries'}"
+        advice = f"For a file with every acknowledged write, run {program()} backup while the node runs"
+        say(f"warning: the copy lacks {what} of the log after index {saved.saved.index}. {advice}", stream=sys.stderr)
     return 0
 
 

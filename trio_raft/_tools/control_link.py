@@ -131,7 +131,7 @@ def _lines(connection: socket.socket, directory: Path) -> Iterator[Plain]:
 
 
 def _no_node(directory: Path, more: str) -> Failure:
-    return Failure("NoNode", NO_NODE, f"no node runs in {directory}. Start it; {more}")
+    return Failure("NoNode", NO_NODE, f"no node runs in {directory}, or it is still starting. Start it; {more}")
 
 
 def _not_permitted(directory: Path) -> Failure:

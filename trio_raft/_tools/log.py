@@ -253,6 +253,19 @@ class OpenLog:
         )
 
 
+def entries_after(
+    files: Files, directory: Path, snapshot: LogPosition, *, progress: ReportProgress = no_progress
+) -> int | None:
+    """How many entries the log has after a snapshot; None if it cannot be read.
+
+    Takes no lock.  A node that writes meanwhile may make the log look damaged.
+    """
+    try:
+        return max(OpenLog(files, directory, snapshot=snapshot, progress=progress).last.index - snapshot.index, 0)
+    except RaftError:
+        return None
+
+
 def _older_than(snapshot: LogPosition | None, positions: Iterable[LogPosition]) -> tuple[LogPosition, ...]:
     if snapshot is None:
         # No snapshot is undamaged, so all of them were read.

@@ -244,7 +244,9 @@ def save_newest(
     refuse_if_there(files, to, replace=replace)
     newest, damaged = newest_whole(files, directory, progress=progress)
     if newest is None:
-        found = "no undamaged snapshot" if damaged else "no snapshot yet"
+        found = (
+            "no undamaged snapshot" if damaged else "no snapshot yet; trio-raft backup makes a running node take one"
+        )
         raise RecoveryRefused("; ".join([f"{directory} has {found}", *map(error_line, damaged)]))
     source = Path(newest.name)
     # Copying never replaces a file, renaming does: so the copy gets another name first.
