@@ -110,7 +110,7 @@ async def test_survivor_of_a_lost_quorum_is_ready(raft_cluster):
         await leader_and_follower(cluster)
         await cluster.kill("n2", "n3")
         await trio.sleep(5)
-        assert (await web.get("/readyz")).text == "ready: there is no quorum until other members start: n2, n3\n"
+        assert (await web.get("/readyz")).text == "ready: there is no leader, and other members are down: n2, n3\n"
 
 
 async def test_joiner_is_ready_once_it_votes(raft_cluster):

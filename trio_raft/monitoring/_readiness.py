@@ -5,7 +5,10 @@ from trio_raft.monitoring._access import AnyNode, open_statistics, passes_barrie
 
 BARRIER_SECONDS = 0.5
 
-_DOES_NOT_COUNT = ("first_start", "joiner_waits", "quarantined", "lost_data", "disk_full", "disk_stalled", "lagging")
+_DOES_NOT_COUNT = (
+    *("first_start", "joiner_waits", "quarantined", "lost_data"),
+    *("disk_full", "disk_stalled", "lagging", "replication_stalled", "cut_off"),
+)
 """Problems of a member with which the cluster cannot rely on it."""
 
 
@@ -13,10 +16,10 @@ async def readiness(node: AnyNode, status: ClusterStatus) -> tuple[bool, str]:
     """Whether this member is ready, and why.  Raises ``trio.ClosedResourceError``."""
     own = await open_statistics(node)
     down = [each.id for each in status.members if each.is_down and each.membership == "voter"]
-    if down and any(each.code == "no_quorum" for each in status.problems):
+    if down and status.health == "unavailable":
         # An orchestrator may start them only when this member is ready.  Those that are only unreachable do not count:
         # then this member may be the one at fault, and an update must not go on to the next.
-        return True, f"there is no quorum until other members start: {', '.join(down)}"
+        return True, f"there is no leader, and other members are down: {', '.join(down)}"
     for problem in status.problems:
         if problem.member == own.node_id and problem.code in _DOES_NOT_COUNT:
             return False, problem.code
