@@ -287,7 +287,7 @@ class Handshake:
             "members": "it was configured with other members",
             "incarnation": f"it knows {own} with another data directory",
             "removed": f"{own} is no member of the cluster any more",
-            "unknown": f"{own} is no member yet. Call add_member({own!r}, {address!r}) on any member",
+            "unknown": f"{own} is no member yet. Call add_member({own!r}, {address!r}), or run trio-raft member add",
             "process": f"{own} runs in two processes at the same time, and it already talks to the other one. "
             f"{_SECOND_PROCESS}",
             "purpose": "it does not accept this kind of connection",

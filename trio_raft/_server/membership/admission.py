@@ -83,7 +83,7 @@ def admit(
         else:
             membership.check_newcomer(peer, address)
             if config.admission != "automatic":
-                return f"it is no member yet. Call add_member({peer!r}, {address!r}) on any member"
+                return f"it is no member yet. Call add_member({peer!r}, {address!r}), or run trio-raft member add"
             require_reads_log(server, peer, features)
             is_voter = membership.has_vacancy(configuration, config.automatic_voters)
             changed = _make_way(server, leadership, configuration, peer, address)
