@@ -234,6 +234,8 @@ async def test_equal_states_raise_no_alarm(raft_cluster, raft_seed, machine, thr
                     await leader.propose((rng.choice("abcdefgh"), rng.choice([0, 0.02, 0.25, 3])))
             await trio.sleep(0.021)
             compared += len((await leader.verify()).digests)
+            if rng.random() < 0.5:  # So a stored state is later than the mark that the restart replays.
+                await leader.propose((f"after {leader.commit_index}", 0.1))
             await trio.sleep(rng.choice([0, 0.3]))
             await cluster.restart(victim)
             await cluster.wait_leader()

@@ -171,7 +171,7 @@ def test_unknown_purpose_is_refused_by_name() -> None:
     assert (reply.accepted, reply.refusal_code) == (False, "purpose")
     assert (
         reply.refusal
-        == "n2 accepts connections for client, control, forward, join, replication, snapshot, not 'telepathy'"
+        == "n2 accepts connections for client, control, forward, join, replication, snapshot, status, not 'telepathy'"
     )
 
 

@@ -41,10 +41,10 @@ class _Hasher:
             return leaf
         if depth > DEEPEST:
             raise ValueError(f"the value contains itself, or has more than {DEEPEST} levels")
-        value = _fields_of(value)
-        if isinstance(value, Sequence):
+        parts = _fields_of(value)
+        if isinstance(parts, Sequence):
             ordered = blake2b(digest_size=16)
-            for item in value:
+            for item in parts:
                 ordered.update(self._leaf(item) or (yield from self.of(item, depth + 1)))
                 if self._work > STEP:
                     self._work = 0
@@ -52,7 +52,7 @@ class _Hasher:
             return b"[" + ordered.digest()
         # A sum does not depend on the order.
         total = 0
-        for key, item in value.items() if isinstance(value, Mapping) else ((each, None) for each in value):
+        for key, item in parts.items() if isinstance(parts, Mapping) else ((each, None) for each in parts):
             pair = self._leaf(key) or (yield from self.of(key, depth + 1))
             pair += self._leaf(item) or (yield from self.of(item, depth + 1))
             total += int.from_bytes(blake2b(pair, digest_size=16).digest())
@@ -99,16 +99,15 @@ def _as_text(value: object) -> str:
 
 def _fields_of(value: Any) -> Mapping[Any, Any] | Sequence[Any] | Set[Any]:
     """A collection as it is; of a class, the fields that count for equality."""
-    kind: Any = type(value)
+    kind: Any = value.__class__
     if kind in (tuple, list, dict):  # Only faster.
         return value  # type: ignore[no-any-return]
     if attrs.has(kind):
         return {each.name: getattr(value, each.name) for each in attrs.fields(kind) if each.eq}
     if dataclasses.is_dataclass(kind):
         return {each.name: getattr(value, each.name) for each in dataclasses.fields(kind) if each.compare}
-    if isinstance(value, Mapping | Sequence | Set):
-        collection: Any = value
-        return collection  # type: ignore[no-any-return]
+    if any(issubclass(kind, each) for each in (Mapping, Sequence, Set)):
+        return value  # type: ignore[no-any-return]
     if hasattr(kind, "model_fields"):  # pydantic
         return dict(value)
     raise TypeError(f"it has a {kind.__name__}; convert that to plain values, dataclasses or attrs classes")

@@ -27,9 +27,10 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
     """The status of the cluster."""
     leader, timeouts = answers.leader, server.config.timeouts
     led = answers.reports[leader] if leader else None
-    if leader is None and server.state.leader in answers.failures and server.election_timer.leader_is_fresh():
+    followed = server.state.leader
+    if leader is None and followed and followed in answers.failures and server.election_timer.leader_is_fresh():
         # Its heartbeats arrive, although it cannot be asked.
-        leader = None if answers.is_gone(server.state.leader) else server.state.leader
+        leader = None if answers.is_gone(followed) else followed
     patience = min(timeouts.heartbeat_timeout, MISSED_HEARTBEATS * timeouts.heartbeat_interval)
     members = [_row(each, answers, leader, led, patience) for each in answers.members.values()]
     problems = [problem for each in members for problem in _of_member(each, answers, timeouts.heartbeat_timeout)]
