@@ -1,7 +1,8 @@
 # A store of three members. It needs certificates.yaml, three machines, and the image of ../Dockerfile.
 #
 # Tested: the command, variables and probes below, as local processes that start in Kubernetes' order: first start,
-# rolling update under writes, and the loss of each volume. Kubernetes has never seen this file.
+# rolling update under writes, an update with wrong certificates, and the loss of each volume. Kubernetes has never seen
+# this file.
 
 # Gives each member its name.
 apiVersion: v1
@@ -41,7 +42,7 @@ spec:
   serviceName: store-members
   # Changing this number does not change the members of the cluster.
   replicas: 3
-  # By default each pod waits until the one before is ready, but one member alone elects no leader.
+  # By default a pod starts only while those before it are ready, but one member alone elects no leader.
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
   selector:
