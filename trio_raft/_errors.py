@@ -468,7 +468,7 @@ class Removed(RaftError):
     def __init__(self, node_id: str, *, directory: str = "its data directory") -> None:
         super().__init__(
             f"{node_id} was removed from the cluster, so it stopped; {directory} is kept. To add it again, call "
-            f"add_member on any member, and start it while that call waits."
+            f"add_member on any member (trio-raft member add), and start it while that call waits."
         )
         self.node_id = node_id
         self.directory = directory

@@ -11,7 +11,7 @@ separate client, as a Go program would use it. Every driver answers these reques
     {"do": "usage"}                      {"entries": …, "batches": …, "term": …}, without the unknown ones
     {"do": "write", "seconds": 20.0}     {}, when a write is accepted within this time
 
-trio_raft's nodes also answer ``submit``, ``steady``, ``clients`` and ``monitor``, for the measurements with these names.
+trio_raft's nodes also answer ``submit``, ``steady``, ``clients`` and ``monitor``, for the measurements so named.
 """
 
 import importlib.util

@@ -104,6 +104,8 @@ async def test_disk_full(autojump_clock):
         status = await leader.status()
         assert (status.health, status.tolerates) == ("degraded", 0)
         assert problem(status, "disk_full").member == one
+        await cluster.settle(60)
+        assert "disk_stalled" not in [each.code for each in (await leader.status()).problems]
         stores[one].full = False
         await until_status(leader, "healthy")
 

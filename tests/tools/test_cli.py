@@ -226,7 +226,7 @@ def test_recover_is_a_dry_run_by_default(directory: Path, tmp_path: Path, capsys
         "entries after the survivor's last one may be lost",
         "entries in it that were never committed become committed",
         "must stay down for ever",
-        "start each with an empty directory and the setting join, and call add_member",
+        "with an empty directory and the setting join; run trio-raft member add",
     ):
         assert part in out
     result = run_json(capsys, "recover", directory, other)

@@ -61,7 +61,7 @@ def init(options: argparse.Namespace) -> int:
     else:
         say(f"{created.directory}: the new cluster {created.cluster_id}, with the one member {created.node_id}.")
         _say_all(settings_lines(created))
-        say("To add others, start each with an empty directory and the same join, and call add_member.")
+        say("To add others, start each with an empty directory and the same join, and run trio-raft member add.")
     return 0
 
 

@@ -30,7 +30,7 @@ TERMS_SHOWN = 10
 
 WHAT_FOLLOWS = (
     "All members of the old cluster must stay down for ever: keep their directories, and never start them again.",
-    "Start the new node. Others join it: start each with an empty directory and the setting join, and call add_member.",
+    "Start the new node. Start each other one with an empty directory and the setting join; run trio-raft member add.",
 )
 
 

@@ -170,7 +170,7 @@ def take_statistics(server: Server, certificate_expires: float | None = None) ->
         certificate_expires=certificate_expires,
         cluster_id=server.config.cluster_id,
         disk_full=server.journal.full is not None,
-        disk_stalled=server.journal.overdue(now),
+        disk_stalled=server.journal.overdue(now) and server.journal.full is None,
         closed=server.closed,
     )
 

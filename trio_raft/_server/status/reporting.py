@@ -120,7 +120,8 @@ class Reporter:
             yield self._own("disk_full", "its disk is full, so it stores nothing new", remedy)
         elif free is not None and free < max(used, LOW_DISK_SEGMENTS * self.server.config.limits.segment_bytes):
             yield self._own("disk_low", f"its disk has only {free >> 20} MiB free", remedy, degrades=False)
-        if self._is_stalled():
+        # A write that waits for room is overdue too.
+        if self._is_stalled() and self.server.journal.full is None:
             yield self._own(
                 "disk_stalled", "the disk of its log does not answer", "Check the disk, or replace the member"
             )
@@ -184,7 +185,8 @@ class Reporter:
         if failure := self.server.digests.failure:
             yield self._own("digest_failed", str(events.DigestFailed(failure)), "Correct state_digest", degrades=False)
         if blocked := hub.last(events.LoopBlocked, within=60.0):
-            yield self._own("loop_blocked", str(blocked), "Split the call, or set runs_in_thread", degrades=False)
+            remedy = "Check whether it lacks CPU time. If not, split the call, or set runs_in_thread"
+            yield self._own("loop_blocked", str(blocked), remedy, degrades=False)
 
     def _joiners(self) -> Iterator[Problem]:
         """Anybody may claim to be a new server.  So this neither degrades the cluster nor displaces other problems."""
