@@ -168,10 +168,10 @@ class EventHub:
             self._findings.append(event)
 
     @contextmanager
-    def subscribe(self, capacity: int) -> Iterator["EventReceiver"]:
-        """A reader of all events from now on.  The first reader gets those of the start before them."""
+    def subscribe(self, capacity: int, *, findings: bool = True) -> Iterator["EventReceiver"]:
+        """A reader of all events from now on.  The first with ``findings`` gets those of the start before them."""
         receiver = EventReceiver(capacity)
-        while self._findings:
+        while findings and self._findings:
             receiver._put(self._findings.popleft())  # noqa: SLF001
         if self._closed:
             receiver._close()  # noqa: SLF001

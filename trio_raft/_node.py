@@ -875,7 +875,13 @@ def _assemble(
     serve_client = Channel.drop if client_codecs is None else ClientService(server, client_codecs, node.read).serve
     if is_real and stores.directory is not None:
         control = ControlService(
-            node, stores.directory, server.environment, server.events.publish_finding, lambda: server.bootstrap.removed
+            node,
+            stores.directory,
+            server.environment,
+            server.events.publish_finding,
+            # The events of the start are for the program's first subscriber.
+            partial(server.events.subscribe, server.config.limits.event_buffer, findings=False),
+            lambda: server.bootstrap.removed,
         )
         extra_tasks.append(("control", control.run))
     return node, services

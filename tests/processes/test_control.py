@@ -7,6 +7,7 @@ import shutil
 import signal
 import socket
 import stat
+import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack, asynccontextmanager, suppress
@@ -18,10 +19,10 @@ import trio
 import trio_raft
 from tests.support.ports import held_ports
 from trio_raft.__main__ import main
-from trio_raft._control import address, service
+from trio_raft._control import address, requests, service
 from trio_raft._storage.files import OsFiles
 from trio_raft._tools import backup, cluster_commands
-from trio_raft.events import CommandsUnavailable, DigestFailed
+from trio_raft.events import CommandsUnavailable, DigestFailed, LogWayChosen
 
 PATIENCE = 30
 ESCAPE = "\x1b[2J\n"
@@ -202,6 +203,50 @@ async def test_unknown_member_and_a_server_that_never_comes(bench):
         assert "not done after 0.3 s" in line
 
 
+async def test_replace_waits_for_a_learner_that_is_down(bench):
+    async with bench.cluster(1, ["n2"]) as nodes:
+        await bench.output("member", "add", "n2", bench.addresses["n2"], "--learner")
+        await nodes["n2"].aclose()
+        await bench.until(3, "status")
+        with ExitStack() as stack:
+            command = await bench.connect(stack, "replace", old="n1", new="n2", address=bench.addresses["n2"])
+            await received_until(command, b"n2 does not answer")
+
+
+async def test_failing_progress_stops_neither_the_command_nor_the_node(bench, monkeypatch):
+    failed = trio.Event()
+
+    async def fail(_):
+        failed.set()
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(requests.Request, "progress", fail)
+    async with bench.node() as node:
+        with ExitStack() as stack:
+            command = await bench.connect(stack, "events", follow=True)
+            await failed.wait()
+            await node.snapshot()
+            await received_until(command, b"SnapshotTaken")
+
+
+async def test_follower_that_does_not_forward_names_the_leader(bench):
+    async with (
+        bench.node() as node,
+        trio_raft.open_node(bench.config("n2", forwarding=False), Saved()) as follower,
+    ):
+        await node.add_member("n2", bench.addresses["n2"], voter=False)
+        await follower.wait_leader()
+        await bench.until(0, "member", "list", "-d", "n2")
+        assert (await bench.error(1, "backup", "saved", "-d", "n2")).endswith("Run the command on n1")
+
+
+async def test_events_leaves_those_of_the_start_to_the_program(bench):
+    async with bench.node() as node:
+        assert (await bench.output("events", "--no-follow")).count("LogWayChosen") == 1
+        with node.events() as events:
+            assert isinstance(events.receive_nowait(), LogWayChosen)
+
+
 async def test_machine_without_snapshots_and_digests(bench):
     async with bench.node(Counter):
         assert "Counter defines no snapshot()" in await bench.error(1, "backup", "saved")
@@ -284,6 +329,25 @@ async def test_failed_backup_leaves_the_old_file(bench, monkeypatch, step, error
     async with bench.node():
         assert words in await bench.error(status, "backup", "saved", "--force")
     assert (bench.names(), Path("saved").read_text()) == (["n1", "saved"], "precious")
+
+
+HANGS_UP = """
+import signal, sys
+from trio_raft.__main__ import script
+from trio_raft._tools import backup
+
+signal.signal(signal.SIGHUP, getattr(signal, sys.argv.pop()))
+type(backup.FILES).sync = lambda *_: signal.raise_signal(signal.SIGHUP)
+sys.exit(script())
+"""
+
+
+@pytest.mark.parametrize(("handler", "status", "names"), [("SIG_DFL", 130, ["n1"]), ("SIG_IGN", 0, ["n1", "saved"])])
+async def test_hangup_leaves_no_part_of_a_backup(bench, handler, status, names):
+    async with bench.node():
+        command = [sys.executable, "-c", HANGS_UP, "backup", "saved", handler]
+        ended = await trio.run_process(command, check=False, capture_stdout=True, capture_stderr=True)
+    assert (ended.returncode, bench.names()) == (status, names), ended.stderr
 
 
 async def test_backup_notices_a_bad_copy_and_a_file_that_appears(bench, monkeypatch):
@@ -387,10 +451,33 @@ async def test_node_serves_without_a_socket(bench):
             assert await node.propose(1) == 1
 
 
+async def test_old_secret_stays_if_the_disk_refuses_a_new_one(bench, monkeypatch):
+    def pwrite(descriptor, data, offset, real=os.pwrite):
+        if os.path.samestat(os.fstat(descriptor), os.stat(f"n1/{address.SECRET_NAME}")):
+            raise OSError(errno.ENOSPC, "No space")
+        return real(descriptor, data, offset)
+
+    async with bench.node():
+        old = address.read_address(Path("n1"))
+    monkeypatch.setattr(os, "pwrite", pwrite)
+    assert address.renew_address(Path("n1")) == old
+    async with bench.node():
+        assert "n1" in await bench.output("member", "list")
+    os.truncate(f"n1/{address.SECRET_NAME}", 0)
+    with pytest.raises(OSError, match="No space"):
+        address.renew_address(Path("n1"))
+
+
 async def test_no_socket_with_a_log_store_of_the_programs(bench):
     async with trio_raft.open_node(bench.config(), Counter(), log_store=trio_raft.MemoryLogStore()) as node:
         await node.wait_leader()
     assert bench.names() == []
+
+
+def test_status_imports_nothing_slow_that_it_does_not_need():
+    program = "import sys, trio_raft.__main__, trio_raft._tools.cluster_commands; print(*sys.modules)"
+    imported = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True).stdout
+    assert not {*imported.split()} & {"importlib.metadata", "asyncio", "trio_raft.store", "trio_raft.monitoring"}
 
 
 async def test_bad_requests_get_an_error(bench):

@@ -7,5 +7,5 @@ A connection carries one request, a line of JSON with ``secret``, ``verb`` and `
 lines of JSON.  The last has ``result``, ``error`` or ``stopped``.  Those before it have ``progress`` or ``event``, or
 are empty objects, which show that the node is alive.
 
-House rule: only public calls of ``Node``, and nothing that happens here stops the node.
+House rule: only public calls of ``Node``, except to subscribe to events.  Nothing that happens here stops the node.
 """

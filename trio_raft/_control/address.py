@@ -79,7 +79,7 @@ def read_address(directory: Path) -> Address:
 
 
 def renew_address(directory: Path) -> Address:
-    """Write a new secret.  Only for the node that has locked the directory.  Blocks.  Raises OSError."""
+    """Write a new secret, or else keep the old.  Only for the node with the lock.  Blocks.  Raises OSError."""
     # Overwritten and never removed: so it works on a full disk, and no file vanishes under a program that copies.
     descriptor = os.open(directory / SECRET_NAME, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
     try:
@@ -87,7 +87,12 @@ def renew_address(directory: Path) -> Address:
         # A copy, or Kubernetes' fsGroup, may have widened the mode.  Some file systems have none.
         with suppress(OSError):
             os.fchmod(descriptor, 0o600)
-        os.pwrite(descriptor, secrets.token_hex(SECRET_BYTES // 2).encode(), 0)
+        try:
+            os.pwrite(descriptor, secrets.token_hex(SECRET_BYTES // 2).encode(), 0)
+        except OSError:
+            # A full copy-on-write file system refuses even this, and just then an operator needs the commands.
+            if os.fstat(descriptor).st_size < SECRET_BYTES:
+                raise
         return _address_in(descriptor, directory)
     finally:
         os.close(descriptor)

@@ -19,7 +19,7 @@ class NoQuorum(RaftError):
 def require_quorum(status: ClusterStatus, *, leaving: str = "", coming: str = "") -> None:
     """Raise NoQuorum, or MembershipRefused if too few voters would work after the change.
 
-    The voter that is ``coming`` counts as working, because it votes only when it has caught up.
+    A new voter that is ``coming`` counts as working, because it votes only when it has caught up.
     """
     for problem in status.problems:
         if problem.code == "no_quorum":
@@ -28,7 +28,7 @@ def require_quorum(status: ClusterStatus, *, leaving: str = "", coming: str = ""
     down = {str(each.id) for each in status.members if each.role == "unreachable"}
     down |= {each.member for each in status.problems if each.code in NOT_WORKING}
     after = (voters | {coming}) - {leaving, ""}
-    working = after - down
+    working = (after - down) | ({coming} - voters - {""})
     if leaving in voters and after and 2 * len(working) <= len(after):
         raise MembershipRefused(
             f"without {leaving}, only {len(working)} of {len(after)} voters would work, which is no quorum. First "

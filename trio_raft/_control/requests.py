@@ -5,11 +5,10 @@ House rule: a request may be cancelled at any time, which is what Ctrl-C in the 
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
 import attrs
-import trio
 
 from trio_raft._control.quorum import require_quorum
 from trio_raft._errors import RaftError, one_line
@@ -21,6 +20,7 @@ from trio_raft.abc import StoredSnapshot
 from trio_raft.events import Event
 
 Plain = dict[str, Any]
+Subscribe = Callable[[], AbstractContextManager[EventReceiver]]
 
 
 class Operated(Protocol):
@@ -34,7 +34,6 @@ class Operated(Protocol):
     def members(self) -> Mapping[str, Member]: ...
     def statistics(self) -> Statistics: ...
     def recent_events(self) -> list[tuple[float, Event]]: ...
-    def events(self) -> AbstractContextManager[EventReceiver]: ...
     async def status(self) -> ClusterStatus: ...
     async def verify(self) -> Verification: ...
     async def barrier(self) -> None: ...
@@ -58,6 +57,7 @@ class Request:
     """One request.  The methods that ``VERBS`` names take its arguments, and return its result."""
 
     _node: Operated
+    _subscribe: Subscribe
     _send: Callable[[Plain], Awaitable[None]]
     _wall_time: Callable[[], float]
     _step: str = attrs.field(default="", init=False)
@@ -114,12 +114,8 @@ class Request:
 
     async def events(self, *, follow: bool) -> Plain:
         """A reader that stalls holds up only this task.  The receiver's buffer is bounded."""
-        with self._node.events() as events:
-            # The first subscriber gets those of the start, which are among the recent ones.
-            with suppress(trio.WouldBlock, trio.EndOfChannel):
-                while True:
-                    events.receive_nowait()
-            now, dropped = self._wall_time(), events.dropped
+        with self._subscribe() as events:
+            now, dropped = self._wall_time(), 0
             for age, event in self._node.recent_events():
                 await self._send({"event": _plain_event(event, now - age)})
             while follow:

@@ -15,9 +15,9 @@ import attrs
 import trio
 
 from trio_raft._control.address import Address, is_trusted, renew_address, user_of_peer
-from trio_raft._control.requests import Operated, Plain, Refused, Request
+from trio_raft._control.requests import Operated, Plain, Refused, Request, Subscribe
 from trio_raft._environment import Environment, Worker
-from trio_raft._errors import NoLeader, RaftError, error_text
+from trio_raft._errors import NoLeader, NotLeader, RaftError, error_text
 from trio_raft._forks import close_socket_in_children
 from trio_raft.events import CommandsUnavailable, Event
 
@@ -48,6 +48,7 @@ class ControlService:
     _directory: Path
     _environment: Environment
     _publish: Callable[[Event], None]
+    _subscribe: Subscribe
     _is_removed: Callable[[], bool]
     _connections: int = attrs.field(default=0, init=False)
     _followers: int = attrs.field(default=0, init=False)
@@ -63,7 +64,7 @@ class ControlService:
                 stack.callback(address.remove)
                 await listener.bind(address.path)
                 listener.listen(4 * MOST_CONNECTIONS)
-            except OSError as error:
+            except (OSError, RuntimeError) as error:  # The second if the system allows no further thread.
                 self._publish(CommandsUnavailable(str(error)))
                 return
             async with trio.open_nursery() as nursery:
@@ -104,7 +105,7 @@ class ControlService:
             verb, arguments = _parsed(line, address)
         except RaftError as error:
             return _failure(error)
-        request = Request(self._node, caller.send, self._environment.clock.wall_time)
+        request = Request(self._node, self._subscribe, caller.send, self._environment.clock.wall_time)
         answer: Plain = {}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(caller.wait_gone, nursery.cancel_scope)
@@ -137,7 +138,8 @@ class ControlService:
                 await self._environment.clock.sleep(ALIVE_SECONDS)
 
     async def _show_progress(self, caller: "_Caller", request: Request) -> None:
-        with suppress(OSError, RaftError, trio.ClosedResourceError):
+        # Whatever goes wrong, the request and the node go on without it.
+        with suppress(Exception):
             while True:
                 await self._environment.clock.sleep(1.0)
                 if text := await request.progress():
@@ -206,9 +208,12 @@ def _parsed(line: bytes, address: Address) -> tuple[str, Plain]:
 
 
 def _failure(error: Exception) -> Plain:
-    message = str(error) if isinstance(error, RaftError) else error_text(error)
-    if isinstance(error, NoLeader):
-        # Its own text is about a proposal.
+    message = error_text(error)
+    # The texts of these two are for programs.
+    if isinstance(error, NotLeader):
+        cause = "it does not forward calls, or its disk is full or hangs"
+        message = f"{error.node_id} cannot do this: {cause}. Run the command on {error.leader_id or 'the leader'}"
+    elif isinstance(error, NoLeader):
         message = f"no leader after {error.waited:.1f} s: {error.why}. Ask trio-raft status for the remedy"
     kinds = [kind.__name__ for kind in type(error).__mro__ if issubclass(kind, RaftError)]
     return {"error": {"type": type(error).__name__, "message": message, "kinds": kinds}}

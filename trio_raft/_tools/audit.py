@@ -3,7 +3,6 @@
 House rule: the line is durable before the directory gets its name.
 """
 
-import importlib.metadata
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 from trio_raft._environment import date_and_time
 from trio_raft._storage.files import Files, storage_errors
 from trio_raft._tools.plain import plain
+from trio_raft._version import VERSION
 
 AUDIT_NAME = "audit.jsonl"
 
@@ -20,7 +20,7 @@ def write_audit(files: Files, directory: Path, action: str, facts: Mapping[str, 
 
     Raises StorageFull, StorageError.
     """
-    entry = {"when": date_and_time(), "action": action, "version": _version(), **facts}
+    entry = {"when": date_and_time(), "action": action, "version": VERSION, **facts}
     line = json.dumps(plain(entry)).encode() + b"\n"
     path = directory / AUDIT_NAME
     with storage_errors(path, "writing", needed=len(line)):
@@ -30,10 +30,3 @@ def write_audit(files: Files, directory: Path, action: str, facts: Mapping[str, 
             files.sync(descriptor)
         finally:
             files.close(descriptor)
-
-
-def _version() -> str:
-    try:
-        return importlib.metadata.version("trio-raft")
-    except importlib.metadata.PackageNotFoundError:
-        return "unknown"

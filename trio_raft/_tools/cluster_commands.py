@@ -4,7 +4,6 @@ House rule: everything that is printed is escaped, so that no id or error can co
 """
 
 import argparse
-import io
 import json
 import math
 import os
@@ -12,14 +11,13 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
 
 from trio_raft._errors import ConfigurationError, RaftError, one_line
 from trio_raft._tools.backup import check_target, write_backup
 from trio_raft._tools.cluster_texts import event_line, member_lines, size_text, status_lines, verification_lines
-from trio_raft._tools.console import Bar, say, say_json
+from trio_raft._tools.console import Bar, say, say_json, with_output
 from trio_raft._tools.control_link import (
     DEGRADED,
     MISTAKE,
@@ -39,7 +37,7 @@ from trio_raft._tools.serve_settings import DEFAULTS, variable_of
 SILENCE = 10.0
 """Seconds without a sign of life after which a node counts as hung."""
 
-INTERRUPTED, CLOSED_PIPE = 130, 141
+INTERRUPTED = 130
 
 _CHANGES = ("add", "remove", "replace", "transfer")
 _MAY_HAPPEN = "The change may still happen: see trio-raft status"
@@ -49,19 +47,10 @@ def run(options: argparse.Namespace) -> int:
     # A write to a connection that has ended must raise, not kill the process.
     if hasattr(signal, "SIGPIPE"):
         signal.signal(signal.SIGPIPE, signal.SIG_IGN)
-    output = sys.stdout
-    if isinstance(output, io.TextIOWrapper):
-        output.reconfigure(errors="backslashreplace")
-    try:
-        return _run(options)
-    except OSError as error:
-        # Otherwise Python tries again at its exit, and prints that error.
-        with suppress(OSError):
-            sys.stdout.close()
-        if isinstance(error, BrokenPipeError):
-            return CLOSED_PIPE
-        _say([f"error: cannot write the output: {error.strerror}"], sys.stderr)
-        return REFUSED
+    # The end of an SSH session must leave no half-written backup.  Under nohup, the command goes on.
+    if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
+    return with_output(lambda: _run(options))
 
 
 def _run(options: argparse.Namespace) -> int:

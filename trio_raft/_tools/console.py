@@ -3,16 +3,22 @@
 House rule: progress is shown only on a terminal, and is erased when the work is done.
 """
 
+import errno
+import io
 import json
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
 
 from trio_raft._tools.plain import plain
 
 BAR_WIDTH = 24
+
+CLOSED_PIPE = 141
+"""What a shell reports for a program that SIGPIPE has ended."""
 
 
 def program() -> str:
@@ -25,6 +31,23 @@ def say(line: str, *, stream: TextIO | None = None) -> None:
     out = sys.stdout if stream is None else stream
     out.write(line + "\n")
     out.flush()
+
+
+def with_output(command: Callable[[], int]) -> int:
+    """Run a command that ignores SIGPIPE and may print any character.  Returns its exit status."""
+    output = sys.stdout
+    if isinstance(output, io.TextIOWrapper):
+        output.reconfigure(errors="backslashreplace")
+    try:
+        return command()
+    except OSError as error:
+        # Otherwise Python tries again at its exit, and prints that error.
+        with suppress(OSError):
+            sys.stdout.close()
+        if error.errno in (errno.EPIPE, errno.EINVAL):  # The second on Windows.
+            return CLOSED_PIPE
+        say(f"error: cannot read the input or write the output: {error.strerror}", stream=sys.stderr)
+        return 1
 
 
 def prepare_signals() -> None:

@@ -112,7 +112,7 @@ def _connect(connection: socket.socket, address: Address, directory: Path) -> No
     except (TimeoutError, BlockingIOError):
         raise _hangs(directory, "accepts no connections") from None
     except OSError:
-        raise _no_node(directory, "if it runs in a container, run this command there") from None
+        raise _no_node(directory, "if it runs in a container, run this command there; otherwise see its log") from None
     if not is_trusted(user, address):
         raise _no_node(directory, f"a process of user {user} has taken its old socket")
 

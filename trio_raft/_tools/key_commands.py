@@ -1,19 +1,16 @@
 """``trio-raft get``, ``put``, ``delete``, ``list`` and ``watch``."""
 
 import argparse
-import errno
-import io
 import json
 import sys
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from types import EllipsisType
 
 import trio
 
 from trio_raft._errors import ConfigurationError, NoLeader, OutcomeUnknown, RaftError, SessionExpired, leaves
 from trio_raft._tools.connection import Connection, Unavailable, connect
-from trio_raft._tools.console import prepare_signals, say
+from trio_raft._tools.console import prepare_signals, say, with_output
 from trio_raft._tools.value_texts import as_line, escaped, printable, read_value, to_json
 from trio_raft.store import Conflict, HistoryGone, InvalidArgument, Item
 
@@ -35,25 +32,12 @@ STATUSES: dict[type[RaftError], int] = {
     SessionExpired: 6,
     HistoryGone: 7,
 }
-CLOSED_PIPE = 141
-"""What a shell reports for a program that SIGPIPE has ended."""
 
 
 def run(options: argparse.Namespace) -> int:
     prepare_signals()
-    output = sys.stdout
-    if isinstance(output, io.TextIOWrapper):
-        output.reconfigure(errors="backslashreplace")
     try:
-        return _run(options)
-    except OSError as error:
-        # Otherwise Python tries again at its exit, and prints that error.
-        with suppress(OSError):
-            sys.stdout.close()
-        if error.errno in (errno.EPIPE, errno.EINVAL):  # The second on Windows.
-            return CLOSED_PIPE
-        say(f"error: cannot read the input or write the output: {error.strerror}", stream=sys.stderr)
-        return 1
+        return with_output(lambda: _run(options))
     except BaseExceptionGroup as group:
         if any(isinstance(each, KeyboardInterrupt) for each in leaves(group)):
             raise KeyboardInterrupt from None  # It has hit a task of the client.
