@@ -3,6 +3,7 @@
 import asyncio
 import re
 import subprocess
+import threading
 from importlib import resources
 from pathlib import Path
 
@@ -14,6 +15,7 @@ import trio_raft
 from tests.aio import support as with_asyncio
 from tests.monitoring.support import Notes, client_of, needs_prometheus, samples_of, web_of
 from trio_raft import monitoring
+from trio_raft.monitoring import _access
 
 PACKAGE = resources.files("trio_raft.monitoring")
 MANUAL = Path(__file__).parents[2] / "docs" / "monitoring.md"
@@ -141,6 +143,20 @@ async def test_scrape_of_asyncio_nodes(tmp_path):
                 node.node_id for node in nodes
             ]
     assert samples_of(generate_latest(registry).decode(), "trio_raft_term") == []
+
+
+@with_asyncio.on_asyncio
+async def test_scrape_leaves_out_an_asyncio_node_that_hangs(tmp_path, monkeypatch):
+    hangs, gate = threading.Event(), threading.Event()
+    async with with_asyncio.cluster(tmp_path, 1) as [node]:
+        registry = registry_of(node)
+        monkeypatch.setattr(_access, "PATIENCE", 0.01)
+        read = asyncio.create_task(node.read(lambda _: (hangs.set(), gate.wait(30)), consistency="stale"))
+        assert await asyncio.to_thread(hangs.wait, 30)
+        text = generate_latest(registry).decode()
+        gate.set()
+        await read
+    assert samples_of(text, "trio_raft_term") == []
 
 
 async def test_manual_and_files_name_the_metrics(raft_cluster):

@@ -14,6 +14,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any, TypeVar, TypeVarTuple, cast
 
+import trio
+
 from trio_raft._bridge.blocking import call_now
 from trio_raft._bridge.thread import Block, Bridge, Call
 
@@ -61,6 +63,11 @@ class Portal:
     def call_now(self, function: Callable[[], T]) -> T:
         """Call a quick, synchronous function in Trio's thread.  Blocks for one turn of Trio's event loop."""
         return call_now(self._bridge, function)
+
+    def soon(self, function: Callable[[], None]) -> None:
+        """Let Trio's thread call a function, without waiting for it.  Raises ``trio.ClosedResourceError``."""
+        if not self._bridge.soon(function):
+            raise trio.ClosedResourceError
 
     @asynccontextmanager
     async def enter(self, open_one: Callable[[], AbstractAsyncContextManager[T]]) -> AsyncIterator[T]:

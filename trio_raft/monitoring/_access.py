@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from typing import Any, Generic, TypeAlias, TypeVar
 
 import trio
@@ -56,15 +57,17 @@ async def passes_barrier(node: AnyNode, *, within: float) -> bool:
 def from_any_thread(node: AnyNode) -> Callable[[], Statistics | None]:
     """Call this in the node's event loop.  The function that it returns gives None if the node is closed or hangs."""
     if isinstance(node, aio.Node):
-        take = node.statistics
+        # Its own ``statistics`` has no time limit.
+        take: Callable[[], Statistics] = partial(_through, node._portal.soon, node._inner)  # noqa: SLF001
     elif trio.lowlevel.in_trio_run():
         token, home = trio.lowlevel.current_trio_token(), threading.get_ident()
 
-        def take() -> Statistics:
+        def from_trio_or_thread() -> Statistics:
             if threading.get_ident() == home and trio.lowlevel.in_trio_run():
                 return node.statistics()
-            return _through(token, node)
+            return _through(token.run_sync_soon, node)
 
+        take = from_trio_or_thread
     else:
         raise RuntimeError("the collector of a trio_raft.Node must be created in the Trio run that has the node")
 
@@ -78,7 +81,7 @@ def from_any_thread(node: AnyNode) -> Callable[[], Statistics | None]:
     return unless_closed
 
 
-def _through(token: trio.lowlevel.TrioToken, node: Node[Any]) -> Statistics:
+def _through(soon: Callable[[Callable[[], None]], None], node: Node[Any]) -> Statistics:
     """``trio.from_thread`` has no time limit."""
     future = Future[Statistics]()
 
@@ -88,7 +91,7 @@ def _through(token: trio.lowlevel.TrioToken, node: Node[Any]) -> Statistics:
         except Exception as error:  # It would end Trio's run.
             future.set_exception(error)
 
-    token.run_sync_soon(take)
+    soon(take)
     return future.result(PATIENCE)
 
 

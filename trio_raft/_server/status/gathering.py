@@ -20,7 +20,7 @@ from trio_raft._server.membership.reconfiguration import Member, members_of
 from trio_raft._server.status.reporting import Reporter
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, dial
 
-ASK_SECONDS, ROUND_SECONDS = 0.9, 1.4
+ASK_SECONDS, ROUND_SECONDS = 0.9, 1.2
 
 CATCH_UP_SECONDS = 0.5
 """A member lags if after this time it still lacks what the leader had committed."""

@@ -73,7 +73,7 @@ class Reporter:
         used, free = 0, None
         if self.measure_disk is not None:
             # In the worker whose delay does least harm, because a hung disk would keep it.
-            with clock.move_on_after(DISK_SECONDS), suppress(OSError):
+            with clock.move_on_after(DISK_SECONDS), suppress(OSError, RuntimeError):  # No thread can start.
                 used, free = await server.environment.run_blocking(Worker.CERTIFICATES, self.measure_disk)
         followers = self._followers()
         found = [*self._disk(used, free), *self._membership(), *self._certificate(), *self._leading(), *self._machine()]
@@ -171,9 +171,9 @@ class Reporter:
             yield self._own("clock_skew", str(events.ClockSkew(skew)), "Synchronize the clocks", degrades=False)
         for member, reason in {**leadership.awaited_learners, **leadership.awaited_newcomers}.items():
             text = f"a change of the members waits for it: {reason}"
-            yield Problem(
-                "member_awaited", member, text, "Start it with the setting join, or remove it", degrades=False
-            )
+            way_out = "end the call that adds it" if member in leadership.awaited_newcomers else "remove it"
+            remedy = f"Start it with the setting join, or {way_out}"
+            yield Problem("member_awaited", member, text, remedy, degrades=False)
 
     def _machine(self) -> Iterator[Problem]:
         """A problem that only an event shows lasts for a while, or until an event that ends it."""
