@@ -185,6 +185,15 @@ async def test_learner_is_added_promoted_and_made_leader(bench):
         assert await nodes["n1"].verify_leader() == "n2"
 
 
+async def test_commands_may_be_repeated_but_move_no_member(bench):
+    async with bench.cluster(2) as nodes:
+        for _ in range(2):
+            assert await bench.output("transfer", "n2") == "n2 leads.\n"
+        await bench.output("member", "replace", "gone", "n2", bench.addresses["n2"])
+        assert "is a member at" in await bench.error(1, "member", "add", "n2", "localhost:1")
+        assert [*nodes["n1"].members] == ["n1", "n2"]
+
+
 async def test_verify_names_the_diverged_member(bench):
     async with bench.cluster(3) as nodes:
         assert "3 members have the same state" in await bench.output("verify")
@@ -310,6 +319,11 @@ async def test_backup_refuses_bad_targets(bench):
         assert "not a regular file" in await bench.error(2, "backup", "pipe", "--force")
         assert "create it first" in await bench.error(2, "backup", "nowhere/saved")
         assert "in the data directory" in await bench.error(2, "backup", "n1/lock", "--force")
+        Path("other").mkdir()
+        Path("other", "trio-raft.control").touch()
+        assert "in the data directory" in await bench.error(2, "backup", "other/saved")
+        for name in ("-", "new/"):
+            assert "not the name of a file" in await bench.error(2, "backup", name)
         assert "too long" in await bench.error(1, "backup", "x" * 300)
         await bench.output("backup", "saved", "--force")
     await bench.output("snapshot", "verify", "saved")

@@ -36,6 +36,7 @@ class Operated(Protocol):
     def recent_events(self) -> list[tuple[float, Event]]: ...
     async def status(self) -> ClusterStatus: ...
     async def verify(self) -> Verification: ...
+    async def verify_leader(self) -> str: ...
     async def barrier(self) -> None: ...
     async def snapshot(self) -> StoredSnapshot: ...
     async def add_member(self, member: str, address: str, *, voter: bool) -> None: ...
@@ -72,6 +73,8 @@ class Request:
         return {"leader": self._node.leader, "members": [attrs.asdict(each) for each in self._node.members.values()]}
 
     async def add(self, member: str, address: str, *, voter: bool) -> Plain:
+        if (known := self._node.members.get(member)) and known.address not in ("", address):
+            raise Refused(f"{member} is a member at {known.address}. To move it, start it with the new address")
         require_quorum(await self._node.status(), leaving="" if voter else member, coming=member if voter else "")
         self._await_newcomer(member, address)
         await self._node.add_member(member, address, voter=voter)
@@ -87,7 +90,9 @@ class Request:
 
     async def replace(self, old: str, new: str, address: str) -> Plain:
         status = await self._node.status()
-        self._require_member(old)
+        # Otherwise it has been done, and may be repeated.
+        if not any((each.id, each.address) == (new, address) for each in status.members):
+            self._require_member(old)
         require_quorum(status, leaving=old, coming=new)
         self._await_newcomer(new, address)
         await self._node.replace_member(old, new, address)
@@ -96,6 +101,8 @@ class Request:
     async def transfer(self, to: str | None) -> Plain:
         if to is not None:
             self._require_member(to)
+            if await self._node.verify_leader() == to:
+                return {"leader": to}
         self._step = "waiting for the new leader"
         return {"leader": await self._node.transfer_leadership(to)}
 

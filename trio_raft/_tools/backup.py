@@ -12,6 +12,7 @@ from pathlib import Path
 
 import attrs
 
+from trio_raft._control.address import SECRET_NAME
 from trio_raft._errors import ConfigurationError, StorageError, StorageFull
 from trio_raft._storage.files import OsFiles, ReportProgress, storage_errors
 from trio_raft._storage.snapshot_files import PARTIAL, is_gone, newest_first, snapshot_path, verify_snapshot
@@ -31,9 +32,10 @@ def check_target(file: Path, directory: Path, *, replace: bool) -> None:
     """Refuse a file that cannot be written, before the node works for it.  Raises ConfigurationError and Failure."""
     if not os.path.isdir(file.parent):
         raise ConfigurationError("", f"{file.parent} is not a directory; create it first")
-    if Path(os.path.realpath(file.parent)).is_relative_to(os.path.realpath(directory)):
+    is_inside = Path(os.path.realpath(file.parent)).is_relative_to(os.path.realpath(directory))
+    if is_inside or os.path.lexists(file.with_name(SECRET_NAME)):
         raise ConfigurationError(
-            "", f"{file} is in the data directory, and would be lost with it; choose another place"
+            "", f"{file} is in the data directory of a node, and would be lost with it; choose another place"
         )
     if not os.access(file.parent, os.R_OK | os.W_OK | os.X_OK):
         raise ConfigurationError("", f"{file.parent} cannot be read and written by this user; choose another place")

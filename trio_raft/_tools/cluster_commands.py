@@ -139,6 +139,8 @@ def _events(options: argparse.Namespace) -> int:
 
 
 def _backup(options: argparse.Namespace) -> int:
+    if options.file == "-" or options.file.endswith("/"):
+        raise ConfigurationError("", f"{options.file} is not the name of a file; name a new file")
     directory, file, progress = _directory(options), absolute(options.file), _Progress()
     check_target(file, directory, replace=options.force)
     index = _ask(options, "snapshot", {}, limit=options.timeout)["index"]

@@ -131,7 +131,9 @@ def _of_member(row: MemberStatus, answers: Answers, heartbeat_timeout: float) ->
         remedy = "Start it with an empty data directory and the setting join"
         yield Problem("quarantined", row.id, failure.reason, remedy)
     elif row.role == "unreachable":
-        remedy = f"{'Correct it' if refusal else 'Start it'}, or replace it: trio-raft member replace"
+        remedy = "Correct it" if refusal else "Start it"
+        if answers.leader is not None:
+            remedy += ", or replace it: trio-raft member replace"
         yield Problem("unreachable", row.id, failure.reason, remedy)
     else:
         text = f"it was heard a moment ago, but cannot be asked from here: {failure.reason}"
