@@ -113,8 +113,8 @@ $(READY): pyproject.toml
 	"$$found" -m venv --clear $(VENV)
 	@printf '%s' '$(CURDIR)' > $@
 
-# The plugin's loader is the one file that an editable install copies.
-$(WITH)-%: $(READY) trio_raft/testing/_pytest_loader.py
+# An editable install copies these two files.
+$(WITH)-%: $(READY) trio_raft/testing/_pytest_loader.py trio_raft/_tools/launcher.py
 	@echo 'Installing trio_raft[$*] in $(VENV), once.'
 	@$(RUN) -m pip install --quiet --disable-pip-version-check --editable '.[$*]'
 	@touch $@

@@ -5,7 +5,7 @@
 Reading order: ``directories`` (the owner of a directory, and its lock), ``log`` and ``snapshots`` (what is in it),
 ``survey`` (several directories, and which one has the most recent log), ``rebuild`` (the new directory) with
 ``making``, ``snapshot_copies`` and ``audit``.  The command line is ``commands`` with ``texts``, ``plain`` and
-``console``.
+``console``; ``launcher`` starts it.
 
 The store's commands are declared in ``store_parsers``.  ``serve`` has ``serve_settings``, ``serve_log`` and
 ``serve_http``.  The clients are ``key_commands`` with ``value_texts``, and ``lock_command`` with ``process_group``;
