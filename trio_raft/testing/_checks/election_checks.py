@@ -236,7 +236,8 @@ class ElectionChecks(LifeChecks):
             self._silent_until = self._life.promised_until = -math.inf
         if not reply.granted:
             return
-        heard_none = self._server.election_timer.last_contact == -math.inf and not self._state.last_led_term
+        # Before the answer, since a request for a transfer makes the server forget its last contact.
+        heard_none = before[3] == -math.inf and not self._state.last_led_term
         if heard_none and not ordered and self._server.environment.clock.now() < self._silent_until:
             self._fail(
                 "A restarted server grants no vote before it could hear a leader (E12)",
