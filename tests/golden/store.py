@@ -8,6 +8,7 @@ import sys
 import tarfile
 import tempfile
 from pathlib import Path
+from unittest import mock
 
 import trio
 
@@ -16,7 +17,7 @@ from tests.store.driving import Driver, commit, put
 from trio_raft import Config, Rejected
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.outcome_codec import OutcomeCodec
-from trio_raft.store import HistoryGone, open_store
+from trio_raft.store import HistoryGone, _machine, open_store
 from trio_raft.store import _commands as v1
 
 COMMANDS = [
@@ -74,7 +75,9 @@ def samples():
     for command in COMMANDS:
         driver.advance(0.125)
         try:
-            outcome = RESULT_CODEC.encode(driver.apply(command))
+            # The last release leaves its key hidden, as it would with very many keys.
+            with mock.patch.object(_machine, "MOST_ITEMS", 0 if command is COMMANDS[-1] else _machine.MOST_ITEMS):
+                outcome = RESULT_CODEC.encode(driver.apply(command))
         except Rejected as error:
             # Without the text, which may change.
             outcome = RESULT_CODEC.encode_rejection(type(error)("text"))

@@ -175,10 +175,7 @@ class _Run:
 
     def present_items(self, batch: Note) -> tuple[str, list[Any]]:
         state = self.state_at(batch["revision"], batch["prefix"])
-        # The key of an ended lease vanishes at once, and the history tells it a moment later.
-        shown = {key for _, key, _ in batch["changes"]}
-        keys = sorted(key for key in state if key in shown or not key.startswith("holder/"))
-        return batch["revision"], [["put", key, state[key]] for key in keys]
+        return batch["revision"], [["put", key, state[key]] for key in sorted(state)]
 
     # ------------------------------------------------------------------------------------ locks
 

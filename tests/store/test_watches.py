@@ -165,3 +165,14 @@ def test_a_mass_expiry_hides_at_once_and_removes_in_portions():
         changes += zip(answer[1::3], answer[3::3], strict=True)
     assert len(changes) == len(set(changes)) == 12_001
     assert [kind for key, kind in changes if key == "11/999"] == [_history.EXPIRED, _history.PUT]
+
+
+def test_a_release_removes_its_keys_in_a_revision_of_their_own():
+    """Otherwise two lists with one revision would differ."""
+    driver = Driver()
+    driver.apply(v1.StoreLeaseV1("lease", 60.0))
+    before, *_ = driver.apply(commit(put("k", lease="lease")))
+    driver.apply(v1.StoreReleaseV1("lease", 60.0, was_used=True))
+    after, _, *items = driver.machine.query(v1.StoreListV1("", "", 10))
+    assert (items, after > before) == ([], True)
+    assert driver.machine.query(v1.StoreWatchV1("", before, wait=False)) == [after, "k", after, _history.EXPIRED]

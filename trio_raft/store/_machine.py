@@ -181,6 +181,8 @@ class StoreMachine(StateMachine[Command, Result]):
             lines += self._leases.end(lease, was_used=was_used)
         for kind, name in dict.fromkeys(lines):
             self._leases.serve(kind, name, self._new_token)
+        # In the same step, so that a list agrees with the watches at its revision, unless very many keys end.
+        self._remove_expired(list(islice(self._keys.hidden(), MOST_ITEMS)))
 
     def _new_token(self) -> bytes:
         self._tokens += 1
@@ -206,7 +208,6 @@ class StoreMachine(StateMachine[Command, Result]):
     def expire(self, time: float, term: int) -> None:
         self._term, self._keys.time = term, time
         self._end(self._leases.due(time))
-        self._remove_expired(list(islice(self._keys.hidden(), MOST_ITEMS)))
 
     def _remove_expired(self, keys: list[str]) -> None:
         revision = self._next_revision()
