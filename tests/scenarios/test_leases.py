@@ -70,7 +70,8 @@ def stamps_of(story, seed):
         ("date 1 -600, kill 2; pause 01 8; start 2", None),
         ("date 012 -600, wait 0 20; date 012 0", None),
         ("date 012 600, wait 0 2; crash 0; start 0; date 012 0", None),
-        ("date 012 600, wait 0 2; restart 01; restart 12", None),
+        # Each election needs the one server that has kept the time.  Two restarted ones alone would go by the dates.
+        ("date 012 600, wait 0 2; crash 01, start 0; start 1, wait 0 1, crash 02, start 2", None),
     ],
 )
 def test_lease_lasts_as_promised(story, error, seed):

@@ -6,6 +6,7 @@ from contextlib import suppress
 from random import Random
 from typing import Any
 
+import attrs
 import pytest
 import trio
 
@@ -13,7 +14,7 @@ import trio_raft
 from tests.support.cluster import Journal, Member, running_cluster
 from tests.support.stores import copy_of
 from trio_raft import LeadershipLost, NoLeader, NotLeader, PeerLostData, ReplicationRestarted
-from trio_raft._messages import AppendEntries, Feature, Heartbeat, Message, ServerId
+from trio_raft._messages import AppendEntries, Feature, Heartbeat, Message
 from trio_raft._server.replication import pipeline
 from trio_raft._transport import codec
 from trio_raft._transport.channel import Channel
@@ -438,8 +439,9 @@ async def test_compact_headers_only_for_members_that_read_them(
         types[channel.peer].add(frame[5])
         return send_soon(channel, frame)
 
-    def hide_feature(channel: Channel, *, peer: ServerId, features: int, **rest: Any) -> None:
-        complete(channel, peer=peer, features=Feature.LOG_TIME if peer == earlier else features, **rest)
+    def hide_feature(channel: Channel, greeting: Any, **rest: Any) -> None:
+        hidden = attrs.evolve(greeting, features=int(Feature.LOG_TIME))
+        complete(channel, hidden if greeting.sender == earlier else greeting, **rest)
 
     monkeypatch.setattr(Channel, "send_soon", note_type)
     monkeypatch.setattr(Channel, "complete_handshake", hide_feature)
