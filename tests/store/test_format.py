@@ -47,8 +47,10 @@ def test_the_snapshot_is_read():
 
 @pytest.mark.parametrize("source", ["snapshot", "log"])
 async def test_the_directory_opens_whole(source, tmp_path):
+    (tmp_path / "n1").mkdir()
     with tarfile.open(SAMPLES / "directory.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+        for file in filter(tarfile.TarInfo.isfile, archive):
+            (tmp_path / file.name).write_bytes(archive.extractfile(file).read())
     [snapshot] = tmp_path.glob("n1/*.snapshot")
     if source == "log":
         snapshot.unlink()

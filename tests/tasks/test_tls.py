@@ -118,6 +118,11 @@ def test_reason(error: Exception, text: str) -> None:
     assert reason(error) == text
 
 
+@pytest.mark.parametrize("kind", [ssl.SSLEOFError, ssl.SSLZeroReturnError])
+def test_silent_end_of_a_handshake(kind):
+    assert NO_REASON in reason(kind())
+
+
 async def test_own_transport_proves_identity(autojump_clock: MockClock, tmp_path: Path) -> None:
     """The names that a transport of one's own reports are checked as those of the built-in one (A1)."""
     authority, network = Authority(tmp_path), MemoryNetwork()

@@ -51,7 +51,8 @@ def _tls_reason(error: ssl.SSLError) -> str:
         if error.verify_code in _UNKNOWN_SIGNER:
             return f"its certificate is not signed by an authority that this server trusts ({problem})"
         return f"its certificate is not accepted: {problem}"
-    if isinstance(error, ssl.SSLEOFError):
+    # Python 3.11.2 raises the second one for the same event.
+    if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
         return (
             "it ended the TLS connection without a reason. If it always does, it does not speak TLS, or does not "
             "accept this server's certificate: see its log"
