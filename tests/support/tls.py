@@ -144,6 +144,8 @@ def tls_context(purpose: ssl.Purpose, certificate: str | None) -> ssl.SSLContext
     """Both sides show a certificate, and check that of the other one."""
     context = ssl.create_default_context(purpose, cafile=CERTIFICATES / "ca.pem")
     context.verify_mode = ssl.CERT_REQUIRED
+    # Python 3.11.2 sets this, and then hides from Trio that the peer has ended the connection abruptly.
+    context.options &= ~ssl.Options(getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0))
     if certificate is not None:
         context.load_cert_chain(CERTIFICATES / f"{certificate}.pem")
     return context

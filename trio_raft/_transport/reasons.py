@@ -51,8 +51,7 @@ def _tls_reason(error: ssl.SSLError) -> str:
         if error.verify_code in _UNKNOWN_SIGNER:
             return f"its certificate is not signed by an authority that this server trusts ({problem})"
         return f"its certificate is not accepted: {problem}"
-    # Python 3.11.2 raises the second one for the same event.
-    if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
+    if _is_silent_end(error):
         return (
             "it ended the TLS connection without a reason. If it always does, it does not speak TLS, or does not "
             "accept this server's certificate: see its log"
@@ -67,7 +66,13 @@ def _tls_reason(error: ssl.SSLError) -> str:
 
 def is_tls_refusal(error: BaseException | None) -> bool:
     """Did this server refuse the peer's TLS, or the peer's certificate?  A connection that only ended is no refusal."""
-    return isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError)
+    return isinstance(error, ssl.SSLError) and not _is_silent_end(error)
+
+
+def _is_silent_end(error: ssl.SSLError) -> bool:
+    # Python 3.11.2 may also report it as a plain SSLError.
+    is_named = getattr(error, "reason", None) == "UNEXPECTED_EOF_WHILE_READING"
+    return is_named or isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError)
 
 
 def may_be_health_check(error: BaseException | None) -> bool:
