@@ -13,6 +13,7 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft.store import _commands as v1
 from trio_raft.store import _commands_v2 as v2
 from trio_raft.store._batches import batch_of, pack_commit
+from trio_raft.store._operations import Compare, Erase, Read, Transaction, Write, pack_operation
 
 
 def stamp(count):
@@ -54,6 +55,20 @@ COMMANDS = [
             pack_commit(commit_v2(put("e"), finish="idle")),
         ]
     ),
+    *(v2.StoreNumberedLeaseV2(number, 30) for number in (7, -8)),
+    v2.StoreKeepAliveV2(7),
+    v2.StoreTransactV2(pack_operation(Write("r/gone", b"\xff", -8))),
+    v2.StoreRevokeV2(-8),
+    v2.StoreTransactV2(
+        pack_operation(
+            Transaction(
+                [Compare("m", "value", "==", b"2"), Compare("a", "version", ">", 0, "d")],
+                [Write("r/1", "é".encode(), 7), Write("long", None, None, previous=True), Erase("c", "d", True)],
+                [Transaction([], [Read("a", "z", 1, values=False)])],
+            )
+        )
+    ),
+    v2.StoreAnnounceV2("n1", "https://a.example:2379"),
 ]
 """They change the format, use every new feature, and leave a state in which every new field is in use."""
 
@@ -66,6 +81,10 @@ QUERIES = [
     v2.StoreJobsV2("q/failed", "", 2),
     v1.StoreGrantV1("worker"),
     v1.StoreUsageV1(),
+    v2.StoreReadV2(pack_operation(Read("a", "s", 6))),
+    v2.StoreChangesV2("long", "s", 3, previous=True, wait=False),
+    v2.StoreTimeToLiveV2(7, keys=True),
+    v2.StoreUrlsV2(),
 ]
 
 END = v2.StoreEndV2("holder")

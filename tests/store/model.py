@@ -39,7 +39,7 @@ class Model:
     # ------------------------------------------------------------------------------------ reading
 
     def size(self):
-        size = sum(176 + len(key) + len(item.value) for key, item in self.keys.items())
+        size = sum((176 if self.format == 1 else 200) + len(key) + len(item.value) for key, item in self.keys.items())
         size += sum(160 + len(job.queue) + len(job.value) + len(job.error) for job in self.jobs)
         owned = sum(bool(item.lease) or item.ends < math.inf for item in self.keys.values())
         return size if self.format == 1 else size + 160 * owned + 110 * len(self.jobs)

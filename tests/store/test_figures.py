@@ -31,11 +31,11 @@ async def test_store_fills_and_gets_room(raft_cluster, caplog):
         for number in range(24):
             await store.put(f"secret/{number}", "x" * 500)
         status = await until_status(leader, "healthy", ("nearly_full", ""))
-        assert problem(status, "nearly_full").text == "store size is at 82% of the limit (16KiB of 20KiB)"
+        assert problem(status, "nearly_full").text == "store size is at 85% of the limit (17KiB of 20KiB)"
         await trio.sleep(2)
         with contextlib.suppress(StoreFull):
             for number in range(24, 100):
-                await store.put(f"secret/{number}", "x" * 700)
+                await store.put(f"secret/{number}", "x" * 650)
         assert 200 < 20_000 - (await store.usage()).size < 900
         await trio.sleep(70)
         assert [each.levelname for each in caplog.records if "store size" in each.message] == ["WARNING", "ERROR"]

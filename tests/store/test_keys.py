@@ -73,7 +73,7 @@ def test_expired_keys_do_not_count_towards_the_limit_of_delete_prefix(monkeypatc
     assert driver.apply(v2.StoreDeletePrefixV2("p/", "", atomic=True, holding="")) == [2, b""]
 
 
-@pytest.mark.parametrize("room", [-100, 0, 178, 1 << 62])
+@pytest.mark.parametrize("room", [-100, 0, 202, 1 << 62])
 def test_the_change_of_format_leaves_the_same_room(room):
     def usage():
         *_, size, quota = driver.machine.query(v1.StoreUsageV1())
@@ -87,7 +87,7 @@ def test_the_change_of_format_leaves_the_same_room(room):
     driver.apply(v1.StoreQuotaV1(size + room))
     driver.apply(commit_v2())
     driver.restore(driver.saved())
-    assert usage() == (size + 2 * 160 + 2 * 110, room)
+    assert usage() == (size + 3 * 24 + 2 * 160 + 2 * 110, room)
     if room > 0:
         driver.apply(commit_v2(put("d")))
     else:

@@ -91,8 +91,8 @@ def resume_behind_unread_batches(patch: pytest.MonkeyPatch) -> None:
 def repeat_a_change(patch: pytest.MonkeyPatch) -> None:
     after = History.after
 
-    def repeating(self, revision, prefix):
-        reached, changes = after(self, revision, prefix)
+    def repeating(self, revision, prefix, *more):
+        reached, changes = after(self, revision, prefix, *more)
         return reached, changes + changes[-1:] if prefix else changes
 
     patch.setattr(History, "after", repeating)

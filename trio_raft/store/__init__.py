@@ -13,6 +13,8 @@ The store uses only public names of ``trio_raft``, so it is also a model for you
 ``_store`` with ``_calls``, ``_batcher``, ``_holding``, ``_blocks``, ``_watch``, ``_values``, ``_typed`` and
 ``_opening`` (the caller's side); last ``_background`` with ``_mirror``, ``_singleton``, ``_holder`` and ``_worker``
 (what is built from those calls).
+``raw`` is a second view of the keys, in etcd's terms, with ``_operations``, ``_transactions``, ``_raw_answers``,
+``_numbered_leases`` and ``_records``.
 ``_own`` and ``_with_own`` are apart: they run your own machine beside the store, with the help of ``trio_raft._guest``.
 """
 

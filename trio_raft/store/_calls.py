@@ -16,6 +16,7 @@ from trio_raft.store import _commands_v2 as v2
 from trio_raft.store._batcher import Batcher
 from trio_raft.store._batches import batch_of, outcomes_in, pack_commit
 from trio_raft.store._errors import InvalidArgument, LeaseLost
+from trio_raft.store._operations import Transaction, pack_operation
 
 RETRY_SECONDS = 0.1
 
@@ -119,6 +120,12 @@ class Calls:
                 problem = "this call needs format 2 of the store. Upgrade all members to trio_raft 0.4 or later"
                 raise InvalidArgument(f"{problem} ({error})") from None
         return await send(older)
+
+    async def require_format_2(self) -> None:
+        """Change the cluster to it, unless this store has seen that."""
+        if not self._has_format_2:
+            await self.propose(v2.StoreTransactV2(pack_operation(Transaction())))
+            self._has_format_2 = True
 
     async def _upgrade(self) -> None:
         """Try to change the cluster to format 2, with a commit that changes nothing else."""

@@ -11,6 +11,7 @@ import attrs
 from trio_raft.store import _commands as v1
 from trio_raft.store._commands import check_limit, check_name, check_queue, check_seconds
 from trio_raft.store._errors import InvalidArgument
+from trio_raft.store._operations import check_lease_id
 
 PACKED_VALUE_BYTES = v1.VALUE_BYTES + 5
 """So that bytes or a text of ``VALUE_BYTES`` fit with their header."""
@@ -22,6 +23,9 @@ MOST_ATTEMPTS = 1_000_000
 
 MOST_BATCHED, BATCH_BYTES = 128, 12_000
 """Of the calls in one batch.  Its outcomes then fit into a frame of 64 KiB, even if all are refusals."""
+
+SHORTEST_NUMBERED = 2
+"""Seconds.  A numbered lease outlasts an election in any case."""
 
 UNUSED, CANCELLED, FAILED = range(3)
 """How the work on a job ended.  UNUSED: its worker never saw it, or stopped in order."""
@@ -154,6 +158,60 @@ class StoreQuotaV2(v1.StoreQuotaV1):
     """Changes the format first.  A later change would raise the quota that was just set."""
 
 
+@attrs.frozen
+class StoreTransactV2:
+    """An operation of ``raw``.  The result has one item, its outcome: see ``_operations.py``."""
+
+    operation: bytes
+
+    def validate(self) -> None:
+        pass  # Unpacking does that.
+
+
+@attrs.frozen
+class _AboutNumberedLease:
+    lease: int
+
+    def validate(self) -> None:
+        check_lease_id(self.lease)
+
+
+@attrs.frozen
+class StoreNumberedLeaseV2(_AboutNumberedLease):
+    """Grant a lease: see ``_numbered_leases.py``."""
+
+    ttl: int
+
+    def validate(self) -> None:
+        super().validate()
+        check_seconds("ttl", self.ttl, SHORTEST_NUMBERED)
+        if not self.lease:
+            raise InvalidArgument("the id of a lease must not be 0")
+
+
+@attrs.frozen
+class StoreKeepAliveV2(_AboutNumberedLease):
+    """The result has the ttl."""
+
+
+@attrs.frozen
+class StoreRevokeV2(_AboutNumberedLease):
+    pass
+
+
+@attrs.frozen
+class StoreAnnounceV2:
+    member: str
+    url: str
+    """Where it serves its clients, or empty."""
+
+    def validate(self) -> None:
+        check_name("member", self.member)
+        check_name("URL", self.url or "any")
+
+
+RawCommand = StoreTransactV2 | StoreNumberedLeaseV2 | StoreKeepAliveV2 | StoreRevokeV2 | StoreAnnounceV2
+
 NewCommand = (
     StoreCommitV2
     | StoreBatchV2
@@ -164,6 +222,7 @@ NewCommand = (
     | StoreRepairJobV2
     | StoreEndLockV2
     | StoreQuotaV2
+    | RawCommand
 )
 Command = v1.Command | NewCommand
 
@@ -220,7 +279,52 @@ class StoreJobsV2:
         check_limit(self.limit)
 
 
-Query = v1.Query | StoreGetV2 | StoreGetsV2 | StoreEndV2 | StoreQueuesV2 | StoreLocksV2 | StoreJobsV2
+@attrs.frozen
+class StoreReadV2:
+    """As ``StoreTransactV2``, for an operation that does not write."""
+
+    operation: bytes
+
+    def validate(self) -> None:
+        pass
+
+
+@attrs.frozen
+class StoreChangesV2:
+    """Waits.  The answer has the store's revision, the next ``since``, and whether the history lacks those before that.
+
+    Then it has key, record and previous record of each change.  These revisions are numbers: see ``_records.py``.
+    """
+
+    start: str
+    end: str
+    since: int
+    previous: bool
+    wait: bool
+
+    def validate(self) -> None:
+        v1.check_integer("revision", self.since)
+        v1.check_size("start or end", max(len(self.start), len(self.end)), 2 * v1.KEY_BYTES)
+
+
+@attrs.frozen
+class StoreTimeToLiveV2(_AboutNumberedLease):
+    """The answer has the ttl, the remaining seconds, and perhaps the keys."""
+
+    keys: bool
+
+
+@attrs.frozen
+class StoreUrlsV2:
+    """The answer has each member that has announced a URL, and that URL."""
+
+    def validate(self) -> None:
+        pass
+
+
+RawQuery = StoreReadV2 | StoreChangesV2 | StoreTimeToLiveV2 | StoreUrlsV2
+
+Query = v1.Query | StoreGetV2 | StoreGetsV2 | StoreEndV2 | StoreQueuesV2 | StoreLocksV2 | StoreJobsV2 | RawQuery
 
 # ---------------------------------------------------------------------------------------------- format 1
 

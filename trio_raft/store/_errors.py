@@ -23,6 +23,9 @@ class HistoryGone(Rejected):
 
     __module__ = _PUBLIC
 
+    first_revision = 0
+    """From ``RawStore.changes``: the next revision from which the store has all changes."""
+
 
 class StoreFull(Rejected):
     """The write would exceed the quota, or there are too many leases.  Reads, deletes and releases still work."""

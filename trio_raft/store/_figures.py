@@ -6,12 +6,12 @@ House rule: only totals, each of which the state keeps up to date.  A name of a 
 from collections.abc import Iterator
 
 from trio_raft import Figure
-from trio_raft.store._commands import STAMP
 from trio_raft.store._keys import size_of
 from trio_raft.store._leases import MOST_LEASES
+from trio_raft.store._numbered_leases import MOST_NUMBERED
 from trio_raft.store._state import State
 
-_SMALLEST_KEY = size_of("k", b"\0") + STAMP.size
+_SMALLEST_KEY = size_of("k", b"\0")
 
 REFUSAL_SECONDS = 60.0
 """So long a refusal makes a store count as full that has between a tenth and half of its quota free."""
@@ -23,6 +23,7 @@ _MORE_BYTES = (
 _FEWER_LEASES = (
     "This limit is fixed. Stop programs that hold or wait for many leases, locks or jobs; theirs then expire"
 )
+_REVOKE = "This limit is fixed. Find the program that takes leases and never revokes them, or give those a shorter ttl"
 
 
 def figures_of(state: State, time: float) -> Iterator[Figure]:
@@ -35,6 +36,9 @@ def figures_of(state: State, time: float) -> Iterator[Figure]:
     yield Figure("store_waiters", leases.waiters, "Requests that wait for a lock or a job")
     yield Figure("store_jobs", len(jobs), "Jobs in all queues, also delayed, running and failed ones")
     yield Figure("store_failed_jobs", jobs.failed, "Jobs that have used all their attempts")
+    if numbered := len(state.numbered.by_id):
+        meaning = "Leases by id, such as those of etcd's clients"
+        yield Figure("store_numbered_leases", numbered, meaning, MOST_NUMBERED, numbered >= MOST_NUMBERED, _REVOKE)
     # Format 1 notes no times.
     if state.format > 1 or len(jobs) == jobs.failed:
         meaning = "Time since the oldest unfinished job became due, without failed jobs"
@@ -47,7 +51,7 @@ def _is_full(state: State, time: float) -> bool:
     With much room left, that write was too large, and says little about the others.
     """
     room = state.quota - state.size
-    if room < _SMALLEST_KEY or state.refused is None:
-        return room < _SMALLEST_KEY
+    if (is_full := room < _SMALLEST_KEY + state.keys.frame_bytes) or state.refused is None:
+        return is_full
     growth, refused_at = state.refused
     return room < growth and room <= state.quota / (2 if time - refused_at < REFUSAL_SECONDS else 10)

@@ -8,26 +8,33 @@ Therefore all watches are woken each time a third of the history is new, and tho
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import attrs
 
 from trio_raft.store._commands import ANSWER_BYTES, MOST_ITEMS, STAMP
 from trio_raft.store._errors import HistoryGone
+from trio_raft.store._records import number_of
 
 CHANGE_BYTES = 1 << 10
-"""What a change counts beside its key and value.  So one bound limits both the number and the size."""
+"""What a change counts beside its key and records.  So one bound limits both the number and the size."""
 HISTORY_BYTES = 64 << 20
 BLOCK_BYTES = 512 << 10
+REVISION_BYTES = 5 << 20
+"""A larger revision keeps no previous records, so that it fits into an answer, and displaces little of the history."""
 
 PUT, DELETED, EXPIRED = range(3)
 
-Change = tuple[str, bytes, int]
-"""Key, record and kind.  The record of a key that is gone has only the revision."""
+Change = tuple[str, bytes, int, bytes]
+"""Key, record, kind, and the previous record or nothing.  The record of a key that is gone has only the revision."""
 
 
-def revision_of(change: Change) -> bytes:
+def revision_of(change: tuple[str, bytes, *tuple[object, ...]]) -> bytes:
     return change[1][: STAMP.size]
+
+
+def without_previous(changes: list[Change]) -> list[Change]:
+    return [(key, record, kind, b"") for key, record, kind, _ in changes]
 
 
 @attrs.define
@@ -37,9 +44,9 @@ class _Block:
     keys: list[str] = attrs.field(factory=list[str])
     """Sorted; empty until the block is full."""
 
-    def may_have(self, prefix: str) -> bool:
-        place = bisect_left(self.keys, prefix)
-        return not self.keys or (place < len(self.keys) and self.keys[place].startswith(prefix))
+    def may_have(self, start: str, end: str) -> bool:
+        place = bisect_left(self.keys, start)
+        return not self.keys or (place < len(self.keys) and self.keys[place] < end)
 
 
 class History:
@@ -57,13 +64,17 @@ class History:
 
     def add(self, changes: list[Change]) -> bool:
         """Keep the changes of the next revision.  True if all watches must be woken."""
-        self.revision, block = changes[0][1][: STAMP.size], self._blocks[-1]
+        self.revision, block, size = changes[0][1][: STAMP.size], self._blocks[-1], 0
+        for key, record, _, previous in changes:
+            size += CHANGE_BYTES + len(key) + len(record) + len(previous)
+        if size > REVISION_BYTES:
+            size -= sum(len(change[3]) for change in changes)
+            changes = without_previous(changes)
         block.changes += changes
-        for key, record, _ in changes:
-            block.size += CHANGE_BYTES + len(key) + len(record)
+        block.size += size
         if block.size < BLOCK_BYTES:
             return False
-        block.keys = sorted([key for key, _, _ in block.changes])
+        block.keys = sorted([change[0] for change in block.changes])
         self._blocks.append(_Block())
         self._size += block.size
         while self._size > HISTORY_BYTES:
@@ -75,24 +86,36 @@ class History:
         self._size_since_wake *= not must_wake
         return must_wake
 
-    def after(self, revision: bytes, prefix: str) -> tuple[bytes, list[Change]]:
-        """The next changes under the prefix, and the revision up to which they are complete.  Raises HistoryGone.
+    def around(self, number: int) -> tuple[bytes, bytes | None]:
+        """The last revision with a lower number, or the floor; and the next one, if there is one."""
+        first = None
+        for changes in (block.changes for block in reversed(self._blocks) if block.changes):
+            if number_of(changes[0][1]) < number:
+                place = bisect_left(changes, number, key=lambda change: number_of(change[1]))
+                return revision_of(changes[place - 1]), revision_of(changes[place]) if place < len(changes) else first
+            first = revision_of(changes[0])
+        return self.floor, first
 
-        Without changes, that is the same revision, unless it is old.
+    def after(
+        self, revision: bytes, start: str, end: str, view: Callable[[Change], Change]
+    ) -> tuple[bytes, list[Change]]:
+        """The next changes in a range of keys, and the revision up to which they are complete.  Raises HistoryGone.
+
+        Without changes, that is the same revision, unless it is old.  ``view`` makes of a change what is sent.
         """
         found: list[Change] = []
         size = passed = 0
-        for block, start in self._blocks_after(revision):
+        for block, first in self._blocks_after(revision):
             passed += block.size
-            if not block.may_have(prefix):
+            if not block.may_have(start, end):
                 continue
-            for change in block.changes[start:]:
-                if change[0].startswith(prefix):
+            for change in block.changes[first:]:
+                if start <= change[0] < end:
                     is_full = len(found) >= MOST_ITEMS or size >= ANSWER_BYTES
                     if is_full and revision_of(change) != revision_of(found[-1]):
                         return revision_of(found[-1]), found
-                    found.append(change)
-                    size += len(change[0]) + len(change[1])
+                    found.append(sent := view(change))
+                    size += len(sent[0]) + len(sent[1]) + len(sent[3])
         return self.revision if found or passed >= HISTORY_BYTES // 4 else revision, found
 
     def _blocks_after(self, revision: bytes) -> Iterator[tuple[_Block, int]]:

@@ -1,6 +1,7 @@
 """The keys of the store, in order, and what ends them.
 
-A *record* is a revision followed by a packed value.  One ``bytes`` object for both takes half the memory of a tuple.
+Each key has a record (``_records.py``).  The change to format 2 rewrites none, because there may be millions.  An older
+record stands for a key that its revision has created.
 
 A key may have an *owner*: a lease, or the tick of log time at which it expires.  A million keys may end together, and
 removing them at once would cost an election.  So they are hidden at once, and removed in portions.
@@ -13,6 +14,9 @@ from itertools import islice
 
 from sortedcontainers import SortedList
 
+from trio_raft.store._commands import STAMP
+from trio_raft.store._records import TAIL, number_of
+
 TICKS_PER_SECOND = 10
 
 ITEM_BYTES = 160
@@ -21,7 +25,13 @@ ITEM_BYTES = 160
 SORTED_AT_ONCE = 16_384
 """Keys.  No other thread runs during a sort."""
 
-Owner = str | int
+Owner = str | bytes | int
+"""A lease, a numbered lease, or a tick."""
+
+Staged = dict[str, tuple[bytes, Owner | None] | None]
+"""What a command makes of its keys: a packed value and an owner, or None for one that is deleted."""
+
+_NEVER = b"\xff" * (STAMP.size + 1)
 
 
 def tick_at(time: float) -> int:
@@ -40,12 +50,16 @@ class Keys:
     def __init__(self) -> None:
         self.records: dict[str, bytes] = {}
         self.owners: dict[str, Owner] = {}
-        self.ended_leases: dict[str, None] = {}
+        self.ended_leases: dict[str | bytes, None] = {}
         """Those that still own keys."""
         self.time = 0.0
         """Log time of the last expiry."""
+        self.tails_from = _NEVER
+        """The records of this revision and of later ones have a tail."""
         # The rest follows from the above.
         self.size = 0
+        self.frame_bytes = STAMP.size
+        """What each record counts beside its value."""
         self._order = SortedList[str]()
         self._owned: dict[Owner, dict[str, None]] = {}
         self._ticks = SortedList[int]()
@@ -53,6 +67,10 @@ class Keys:
     def get(self, key: str) -> bytes | None:
         """The record, unless the key is absent or hidden."""
         return None if self.is_hidden(key) else self.records.get(key)
+
+    def get_plain(self, key: str) -> bytes:
+        """The record without its tail, or nothing."""
+        return b"" if self.is_hidden(key) else self.without_tail(self.records.get(key, b""))
 
     def is_hidden(self, key: str) -> bool:
         owner = self.owners.get(key)
@@ -64,18 +82,30 @@ class Keys:
         """The keys in order, also hidden ones."""
         return self._order.irange(start)
 
-    def put(self, key: str, record: bytes, owner: Owner | None) -> None:
-        old = self.records.get(key)
-        if old is None:
+    def between(self, start: str, end: str) -> Iterator[str]:
+        """Likewise, up to but without ``end``."""
+        return self._order.irange(start, end, inclusive=(True, False))
+
+    def count(self, start: str, end: str) -> int:
+        """Of those, without a scan."""
+        return max(self._order.bisect_left(end) - self._order.bisect_left(start), 0)
+
+    def put(self, key: str, revision: bytes, value: bytes, owner: Owner | None) -> tuple[bytes, bytes]:
+        """Returns the new record, and the old one or nothing."""
+        old = self.records.get(key, b"")
+        self.records[key] = record = self.successor(old, revision, value, owner)
+        if not old:
             self._order.add(key)
             self.size += size_of(key, record)
-        else:
+        elif old >= self.tails_from:
             self.size += len(record) - len(old)
-        self.records[key] = record
+        else:
+            self.size += len(value) + STAMP.size - len(old)
         if key in self.owners:
             self._disown(key)
         if owner is not None:
             self.own(key, owner)
+        return record, old
 
     def restore(self, items: Iterable[tuple[str, bytes]]) -> None:
         """Add new keys with their records.  Sorting them first takes half as long as a ``put`` for each."""
@@ -83,15 +113,46 @@ class Keys:
         while records := dict(islice(items, SORTED_AT_ONCE)):
             self.records.update(records)
             self.size += sum(map(size_of, records, records.values()))
+            self.size += (self.frame_bytes - STAMP.size) * sum(map(self.tails_from.__gt__, records.values()))
             runs.append(sorted(records))
         for key in heapq.merge(*runs):
             self._order.add(key)
 
-    def remove(self, key: str) -> None:
-        self.size -= size_of(key, self.records.pop(key))
+    def remove(self, key: str) -> bytes:
+        """Returns its record."""
+        self.size -= self.size_of(key, record := self.records.pop(key))
         self._order.remove(key)
         if key in self.owners:
             self._disown(key)
+        return record
+
+    # ------------------------------------------------------------------------------------ records
+
+    def begin_tails(self, revision: bytes) -> None:
+        """Change to format 2.  Older records count as if they had a tail, so that replacing one needs no room."""
+        self.tails_from, self.frame_bytes = revision, STAMP.size + TAIL.size
+        self.size += TAIL.size * len(self.records)
+
+    def size_of(self, key: str, record: bytes) -> int:
+        return size_of(key, record) + (0 if record >= self.tails_from else self.frame_bytes - STAMP.size)
+
+    def successor(self, old: bytes, revision: bytes, value: bytes, owner: Owner | None) -> bytes:
+        """The record that replaces ``old``, which is empty for a new key."""
+        if revision < self.tails_from:
+            return revision + value
+        if old >= self.tails_from:
+            created, version, _ = TAIL.unpack_from(old, -TAIL.size)
+        else:
+            created, version = number_of(old or revision), 1 if old else 0
+        return b"".join((revision, value, TAIL.pack(created, version + 1, owner if owner.__class__ is bytes else b"")))
+
+    def with_tail(self, record: bytes) -> bytes:
+        return record if record >= self.tails_from else record + TAIL.pack(number_of(record), 1, b"")
+
+    def without_tail(self, record: bytes) -> bytes:
+        return record[: -TAIL.size] if record >= self.tails_from else record
+
+    # ------------------------------------------------------------------------------------ owners
 
     def own(self, key: str, owner: Owner) -> None:
         self.owners[key] = owner
@@ -111,7 +172,10 @@ class Keys:
             else:
                 self.ended_leases.pop(owner, None)
 
-    def end_lease(self, lease: str) -> None:
+    def owned_by(self, owner: Owner) -> Iterable[str]:
+        return self._owned.get(owner, ())
+
+    def end_lease(self, lease: str | bytes) -> None:
         """Hide the keys of this lease."""
         if lease in self._owned:
             self.ended_leases[lease] = None

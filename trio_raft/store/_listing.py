@@ -53,8 +53,8 @@ def _rows(state: State, question: v1.StoreListV1 | v2.StoreJobsV2) -> _Rows:
 
 def _keys(state: State, prefix: str, start: str) -> _Rows:
     for key in under(prefix, state.keys.from_on(start)):
-        record = state.keys.get(key)
-        yield key, [] if record is None else [key, record]
+        record = state.keys.get_plain(key)
+        yield key, [key, record] if record else []
 
 
 def _queues(state: State, prefix: str, start: str) -> _Rows:

@@ -20,14 +20,18 @@ from trio_raft.store._commands import ABSENT, FAILED, MOST_ITEMS, STAMP, Answer,
 from trio_raft.store._commands_v2 import Command, Query
 from trio_raft.store._errors import Conflict, InvalidArgument, LeaseLost, StoreFull
 from trio_raft.store._figures import figures_of
-from trio_raft.store._history import DELETED, EXPIRED, PUT, Change
+from trio_raft.store._history import DELETED, EXPIRED, PUT, Change, without_previous
 from trio_raft.store._jobs import Job, size_of_job
-from trio_raft.store._keys import Owner, size_of, tick_at
+from trio_raft.store._keys import Staged, size_of, tick_at
 from trio_raft.store._leases import LOCK, PLAIN, RELEASED, TAKE, Lease, LineName
 from trio_raft.store._listing import MOST_SCANNED, page, tokens_and_values, under
+from trio_raft.store._numbered_leases import NumberedLease, id_of
+from trio_raft.store._operations import AFTER_ALL_KEYS, may_write, operation_in
 from trio_raft.store._own import OwnT_co
+from trio_raft.store._raw_answers import changes_since, time_to_live
 from trio_raft.store._state import State, unpacked
 from trio_raft.store._thresholds import replay_seconds
+from trio_raft.store._transactions import Plan
 
 MOST_NOTIFIES = 50_000
 """For one revision.  Instead of more, all watches are woken, which the node does in portions."""
@@ -41,9 +45,6 @@ _ALL_WATCHES = None
 _EXPIRED = b"the lease expired: the worker died, hung or was cut off"
 
 _Commit = v1.StoreCommitV1 | v2.StoreCommitV2
-
-_Staged = dict[str, tuple[bytes, Owner | None] | None]
-"""What a commit makes of its keys: a packed value and an owner, or None for one that is deleted."""
 
 
 class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
@@ -116,7 +117,7 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
             case v1.StoreQuotaV1():
                 state.quota = command.quota
             case _:
-                assert_never(command)
+                result = self._apply_raw(command, entry.time)
         return result
 
     def _outcome(self, commit: v2.StoreCommitV2, time: float) -> object:
@@ -129,7 +130,7 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
     def _commit(self, command: _Commit, time: float) -> Result:
         state = self._state
         finished = self._check_conditions(command) if command.expect or command.holding or command.finish else None
-        staged: _Staged = {}
+        staged: Staged = {}
         pushes: dict[int, v1.PushV1] = {}
         results: list[bytes | int] = [b""]  # The revision comes first.
         for change in command.changes:
@@ -153,7 +154,7 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
         results[0] = state.history.revision
         return results
 
-    def _write(self, staged: _Staged) -> None:
+    def _write(self, staged: Staged) -> None:
         keys = self._state.keys
         if keys.owners and (hidden := [*filter(keys.is_hidden, staged)]):
             self._remove_expired(hidden)
@@ -161,11 +162,10 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
         changes: list[Change] = []
         for key, new in staged.items():
             if new is not None:
-                keys.put(key, record := revision + new[0], new[1])
-                changes.append((key, record, PUT))
+                record, old = keys.put(key, revision, new[0], new[1])
+                changes.append((key, record, PUT, old))
             elif key in keys.records:
-                keys.remove(key)
-                changes.append((key, revision, DELETED))
+                changes.append((key, revision, DELETED, keys.remove(key)))
         self._publish(changes)
 
     def _check_holding(self, lease: str) -> None:
@@ -185,15 +185,15 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
                 raise Conflict(f"the key {key!r} {'was changed' if expected else 'exists'}. Read it, and try again")
         return finished
 
-    def _stage(self, change: v1.PutV1 | v1.DeleteV1 | v1.AddV1, staged: _Staged, time: float) -> bytes | int:
+    def _stage(self, change: v1.PutV1 | v1.DeleteV1 | v1.AddV1, staged: Staged, time: float) -> bytes | int:
         """Note what the change would do, and return its result.  Raises LeaseLost and InvalidArgument."""
         if isinstance(change, v1.PutV1):
             lease = self._state.leases.get(change.lease).id if change.lease else None
             staged[change.key] = change.value, lease if change.ttl is None else tick_at(time + change.ttl)
             return 0
         keys = self._state.keys
-        record = keys.get(change.key)
-        old = staged.get(change.key, None if record is None else (record[STAMP.size :], keys.owners.get(change.key)))
+        record = keys.get_plain(change.key)
+        old = staged.get(change.key, (record[STAMP.size :], keys.owners.get(change.key)) if record else None)
         if isinstance(change, v1.DeleteV1):
             staged[change.key] = None
             return int(old is not None)
@@ -203,13 +203,14 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
         staged[change.key] = msgpack.packb(total), owner
         return total
 
-    def _check_quota(self, staged: _Staged, pushes: list[v1.PushV1], finished: Job | None) -> None:
+    def _check_quota(self, staged: Staged, pushes: list[v1.PushV1], finished: Job | None) -> None:
         state, growth, owned = self._state, 0, 0
         for push in pushes:
             growth += size_of(push.queue, push.value)
         for key, new in staged.items():
             old = state.keys.records.get(key)
-            growth += (0 if new is None else size_of(key, new[0]) + STAMP.size) - (size_of(key, old) if old else 0)
+            growth += 0 if new is None else size_of(key, new[0]) + state.keys.frame_bytes
+            growth -= state.keys.size_of(key, old) if old else 0
             owned += (new is not None and new[1] is not None) - (key in state.keys.owners)
         if finished is not None:
             growth -= size_of_job(finished)
@@ -237,12 +238,53 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
     def _publish(self, changes: list[Change]) -> None:
         """These are the changes of the next revision."""
         lengths = self._state.watched_lengths
+        if self._state.format == 1:
+            changes = without_previous(changes)
         if changes and (self._state.history.add(changes) or len(changes) * len(lengths) > MOST_NOTIFIES):
             self.notify(_ALL_WATCHES)
             lengths.clear()  # Those that still wait ask again.
         for length in lengths:
-            for key, _, _ in changes:
-                self.notify((key[:length],))
+            for change in changes:
+                self.notify((change[0][:length],))
+
+    # ------------------------------------------------------------------------------------ the commands of ``raw``
+
+    def _apply_raw(self, command: v2.RawCommand, time: float) -> Result:
+        state, numbered = self._state, self._state.numbered
+        match command:
+            case v2.StoreTransactV2():
+                return self._transact(command)
+            case v2.StoreNumberedLeaseV2():
+                if id_of(command.lease) in state.keys.ended_leases:
+                    raise Conflict(f"the lease {command.lease} has just ended, and its keys are still being deleted")
+                numbered.grant(command.lease, command.ttl, time, state.leases.term)
+            case v2.StoreKeepAliveV2():
+                numbered.renew(lease := numbered.get(command.lease), time)
+                return [lease.ttl]
+            case v2.StoreRevokeV2():
+                self._end_numbered([numbered.get(command.lease)])
+            case v2.StoreAnnounceV2():
+                state.announce(command.member, command.url)
+            case _:
+                assert_never(command)
+        return None
+
+    def _transact(self, command: v2.StoreTransactV2) -> Result:
+        state = self._state
+        plan = Plan(state, operation := operation_in(command.operation))
+        if plan.staged:
+            self._check_quota(plan.staged, [], None)
+            if hidden := [*filter(state.keys.is_hidden, plan.staged)]:
+                self._remove_expired(hidden)
+                plan = Plan(state, operation)  # That has taken the revision which the outcome names.
+            self._write(plan.staged)
+        return [msgpack.packb(plan.outcome)]
+
+    def _end_numbered(self, leases: list[NumberedLease]) -> None:
+        for lease in leases:
+            self._state.numbered.remove(lease)
+            self._state.keys.end_lease(lease.id)
+        self._remove_expired(sorted(islice(self._state.keys.hidden(), MOST_ITEMS)))
 
     # ------------------------------------------------------------------------------------ leases
 
@@ -315,19 +357,20 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
     # ------------------------------------------------------------------------------------ expiry
 
     def next_expiry(self) -> float:
-        return min(self._state.keys.next_expiry(), self._state.leases.next_expiry())
+        state = self._state
+        return min(state.keys.next_expiry(), state.leases.next_expiry(), state.numbered.next_expiry())
 
     def expire(self, time: float, term: int) -> None:
         state, leases = self._state, self._state.leases
         leases.term, leases.time, state.keys.time = term, time, time
         self._end(leases.overdue(), v2.FAILED, b"" if state.format == 1 else _EXPIRED)
         leases.serve_due_jobs()
+        if overdue := state.numbered.tick(time, term):
+            self._end_numbered(overdue)
 
     def _remove_expired(self, keys: list[str]) -> None:
         revision = self._state.next_revision()
-        for key in keys:
-            self._state.keys.remove(key)
-        self._publish([(key, revision, EXPIRED) for key in keys])
+        self._publish([(key, revision, EXPIRED, self._state.keys.remove(key)) for key in keys])
 
     # ------------------------------------------------------------------------------------ queries
 
@@ -336,7 +379,7 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
         state = self._state
         match question:
             case v1.StoreGetV1():
-                record = state.keys.get(question.key)
+                record = state.keys.get_plain(question.key)
                 answer: Answer = [record, state.history.revision] if record else []
                 return answer if isinstance(question, v2.StoreGetV2) else answer[:1]
             case v2.StoreGetsV2():
@@ -358,6 +401,21 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
                 leases = len(state.leases.by_id) if state.format == 1 else state.leases.count
                 return [len(state.keys.records), len(state.jobs), leases, state.size, state.quota]
             case _:
+                return self._answer_raw(question)
+
+    def _answer_raw(self, question: v2.RawQuery) -> Answer:
+        match question:
+            case v2.StoreReadV2():
+                if may_write(operation := operation_in(question.operation)):
+                    raise InvalidArgument("an operation that may write is no query")
+                return [msgpack.packb(Plan(self._state, operation).outcome)]
+            case v2.StoreChangesV2():
+                return changes_since(self._state, question, self._wait_for)
+            case v2.StoreTimeToLiveV2():
+                return time_to_live(self._state, question)
+            case v2.StoreUrlsV2():
+                return [part for item in self._state.urls.items() for part in item]
+            case _:
                 assert_never(question)
 
     def status_figures(self, time: float) -> Iterable[Figure]:
@@ -366,22 +424,30 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
     def _records(self, keys: list[str]) -> Answer:
         answer: Answer = [self._state.history.revision]
         size = 0
-        for record in map(self._state.keys.get, keys):
-            answer.append(record or ABSENT)
-            if (size := size + len(record or ABSENT)) >= v1.ANSWER_BYTES:
+        for record in map(self._state.keys.get_plain, keys):
+            answer.append(record)
+            if (size := size + len(record)) >= v1.ANSWER_BYTES:
                 break
         return answer
 
     def _watch(self, question: v1.StoreWatchV1) -> Answer:
-        history = self._state.history
-        revision, changes = history.after(question.after, question.prefix)
+        history, prefix, without_tail = self._state.history, question.prefix, self._state.keys.without_tail
+
+        def view(change: Change) -> Change:
+            key, record, kind, _ = change
+            return key, without_tail(record) if kind == PUT else record, kind, b""
+
+        revision, changes = history.after(question.after, prefix, prefix + AFTER_ALL_KEYS, view)
         if revision == question.after and question.wait:
-            self._state.watched_lengths.add(len(question.prefix))
-            raise NotYet((question.prefix,), _ALL_WATCHES)
+            raise self._wait_for(prefix)
         answer: Answer = [revision if changes else history.revision]
         for change in changes:
-            answer += change
+            answer += change[:3]
         return answer
+
+    def _wait_for(self, prefix: str) -> NotYet:
+        self._state.watched_lengths.add(len(prefix))
+        return NotYet((prefix,), _ALL_WATCHES)
 
     # ------------------------------------------------------------------------------------ snapshots
 

@@ -21,11 +21,15 @@ from trio_raft.store._history import History, revision_of
 from trio_raft.store._jobs import Job
 from trio_raft.store._keys import Keys
 from trio_raft.store._leases import TAKE, Lease, Leases
+from trio_raft.store._numbered_leases import NumberedLease, NumberedLeases
 
 DEFAULT_QUOTA = 512 << 20
 
 OWNER_BYTES, JOB_BYTES = 160, 110
 """What a key with a ttl or a lease, and a job, count beyond ``ITEM_BYTES`` in format 2."""
+
+MOST_URLS = 256
+"""The machine does not know who is a member.  One whose URL is displaced must announce it again."""
 
 CHUNK_ITEMS, CHUNK_BYTES = 64, 1 << 20
 """A chunk of a snapshot ends at either.  No other thread runs while one is copied or unpacked."""
@@ -52,6 +56,9 @@ class State:
         """A store keeps format 1 until all members know format 2, so that they can read each other's snapshots."""
         self.keys, self.history, self.leases = Keys(), History(bytes(STAMP.size)), Leases(notify, self.new_token)
         self.jobs = self.leases.jobs
+        self.numbered = NumberedLeases()
+        self.urls: dict[str, str] = {}
+        """By member, in the order of their announcements."""
         self.quota = DEFAULT_QUOTA
         self.refused: tuple[int, float] | None = None
         """The bytes and the log time of the last write that the quota refused.  Only the figures depend on it."""
@@ -71,7 +78,16 @@ class State:
     def upgrade(self) -> None:
         """Change to format 2.  The quota grows by as much as the size, so that the store has the same room left."""
         size, self.format, self.refused = self.size, 2, None
+        term, count = STAMP.unpack(self.history.revision)
+        self.keys.begin_tails(STAMP.pack(term, count + 1))
         self.quota = min(self.quota + self.size - size, (1 << 63) - 1)
+
+    def announce(self, member: str, url: str) -> None:
+        self.urls.pop(member, None)
+        if url:
+            self.urls[member] = url
+        if len(self.urls) > MOST_URLS:
+            del self.urls[next(iter(self.urls))]
 
     def new_token(self) -> bytes:
         # After a recovery the term is higher than ever, so no stamp comes again.
@@ -87,13 +103,15 @@ class State:
         """The sections of format 2."""
         keys, leases = self.keys, self.leases
         return {
-            "store": [(self.quota, self._tokens, leases.granted, keys.time, self.history.floor)],
+            "store": [(self.quota, self._tokens, leases.granted, keys.time, self.history.floor, keys.tails_from)],
             "keys": keys.records.copy(),
             "owners": keys.owners.copy(),
             "ended leases": list(keys.ended_leases),
             "history": self.history.changes(),
             "jobs": self.jobs.capture(),
             "leases": list(map(_FIELDS_OF_LEASE, leases.by_id.values())),
+            **self.numbered.capture(),
+            "urls": list(self.urls.items()),
         }
 
     def snapshot(self) -> Iterator[bytes]:
@@ -111,7 +129,7 @@ class State:
                 raise ValueError(f"this store also holds the state of {name}. Open it with machine={name}()")
             if kind == "history":
                 for _, changes in groupby(items, key=revision_of):
-                    self.history.add(list(changes))
+                    self.history.add([(*each, b"") if version == 1 else each for each in changes])
             elif kind == "keys":
                 self.keys.restore(items)
             else:
@@ -124,8 +142,10 @@ class State:
     def _restore_item(self, kind: str, name: str, item: Any) -> None:
         match kind:
             case "store":
-                self.quota, self._tokens, self.leases.granted, self.keys.time, floor = item
+                self.quota, self._tokens, self.leases.granted, self.keys.time, floor = item[:5]
                 self.history = History(floor)
+                if self.format > 1:
+                    self.keys.begin_tails(item[5])
             case "refused":
                 self.refused = item
             case "owners":
@@ -135,14 +155,22 @@ class State:
             case "jobs":
                 self.jobs.add(Job(name, 0.0, *item) if self.format == 1 else Job(*item))
             case "leases":
-                lease = Lease(*item)
-                if self.format == 1 and lease.kind == TAKE and lease.grant is not None:
-                    job_id, value, attempt = lease.grant
-                    self.jobs.add(Job(lease.name, 0.0, job_id, value, attempt - 1))
-                    lease.grant = job_id, b"", attempt
-                self.leases.add(lease)
+                self._restore_lease(Lease(*item))
+            case "uptime":
+                self.numbered.restore_uptime(item)
+            case "numbered leases":
+                self.numbered.add(NumberedLease(*item))
+            case "urls":
+                self.urls[item[0]] = item[1]
             case _:
                 raise ValueError(f"the snapshot of the store has the unknown section {kind!r}")
+
+    def _restore_lease(self, lease: Lease) -> None:
+        if self.format == 1 and lease.kind == TAKE and lease.grant is not None:
+            job_id, value, attempt = lease.grant
+            self.jobs.add(Job(lease.name, 0.0, job_id, value, attempt - 1))
+            lease.grant = job_id, b"", attempt
+        self.leases.add(lease)
 
 
 def _in_format_2(captured: dict[str, Any]) -> Iterator[_Section]:
@@ -157,6 +185,8 @@ def _in_format_1(captured: dict[str, Any]) -> Iterator[_Section]:
     for job in map(Job._make, jobs[len(jobs) - len(takers) :]):
         takers[job.id].grant = job.id, job.value, job.attempts + 1
     del jobs[len(jobs) - len(takers) :]
+    captured["store"] = [captured["store"][0][:5]]
+    captured["history"] = (change[:3] for change in captured["history"])
     yield from _in_format_2(captured)
     yield "leases", "", (_FIELDS_OF_LEASE(lease)[:_FIELDS_IN_FORMAT_1] for lease in leases)
     for queue, waiting in groupby(map(Job._make, jobs), key=attrgetter("queue")):

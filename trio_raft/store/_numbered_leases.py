@@ -1,0 +1,126 @@
+"""Leases by id, for holders that do not stop themselves when a renewal fails.
+
+Such a holder would share its lock with the next one if its lease ended during an outage.  So these leases run on
+*uptime*: log time without the outages.  And the end of an outage counts as a renewal, because the holder needs time to
+come back; but never as one later than ``GRACE_SECONDS`` after its last true one, so that no series of elections keeps
+the lease of a dead holder.
+
+The machine learns the time and the term only from entries.  So while there are such leases, it asks for an entry every
+``TICK_SECONDS``.  An outage is a new term, or a long gap between two ticks.
+"""
+
+import math
+from operator import attrgetter
+from typing import Any
+
+import attrs
+from sortedcontainers import SortedList
+
+from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
+
+MOST_NUMBERED = 20_000
+"""They count apart from the other leases, because some clients never revoke theirs."""
+
+TICK_SECONDS, OUTAGE_SECONDS, GRACE_SECONDS = 1.0, 3.0, 60.0
+
+
+@attrs.frozen
+class NumberedLease:
+    """Its fields are part of the snapshot format."""
+
+    id: bytes
+    """Eight bytes, which sets it apart from the other owners of keys."""
+    ttl: int
+    renewed: float
+    """Uptime."""
+
+
+_FIELDS = attrgetter(*attrs.fields_dict(NumberedLease))
+
+
+def id_of(number: int) -> bytes:
+    return number.to_bytes(8, signed=True)
+
+
+class NumberedLeases:
+    """See the top of this module."""
+
+    def __init__(self) -> None:
+        self.by_id: dict[bytes, NumberedLease] = {}
+        self._ticked, self._term = 0.0, 0
+        """Log time and term of the last tick."""
+        self._downtime = 0.0
+        """Log time less uptime."""
+        self._resumed = 0.0
+        """Uptime at the end of the last outage."""
+        # This follows from the above.
+        self._by_end = SortedList[tuple[float, bytes]]()
+
+    def get(self, number: int) -> NumberedLease:
+        """Raises LeaseLost."""
+        if (lease := self.by_id.get(id_of(number))) is None:
+            raise LeaseLost(f"there is no lease {number}: it has expired or was revoked")
+        return lease
+
+    def grant(self, number: int, ttl: int, time: float, term: int) -> None:
+        """Raises Conflict and StoreFull."""
+        if id_of(number) in self.by_id:
+            raise Conflict(f"the lease {number} exists")
+        if len(self.by_id) >= MOST_NUMBERED:
+            raise StoreFull(f"the store has {MOST_NUMBERED} numbered leases. Revoke those that you no longer use")
+        if not self.by_id:
+            self._ticked, self._term, self._downtime, self._resumed = time, term, 0.0, time
+        self.add(NumberedLease(id_of(number), ttl, time - self._downtime))
+
+    def renew(self, lease: NumberedLease, time: float) -> None:
+        self.remove(lease)
+        self.add(NumberedLease(lease.id, lease.ttl, time - self._downtime))
+
+    def add(self, lease: NumberedLease) -> None:
+        self.by_id[lease.id] = lease
+        self._by_end.add(self._place_of(lease))
+
+    def remove(self, lease: NumberedLease) -> None:
+        del self.by_id[lease.id]
+        self._by_end.remove(self._place_of(lease))
+
+    def remaining(self, lease: NumberedLease) -> int:
+        """Whole seconds.  A query has no time, and the last tick may be a second old."""
+        now = max(self._ticked - self._downtime, lease.renewed)
+        return max(round(self._place_of(lease)[0] - now - TICK_SECONDS), 0)
+
+    def _place_of(self, lease: NumberedLease) -> tuple[float, bytes]:
+        return min(max(lease.renewed, self._resumed), lease.renewed + GRACE_SECONDS) + lease.ttl, lease.id
+
+    # ------------------------------------------------------------------------------------ expiry
+
+    def next_expiry(self) -> float:
+        return min(self._ticked + TICK_SECONDS, self._by_end[0][0] + self._downtime) if self.by_id else math.inf
+
+    def tick(self, time: float, term: int) -> list[NumberedLease]:
+        """Returns the leases that must end now."""
+        if not self.by_id:
+            return []
+        missed = time - self._ticked - OUTAGE_SECONDS
+        if missed > 0 or term > self._term:
+            self._downtime += max(missed, 0)
+            self._resumed = time - self._downtime
+            self._by_end = SortedList(map(self._place_of, self.by_id.values()))
+        self._ticked, self._term = time, max(term, self._term)
+        overdue: list[NumberedLease] = []
+        for ends, lease_id in self._by_end:
+            if ends + self._downtime > time:
+                break
+            overdue.append(self.by_id[lease_id])
+        return overdue
+
+    # ------------------------------------------------------------------------------------ snapshots
+
+    def capture(self) -> dict[str, list[Any]]:
+        """Sections of a snapshot."""
+        clock = self._ticked, self._term, self._downtime, self._resumed
+        return {"uptime": [clock], "numbered leases": list(map(_FIELDS, self.by_id.values()))} if self.by_id else {}
+
+    def restore_uptime(self, item: Any) -> None:
+        """Before the leases."""
+        self._ticked, self._term, self._downtime, self._resumed = item

@@ -1,0 +1,51 @@
+"""The answers to the queries of ``raw`` that follow the history or describe a lease."""
+
+import os
+from collections.abc import Callable
+from itertools import islice
+
+from trio_raft.store import _commands_v2 as v2
+from trio_raft.store._commands import Answer
+from trio_raft.store._errors import InvalidArgument
+from trio_raft.store._history import Change
+from trio_raft.store._listing import MOST_SCANNED
+from trio_raft.store._records import number_of
+from trio_raft.store._state import State
+from trio_raft.store._transactions import READ_BYTES
+
+_FIRST_CHANGE = 2
+
+
+def changes_since(state: State, question: v2.StoreChangesV2, wait_for: Callable[[str], Exception]) -> Answer:
+    """``wait_for``: the NotYet that waits for the keys with a prefix."""
+    history, keys, since = state.history, state.keys, max(question.since, _FIRST_CHANGE)
+    if state.format == 1:
+        raise InvalidArgument("the store has format 1, which keeps no versions. Write to it once, and try again")
+    present = number_of(history.revision)
+    # The changes of format 1 have no versions.
+    if since < (oldest := max(number_of(history.floor) + 1, number_of(keys.tails_from))):
+        return [present, oldest, 1]
+    before, first = history.around(since)
+    following = number_of(first or state.next_revision())
+    if number_of(before) + 1 < since < following:
+        return [present, following, 1]  # A restore has lost this revision.
+
+    def view(change: Change) -> Change:
+        key, record, kind, previous = change
+        return key, record, kind, keys.with_tail(previous) if previous and question.previous else b""
+
+    reached, changes = history.after(before, question.start, question.end, view)
+    if reached == before and question.wait:
+        raise wait_for(os.path.commonprefix([question.start, question.end]))  # noqa: RUF071  # These are no paths.
+    answer: Answer = [present, max(number_of(reached) + 1 if changes else present + 1, since), 0]
+    for key, record, _, previous in changes:
+        answer += key, record, previous
+    return answer
+
+
+def time_to_live(state: State, question: v2.StoreTimeToLiveV2) -> Answer:
+    lease = state.numbered.get(question.lease)
+    keys = sorted(islice(state.keys.owned_by(lease.id), MOST_SCANNED + 1)) if question.keys else []
+    if len(keys) > MOST_SCANNED or sum(map(len, map(str.encode, keys))) > READ_BYTES:
+        raise InvalidArgument(f"the lease has more than {MOST_SCANNED} keys or {READ_BYTES} bytes of them to list")
+    return [lease.ttl, state.numbered.remaining(lease), *keys]

@@ -1,0 +1,229 @@
+"""The store in etcd's terms: values as bytes, integer revisions, ranges, transactions with two branches, leases by id.
+
+``trio-raft serve --etcd`` is built on these calls.  They reach the same keys as those of ``Store``, and need Trio::
+
+    raw = RawStore(store)
+    lease = await raw.grant(ttl=10)
+    is_free = Compare("leader", "version", "==", 0)
+    outcome = await raw.run(Transaction([is_free], [Write("leader", b"me", lease)], [Read("leader")]))
+
+``docs/etcd.md`` has the limits, and says how values look as bytes and when these leases end.
+"""
+
+import secrets
+from collections.abc import Sequence
+from typing import Any
+
+import attrs
+import msgpack
+import trio
+
+from trio_raft.store import _commands_v2 as v2
+from trio_raft.store._commands import STAMP
+from trio_raft.store._errors import HistoryGone
+from trio_raft.store._operations import (
+    AFTER_ALL_KEYS,
+    Compare,
+    Erase,
+    Operation,
+    Read,
+    Transaction,
+    Write,
+    may_write,
+    operation_in,
+    pack_operation,
+)
+from trio_raft.store._records import TAIL, as_bytes, is_structured, number_of
+from trio_raft.store._store import Store
+from trio_raft.store._values import typed
+
+__all__ = [
+    "RawStore",
+    "Read",
+    "Write",
+    "Erase",
+    "Compare",
+    "Transaction",
+    "AFTER_ALL_KEYS",
+    "Record",
+    "Outcome",
+    "Changes",
+    "LeaseInfo",
+]
+
+_WORK_PER_TURN, _WORK_PER_RECORD = 1 << 15, 1 << 7
+"""Bytes converted to JSON before other tasks may run, and as how many a record counts."""
+
+
+@attrs.frozen
+class Record:
+    """A key with its value.  In a change that deleted the key, all but ``key`` and ``modified`` are empty or 0."""
+
+    key: str
+    value: bytes
+    created: int
+    """The revision that created the key."""
+    modified: int
+    """The revision of its last change."""
+    version: int
+    """1 when it is created, and one more after each write."""
+    lease: int
+    """The id of its numbered lease, or 0."""
+
+
+@attrs.frozen
+class Outcome:
+    """What an operation returns."""
+
+    revision: int
+    """The store's, after the operation."""
+    count: int = 0
+    """The keys in the range that was read, or those that were changed."""
+    records: Sequence[Record] = ()
+    """Those that were read; with ``previous``, those that were replaced or deleted."""
+    succeeded: bool = False
+    """Of a transaction: did all comparisons hold?"""
+    outcomes: Sequence["Outcome"] = ()
+    """Of a transaction: one for each operation of the branch that has run."""
+
+
+@attrs.frozen
+class Changes:
+    """The changes of whole revisions, oldest first."""
+
+    items: Sequence[tuple[Record, Record | None]]
+    """Each new record, and with ``previous`` the one before it, if there was one and the history has it."""
+    next: int
+    """Pass it as ``since`` to go on."""
+    revision: int
+    """The store's."""
+
+
+@attrs.frozen
+class LeaseInfo:
+    """A numbered lease."""
+
+    ttl: int
+    """Seconds, as granted."""
+    remaining: int
+    """Seconds, to within one."""
+    keys: Sequence[str]
+
+
+class RawStore:
+    """These calls have the guarantees and errors of ``Store``, also when cancelled.
+
+    Those that write, and ``changes``, raise InvalidArgument while a member knows only format 1 of the store.
+    """
+
+    def __init__(self, store: Store[Any]) -> None:
+        self._calls, self._node = typed("the store", store, Store)._calls, store.node  # noqa: SLF001
+
+    # ------------------------------------------------------------------------------------ keys
+
+    async def run(self, operation: Operation, *, stale: bool = False) -> Outcome:
+        """Run an operation atomically.  One that cannot write needs no entry in the log.
+
+        ``stale``: a member answers such an operation from its own state, which may be behind, and needs no quorum.
+
+        Raises InvalidArgument if the operation would change a key twice, change more than 1,000 keys, or read more
+        than 10,000 keys or 4 MiB.
+        """
+        packed = pack_operation(operation)
+        if isinstance(operation, Transaction):
+            operation = operation_in(packed)  # The caller's lists may change meanwhile.
+        if may_write(operation):
+            [result] = await self._calls.propose(v2.StoreTransactV2(packed))
+        else:
+            [result] = await self._query(v2.StoreReadV2(packed), stale=stale)
+        return await _Decoder().outcome(operation, msgpack.unpackb(result))
+
+    async def changes(
+        self, key: str, end: str | None = None, *, since: int, previous: bool = False, wait: bool = True
+    ) -> Changes:
+        """Return the next changes of a key or range, as ``Read`` selects it, from the revision ``since`` on.
+
+        Waits for one, unless ``wait`` is false.  Now and then it returns none, so that ``next`` stays in the history.
+        Raises HistoryGone, with ``first_revision``, rather than skip a change; and NoLeader rather than stay silent
+        while cut off.
+        """
+        key, since = typed("the key", key, str), typed("since", since, int)
+        end = key + "\0" if end is None else typed("the end", end, str)
+        await self._calls.require_format_2()
+        question = v2.StoreChangesV2(key, end, since, bool(previous), bool(wait))
+        revision, following, is_gone, *parts = await self._calls.query(question)
+        if is_gone:
+            error = HistoryGone(f"the store lacks the changes from revision {since} on; it has those from {following}")
+            error.first_revision = following
+            raise error
+        decoder = _Decoder()
+        items = [
+            (await decoder.record(name, record), await decoder.record(name, old) if old else None)
+            for name, record, old in zip(parts[::3], parts[1::3], parts[2::3], strict=True)
+        ]
+        return Changes(items, following, revision)
+
+    # ------------------------------------------------------------------------------------ leases
+
+    async def grant(self, ttl: int, lease: int = 0) -> int:
+        """Begin a numbered lease of ``ttl`` seconds, at least 2, and return its id.  The id 0 stands for a random one.
+
+        Nothing renews it for you.  Raises Conflict if the id is in use, and StoreFull at 20,000 such leases.
+        """
+        lease = typed("the lease", lease, int) or 1 + secrets.randbelow((1 << 63) - 1)
+        await self._calls.propose(v2.StoreNumberedLeaseV2(lease, typed("the ttl", ttl, int)))
+        return lease
+
+    async def renew(self, lease: int) -> int:
+        """Let a lease last for its ttl from now, and return that, in seconds.  Raises LeaseLost."""
+        return int((await self._calls.propose(v2.StoreKeepAliveV2(typed("the lease", lease, int)), urgent=True))[0])
+
+    async def revoke(self, lease: int) -> None:
+        """End a lease, and delete its keys.  Raises LeaseLost."""
+        await self._calls.propose(v2.StoreRevokeV2(typed("the lease", lease, int)))
+
+    async def lease_info(self, lease: int, *, keys: bool = False) -> LeaseInfo:
+        """Describe a lease, on request with its keys.  Raises LeaseLost; and InvalidArgument beyond a read's limits."""
+        ttl, left, *names = await self._calls.query(v2.StoreTimeToLiveV2(typed("the lease", lease, int), bool(keys)))
+        return LeaseInfo(ttl, left, names)
+
+    # ------------------------------------------------------------------------------------ members
+
+    async def announce(self, member: str, url: str) -> None:
+        """Tell all members where this one serves its clients.  An empty URL withdraws that."""
+        await self._calls.propose(v2.StoreAnnounceV2(typed("the member", member, str), typed("the URL", url, str)))
+
+    async def urls(self) -> dict[str, str]:
+        """Return the URLs that were announced, also by former members.  This is a stale read, as in ``run``."""
+        parts = await self._query(v2.StoreUrlsV2(), stale=True)
+        return dict(zip(parts[::2], parts[1::2], strict=True))
+
+    async def _query(self, question: v2.Query, *, stale: bool) -> Any:
+        if stale and self._node is not None:
+            return await self._node.read(lambda machine: machine.query(question), consistency="stale")
+        return await self._calls.query(question)
+
+
+class _Decoder:
+    """Decodes one answer.  A large one lets other tasks run in between, because this may be a member's event loop."""
+
+    def __init__(self) -> None:
+        self._work = 0
+
+    async def outcome(self, operation: Operation, flat: Any) -> Outcome:
+        revision, count, items = flat
+        if isinstance(operation, Transaction):
+            branch = zip(operation.success if count else operation.failure, items, strict=True)
+            return Outcome(revision, succeeded=bool(count), outcomes=[await self.outcome(*each) for each in branch])
+        return Outcome(revision, count, [await self.record(*items[at : at + 2]) for at in range(0, len(items), 2)])
+
+    async def record(self, key: str, record: bytes) -> Record:
+        if len(record) == STAMP.size:
+            return Record(key, b"", 0, number_of(record), 0, 0)
+        packed = record[STAMP.size : -TAIL.size]
+        self._work += _WORK_PER_RECORD + len(packed) * is_structured(packed)
+        if self._work > _WORK_PER_TURN:
+            self._work = 0
+            await trio.lowlevel.checkpoint()
+        created, version, lease = TAIL.unpack_from(record, -TAIL.size)
+        return Record(key, as_bytes(packed), created, number_of(record), version, int.from_bytes(lease, signed=True))
