@@ -38,7 +38,7 @@ KEEP_EXCEPTIONS = (
 )
 
 # trio_raft/__init__.py imports none of these, so they can use its names without a cycle.
-USE_PUBLIC_NAMES = ("__main__.py", "_cli/", "aio/", "monitoring/", "store/", "sync.py", "testing/")
+USE_PUBLIC_NAMES = ("__main__.py", "_cli/", "_etcd/", "aio/", "monitoring/", "store/", "sync.py", "testing/")
 
 LONGEST_BODY = 70
 

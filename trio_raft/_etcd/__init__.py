@@ -1,0 +1,4 @@
+"""``trio-raft serve --etcd``: etcd's v3 JSON gateway, on the public calls of ``trio_raft.store.raw``.
+
+Reading order: ``replies``.
+"""
