@@ -13,6 +13,7 @@ from tests.store.driving import Driver
 from trio_raft.store import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreFull, open_store
 from trio_raft.store import _commands as v1
 from trio_raft.store import _commands_v2 as v2
+from trio_raft.store.raw import AFTER_ALL_KEYS, RawStore, Read, Record
 
 SAMPLES = Path(__file__).parents[1] / "golden" / "store_1"
 STORED = json.loads((SAMPLES / "bytes.json").read_text())
@@ -74,8 +75,10 @@ def test_the_snapshot_is_read(version, source, stored):
     assert (driver.machine.state_version, driver.saved().hex()) == (version, stored["snapshot"])
 
 
-@pytest.mark.parametrize("source", ["snapshot", "log"])
-async def test_the_directory_opens_whole(source, tmp_path):
+both_sources = pytest.mark.parametrize("source", ["snapshot", "log"])
+
+
+def unpack_directory(source, tmp_path):
     (tmp_path / "n1").mkdir()
     with tarfile.open(SAMPLES / "directory.tar.xz") as archive:
         for file in filter(tarfile.TarInfo.isfile, archive):
@@ -83,6 +86,32 @@ async def test_the_directory_opens_whole(source, tmp_path):
     [snapshot] = tmp_path.glob("n1/*.snapshot")
     if source == "log":
         snapshot.unlink()
+
+
+@both_sources
+async def test_keys_of_format_1_get_versions(source, tmp_path):
+    """Each counts as created by its last write.  Their history has no versions, so it is not offered."""
+    unpack_directory(source, tmp_path)
+    async with open_store(golden.config_of(tmp_path)) as store:
+        raw, items = RawStore(store), (await store.list()).items
+        before = await raw.run(Read("", AFTER_ALL_KEYS))
+        assert [(each.key, each.version, each.created) for each in before.records] == [
+            (item.key, 1, int(item.revision[-16:], 16) + 1) for item in items
+        ]
+        with pytest.raises(HistoryGone) as caught:
+            await raw.changes("count", since=1)
+        assert (caught.value.first_revision, await raw.run(Read("", AFTER_ALL_KEYS))) == (before.revision + 1, before)
+        await store.add("count")
+        await store.node.snapshot()
+    async with open_store(golden.config_of(tmp_path)) as store:
+        [(new, old)] = (await RawStore(store).changes("count", since=before.revision + 1, previous=True)).items
+        assert (old, new) == (before.records[0], Record("count", b"3", old.created, before.revision + 1, 2, 0))
+        assert (await store.list()).items[1:] == items[1:]
+
+
+@both_sources
+async def test_the_directory_opens_whole(source, tmp_path):
+    unpack_directory(source, tmp_path)
     async with open_store(golden.config_of(tmp_path)) as store:
         values = {item.key: item.value for item in (await store.list()).items}
         token, value = values.pop("token"), {"list": [1, 2.5, None, True, b"\xff", "é"]}

@@ -15,7 +15,8 @@ from trio_raft import Config, HandshakeRefused, NoLeader, OutcomeUnknown, open_c
 from trio_raft._recovery import rebuild
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._types import lost_indexes
-from trio_raft.store import Conflict, LeaseLost, StoreMachine, use_store
+from trio_raft.store import Conflict, HistoryGone, LeaseLost, StoreMachine, use_store
+from trio_raft.store.raw import Compare, RawStore, Record, Transaction, Write
 from trio_raft.testing._world.environment import EPOCH
 from trio_raft.testing._world.environment import test_environment as make_environment
 from trio_raft.testing._world.network import MemoryNetwork
@@ -419,3 +420,34 @@ async def test_batch_that_finishes_a_lost_job_does_not_reach_the_restored_cluste
             await trio.sleep(10)
             assert mails == ["lost", "new"]
             assert await store.get("a") is None  # No part of the batch has arrived.
+
+
+@pytest.mark.parametrize("how", ["restore", "recover"])
+async def test_no_integer_revision_comes_again(autojump_clock, open_site, how):
+    """Also after a second restore of the same backup (O2)."""
+    async with open_site() as site:
+        await site.found("n1")
+        async with site.connect() as store:
+            raw = RawStore(store)
+            kept = (await raw.run(Write("k", b"kept"))).revision
+            backup = await site.backup()
+            await site.stop()
+            shutil.copytree(site.directory / "store" / "n1", site.directory / "behind")
+            await site.found("n1")
+            for name in ("second", "third"):
+                lost = [(await raw.run(Write("k", b"lost"))).revision for _ in range(3)]
+                await site.stop()
+                await trio.sleep(5)
+                await (site.restore(backup, name) if how == "restore" else site.recover("behind", name))
+                await raw.announce("n1", "")
+                with pytest.raises(HistoryGone):
+                    await raw.changes("k", since=lost[-1] + 1)
+                first = (await raw.run(Write("k", b"new"))).revision
+                assert lost[-1] < first < 2**53
+                assert not (await raw.run(Transaction([Compare("k", "modified", "==", lost[0])]))).succeeded
+                for since in (kept + 1, first):
+                    assert (await raw.changes("k", since=since)).items == [
+                        (Record("k", b"new", kept, first, 2, 0), None)
+                    ]
+                with pytest.raises(HistoryGone):
+                    await raw.changes("k", since=lost[0] + 1)
