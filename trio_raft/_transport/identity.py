@@ -7,6 +7,8 @@ certain member if one of these names is
 2. the host of the member's configured address.  This does not count if the certificate has the id of another member,
    or if another member has the same host.
 
+A certificate with the URI ``trio-raft://member/ID`` proves that id alone.  Its other names are for HTTPS clients.
+
 A certificate that has the id ``client`` is that of a client.  It proves nothing else, whatever other names it has: a
 client must not act as a member.
 
@@ -25,6 +27,8 @@ from trio_raft._errors import shown_id
 from trio_raft._settings.names import canonical_host
 from trio_raft._types.messages import CLIENT, ServerId
 
+ONLY_ID = "trio-raft://member/"
+
 SHOWN_NAMES = 4
 """Names of a certificate that a message contains."""
 SHOWN_CHARACTERS = 80
@@ -39,11 +43,13 @@ def why_not_proven(names: Collection[str], member: ServerId, addresses: Mapping[
     ids = {id_ for name in names for id_ in _ids_in(name)}
     if CLIENT in ids and member != CLIENT:
         return f"its certificate is that of a client, not of {shown_id(member)}"
+    if only := {name.removeprefix(ONLY_ID) for name in names if name.startswith(ONLY_ID)}:
+        ids, names = only, only
     if member in ids:
         return ""
     if others := sorted(ids & addresses.keys()):
         return f"its certificate is that of {', '.join(others)}, not of {shown_id(member)}"
-    if member not in addresses or not names_host(names, addresses[member]):
+    if only or member not in addresses or not names_host(names, addresses[member]):
         shown = ", ".join(repr(name[:SHOWN_CHARACTERS]) for name in sorted(names)[:SHOWN_NAMES]) or "nobody"
         return f"its certificate is not that of {shown_id(member)}, but names {shown}"
     host = host_of(addresses[member])

@@ -9,7 +9,7 @@ from trio_raft._cli.arguments import Verbs, add_location, keep_cluster_id_abbrev
 from trio_raft._errors import ConfigurationError
 from trio_raft._recovery.loss import LOSS
 from trio_raft._settings.mistakes import shown
-from trio_raft._settings.names import check_address, check_id
+from trio_raft._settings.names import canonical_host, check_address, check_id
 from trio_raft._settings.paths import as_path
 from trio_raft._settings.variables import read_variable
 from trio_raft._types.client_id import CLIENT_ID
@@ -46,9 +46,18 @@ def _add_certificates(groups: Verbs) -> None:
         type=_member,
         nargs="*",
         metavar="ID=HOST",
-        help=f"a member and its host: a name or an IP address, with :PORT if that is not {DEFAULT_PORT}. The host is "
-        f"used only in the settings that this command prints. The word client, without a host, creates a certificate "
-        f"for programs outside the cluster",
+        help=f"a member and its host: a name or an IP address, with :PORT if that is not {DEFAULT_PORT}. The host and "
+        f"loopback are written into the certificate, for HTTPS clients of serve --etcd. The word client, without a "
+        f"host, creates a certificate for programs outside the cluster",
+    )
+    certificates.add_argument(
+        "--name",
+        dest="names",
+        type=_host,
+        action="append",
+        default=[],
+        metavar="HOST",
+        help="a further host for these members' certificates, such as that of a load balancer; may be repeated",
     )
     certificates.add_argument(
         "--days", type=_days, default=365, metavar="N", help="certificates are valid for N days (default: 365)"
@@ -236,6 +245,15 @@ def _member(text: str) -> tuple[str, str]:
             f"a member is ID=HOST, for example n1=10.0.0.1, not {shown(text)}{cause}; for clients, write only: client"
         ) from None
     return member, address
+
+
+def _host(text: str) -> str:
+    host = text.removeprefix("[").removesuffix("]")
+    try:
+        check_address("HOST", f"[{host}]:1" if ":" in host else f"{host}:1")
+    except ConfigurationError:
+        raise argparse.ArgumentTypeError(f"must be one host name or IP address, not {shown(text)}") from None
+    return canonical_host(host)
 
 
 def _days(text: str) -> int:

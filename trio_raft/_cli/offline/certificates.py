@@ -5,8 +5,8 @@ One directory belongs to the CA.  In it, each member has a directory with the th
     authority.pem  authority.key
     n1/certificate.pem  n1/key.pem  n1/authority.pem
 
-A certificate names only the member's id, not its host.  So a member may move, and members on one host cannot act for
-each other.
+A certificate proves only the member's id.  So a member may move, and members on one host cannot act for each other.
+Its host names are for HTTPS clients; a URI tells the members to ignore them (``identity.py``).
 
 A renewed certificate belongs to the same key.  So only one file changes, and a node may load it at any moment.  The key
 is not needed for that, so it may be on the member's machine alone.
@@ -14,8 +14,10 @@ is not needed for that, so it may be on the member's machine alone.
 House rule: only this module uses ``cryptography``, an optional package.
 """
 
+import ipaddress
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -32,6 +34,8 @@ from trio_raft._recovery.directories import is_there, names_in
 from trio_raft._runtime.environment import date_after
 from trio_raft._settings.paths import plain_pem
 from trio_raft._storage.files import OfflineFiles, read_file, storage_errors
+from trio_raft._transport.identity import ONLY_ID
+from trio_raft._types.client_id import CLIENT_ID
 
 LoadedT = TypeVar("LoadedT")
 
@@ -47,6 +51,8 @@ CLOCKS_DIFFER_DAYS = 1
 """A certificate is valid from so many days ago, because the clocks of machines differ."""
 
 MAX_FILE_BYTES = 1 << 20
+
+LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
 @attrs.frozen
@@ -74,8 +80,12 @@ class Certificates:
     members: tuple[MemberCertificate, ...]
 
 
-def create_certificates(directory: Path, members: Sequence[str], *, days: int, files: OfflineFiles) -> Certificates:
+def create_certificates(
+    directory: Path, members: Mapping[str, Sequence[str]], *, days: int, files: OfflineFiles
+) -> Certificates:
     """Create the certificates of these members, or renew them.  Without members, renew all that are in the directory.
+
+    ``members``: id → its hosts.  A renewal without members keeps those that each certificate has.
 
     Creates the directory and the CA if they do not exist.  Raises ConfigurationError, StorageFull, StorageError.
     """
@@ -100,13 +110,23 @@ def create_certificates(directory: Path, members: Sequence[str], *, days: int, f
         write_file(files, directory / ".gitignore", b"*\n")
     key = _load_or_create_key(files, directory / AUTHORITY_KEY)
     authority = _load_or_create_authority(files, directory / AUTHORITY, key)
+    wanted = members or {member: _hosts_in(files, directory / member / CERTIFICATE) for member in renewable}
+    ids = {*wanted, *renewable}
     return Certificates(
         authority=directory / AUTHORITY,
         authority_key=directory / AUTHORITY_KEY,
         authority_created=AUTHORITY not in found,
         members=tuple(
-            _certify(files, directory / member, authority, key, days=days, renewed=member in renewable)
-            for member in members or renewable
+            _certify(
+                files,
+                directory / member,
+                _names(member, hosts, ids),
+                authority,
+                key,
+                days=days,
+                renewed=member in renewable,
+            )
+            for member, hosts in wanted.items()
         ),
     )
 
@@ -153,7 +173,14 @@ def _load_or_create_authority(files: OfflineFiles, path: Path, key: Key) -> x509
 
 
 def _certify(
-    files: OfflineFiles, place: Path, authority: x509.Certificate, authority_key: Key, *, days: int, renewed: bool
+    files: OfflineFiles,
+    place: Path,
+    names: Sequence[x509.GeneralName],
+    authority: x509.Certificate,
+    authority_key: Key,
+    *,
+    days: int,
+    renewed: bool,
 ) -> MemberCertificate:
     """Create or renew the certificate of the member that this place belongs to.  Its name is the member's id."""
     with storage_errors(place, "creating", needed=0):
@@ -170,7 +197,7 @@ def _certify(
     unsigned = (
         _unsigned(_name(place.name), authority.subject, public_key, authority_key, constraints)
         .not_valid_after(min(date_after(days=days), authority.not_valid_after_utc))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(place.name)]), critical=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
     )
     signed = _sign(files, place / CERTIFICATE, unsigned, authority_key)
@@ -185,6 +212,35 @@ def _certify(
 
 
 # ------------------------------------------------------------------------------------ certificates and keys
+
+
+def _names(member: str, hosts: Sequence[str], ids: Collection[str]) -> list[x509.GeneralName]:
+    """A client's certificate, and one that is renewed without ever having had hosts, names only the id."""
+    if member == CLIENT_ID or not hosts:
+        return [x509.DNSName(member)]
+    # Releases up to 0.3 do not know the URI, and take each name for an id.
+    others = {*ids, CLIENT_ID} - {member}
+    named = [name for host in (*hosts, *LOOPBACK) if str((name := _host_name(host)).value) not in others]
+    return list(dict.fromkeys([x509.DNSName(member), x509.UniformResourceIdentifier(ONLY_ID + member), *named]))
+
+
+def _host_name(host: str) -> x509.DNSName | x509.IPAddress:
+    with suppress(ValueError):
+        return x509.IPAddress(ipaddress.ip_address(host.partition("%")[0]))
+    try:
+        return x509.DNSName(host.encode("idna").decode())
+    except UnicodeError as error:
+        raise ConfigurationError("", f"the host {host!r} cannot be written into a certificate: {error}") from None
+
+
+def _hosts_in(files: OfflineFiles, path: Path) -> list[str]:
+    """The hosts that this command has written into a certificate."""
+    with suppress(ConfigurationError, x509.ExtensionNotFound):  # A renewal replaces a damaged certificate.
+        certificate = _load(files, path, x509.load_pem_x509_certificate)
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        if x509.UniformResourceIdentifier(ONLY_ID + path.parent.name) in names:
+            return [str(each.value) for each in names if isinstance(each, x509.DNSName | x509.IPAddress)]
+    return []
 
 
 def _end(certificate: x509.Certificate) -> str:

@@ -28,6 +28,7 @@ from trio_raft._recovery.snapshots import inspect_snapshot, inspect_snapshots, s
 from trio_raft._recovery.survey import Survey, majority_of, opened_all, propose
 from trio_raft._settings.names import canonical_address
 from trio_raft._storage.files import ExportFiles, OsFiles
+from trio_raft._transport.identity import host_of
 from trio_raft._types.entry import Entry
 from trio_raft.abc import LogPosition
 
@@ -82,7 +83,10 @@ def certificates(options: argparse.Namespace) -> int:
         raise ConfigurationError(
             "", "two members have the same id or address; members on one host need different ports: n2=HOST:7102"
         )
-    created = create_certificates(options.directory, list(addresses), days=options.days, files=ExportFiles())
+    if options.names and not any(addresses.values()):
+        raise ConfigurationError("", "--name needs the members that get the name, as in n1=10.0.0.1")
+    hosts = {member: [host_of(address), *options.names] for member, address in addresses.items()}
+    created = create_certificates(options.directory, hosts, days=options.days, files=ExportFiles())
     if options.json:
         say_json({"ok": True, "created": created, "addresses": addresses})
     else:
