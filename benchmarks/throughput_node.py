@@ -84,9 +84,10 @@ async def serve(config: trio_raft.Config) -> None:
 
 async def monitor(node: BenchmarkNode, *, task_status: trio.TaskStatus[int]) -> None:
     """Serve the metrics on a free port, as ``trio-raft serve --http`` does."""
-    from trio_raft._cli.serve.http import listening, serve_http  # noqa: PLC0415  # needs the extra monitoring
+    from trio_raft._cli.serve.http import serve_http  # noqa: PLC0415  # needs the extra monitoring
+    from trio_raft._cli.serve.sockets import listening  # noqa: PLC0415
 
-    with listening("127.0.0.1:0") as sockets:
+    with listening("127.0.0.1:0", "http") as sockets:
         task_status.started(sockets[0].getsockname()[1])
         await serve_http(node, sockets)
 

@@ -20,6 +20,8 @@ _SERVE_FLAGS = {
     "insecure": ("BOOL", "allow addresses other than loopback without TLS"),
     "max_clients": ("N", f"how many clients may be connected at once (default: {DEFAULTS['max_clients']})"),
     "http": ("HOST:PORT", "serve a status page, metrics and health probes on this address, without authentication"),
+    "etcd": ("HOST:PORT", "serve etcd's v3 JSON gateway on this address, for Patroni, tooz and curl; not gRPC"),
+    "etcd_url": ("URL", "where etcd's clients reach this member, if not on that address"),
     "log_format": ("FORMAT", "text (default) or json"),
     "log_level": ("LEVEL", "debug, info (default), warning or error"),
 }

@@ -4,11 +4,9 @@ No ASGI server for Trio will do: ``hypercorn.trio.serve`` has no limit for the n
 cancelled while a reader leaves a response unread.  The application reads no body and streams none, so little is needed.
 """
 
-import errno
-import os
 import socket
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from email.utils import formatdate
 from http import HTTPStatus
 from typing import Any, TypeAlias
@@ -19,8 +17,6 @@ import trio
 
 from trio_raft import Node
 from trio_raft._cli.serve.log import logger
-from trio_raft._errors import ConfigurationError
-from trio_raft._settings.names import split_address
 from trio_raft.monitoring import application
 
 MOST_CONNECTIONS = 64
@@ -36,32 +32,6 @@ Response: TypeAlias = tuple[int, list[tuple[bytes, bytes]], bytes]
 """Status, headers and body."""
 
 _NO_BODY = [(b"content-length", b"0"), (b"connection", b"close")]
-
-
-@contextmanager
-def listening(address: str) -> Iterator[list[socket.socket]]:
-    """Raises ConfigurationError."""
-    with ExitStack() as stack:
-        try:
-            found = socket.getaddrinfo(*split_address("http", address), type=socket.SOCK_STREAM)
-        except OSError as error:
-            raise ConfigurationError(
-                "http", f"cannot look up {address}: {error.strerror}; check the host name"
-            ) from None
-        sockets: list[socket.socket] = []
-        problem = ""
-        for family, place in dict.fromkeys((each[0], each[4]) for each in found):
-            try:
-                sockets.append(stack.enter_context(socket.create_server(place, family=family)))
-            except OSError as error:
-                problem = os.strerror(error.errno or 0)
-                # A name such as localhost may have an address that this machine lacks.
-                if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
-                    sockets.clear()
-                    break
-        if not sockets:
-            raise ConfigurationError("http", f"cannot listen on {address}: {problem}; choose another address")
-        yield sockets
 
 
 async def serve_http(node: Node[Any], sockets: list[socket.socket]) -> None:

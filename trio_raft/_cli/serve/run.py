@@ -5,9 +5,9 @@ import gc
 import os
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from importlib.util import find_spec
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -16,13 +16,17 @@ from trio_raft._cli.console import prepare_signals
 from trio_raft._cli.runner import exit_status
 from trio_raft._cli.serve.log import logger, start_logging
 from trio_raft._cli.serve.settings import KINDS, TO_BE_A_MEMBER, Settings, read_settings
+from trio_raft._cli.serve.sockets import listening
 from trio_raft._errors import ConfigurationError, RaftError, Removed, StateMachineError
 from trio_raft._log_text import log_text
 from trio_raft.recovery import inspect_log
 from trio_raft.store import Store, open_store
 from trio_raft.store._thresholds import SNAPSHOTS
+from trio_raft.store.raw import RawStore
 
-Task = Callable[[Node[Any]], Awaitable[None]]
+Task = Callable[[Store], Awaitable[None]]
+
+RETRY_SECONDS = 1.0
 
 _OTHER_CODE = (
     "serve runs only the store. If a program with a state machine of its own wrote this data directory, start that "
@@ -78,30 +82,53 @@ def _require_cluster(config: Config) -> None:
 
 async def _run(settings: Settings) -> None:
     with ExitStack() as until_closed:
-        # First, so that a mistake in it leaves the data directory alone.
-        http = _prepare_http(settings.http, until_closed) if settings.http else None
+        # First, so that a mistake in them leaves the data directory alone.
+        tasks = [_prepare_http(settings.http, until_closed)] if settings.http else []
+        tasks.append(_prepare_etcd(settings, until_closed))
         # Leaving this block hands over the leadership.
         async with open_store(settings.config) as store:
             # Only now, so that a signal interrupts a long start; and to the end, so that none interrupts the handover.
             signals = until_closed.enter_context(trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT))
-            await _beside_node(store, settings, signals, http)
+            await _beside_node(store, settings, signals, tasks)
 
 
 def _prepare_http(address: str, until_closed: ExitStack) -> Task:
     if not (find_spec("h11") and find_spec("prometheus_client")):
         raise ConfigurationError("http", "needs an extra: pip install 'trio-raft[monitoring]'")
-    from trio_raft._cli.serve.http import listening, serve_http  # noqa: PLC0415
+    from trio_raft._cli.serve.http import serve_http  # noqa: PLC0415
 
-    sockets = until_closed.enter_context(listening(address))
-    return lambda node: serve_http(node, sockets)
+    sockets = until_closed.enter_context(listening(address, "http"))
+    return lambda store: serve_http(cast("Node[Any]", store.node), sockets)
 
 
-async def _beside_node(store: Store, settings: Settings, signals: AsyncIterator[int], http: Task | None) -> None:
+def _prepare_etcd(settings: Settings, until_closed: ExitStack) -> Task:
+    if settings.etcd is None:
+        return lambda store: _withdraw_url(store, settings.config.node_id)
+    if not find_spec("httptools"):
+        raise ConfigurationError("etcd", "needs an extra: pip install 'trio-raft[etcd]'")
+    from trio_raft._cli.serve.etcd import prepare  # noqa: PLC0415
+
+    return prepare(settings.config, settings.etcd, settings.etcd_url, until_closed)
+
+
+async def _withdraw_url(store: Store, member: str) -> None:
+    """If this member has served etcd's clients before, they must not be sent here any more."""
+    raw = RawStore(store)
+    while True:
+        with suppress(RaftError, trio.ClosedResourceError):
+            await cast("Node[Any]", store.node).barrier()
+            if (await raw.urls()).get(member):
+                await raw.announce(member, "")
+            return
+        await trio.sleep(RETRY_SECONDS)
+
+
+async def _beside_node(store: Store, settings: Settings, signals: AsyncIterator[int], tasks: list[Task]) -> None:
     """Tasks that run beside the node belong into this nursery.  They end before the node closes."""
     config = settings.config
     async with trio.open_nursery() as nursery:
-        if http is not None and store.node is not None:
-            nursery.start_soon(http, store.node)
+        for task in tasks:
+            nursery.start_soon(task, store)
         logger.info(
             "%s of cluster %s is serving on %s, with its data in %s",
             *(config.node_id, config.cluster_id, config.listen_address, config.data_directory),

@@ -17,12 +17,12 @@ from trio_raft._cli.serve.arguments import DEFAULTS, flag_of
 from trio_raft._errors import ConfigurationError
 from trio_raft._settings.config import TLS, Config, Limits, Snapshots, Timeouts, _read_toml  # pyright: ignore[reportPrivateUsage]
 from trio_raft._settings.mistakes import combined, must_be, shown_text
-from trio_raft._settings.names import check_listen_address, is_wildcard, split_address
+from trio_raft._settings.names import check_address, check_listen_address, is_wildcard, split_address
 from trio_raft._settings.paths import as_path
 from trio_raft._settings.variables import DEFAULT_ADDRESS, PREFIX, as_boolean, as_list, variable_of
 
 TABLES: dict[str, type] = {"tls": TLS, "timeouts": Timeouts, "limits": Limits, "snapshots": Snapshots}
-OWN: dict[str, object] = {"log_format": str, "log_level": str, "http": str}
+OWN: dict[str, object] = {"log_format": str, "log_level": str, "http": str, "etcd": str, "etcd_url": str}
 """Settings of the program, which ``Config`` does not have.  Each is a field of ``Settings``."""
 
 KINDS: dict[str, object] = {
@@ -50,6 +50,10 @@ class Settings:
     log_level: str
     http: str | None = None
     """Where the status page, the metrics and the probes are served."""
+    etcd: str | None = None
+    """Where etcd's JSON gateway listens."""
+    etcd_url: str | None = None
+    """Where its clients reach it."""
     may_begin_cluster: bool = True
     """False if the settings look like those of a member whose variable for ``members`` was left empty."""
 
@@ -77,8 +81,8 @@ def read_settings(
     try:
         log_format = _choice(table, "log_format", ("text", "json"))
         log_level = _choice(table, "log_level", ("info", "debug", "warning", "error"))
-        if (http := table.pop("http", None)) is not None:
-            check_listen_address("http", http)
+        http, etcd = _listen_address(table, "http"), _listen_address(table, "etcd")
+        etcd_url = _etcd_url(table, etcd)
         if table.get("members") == {} and not table.get("join"):
             raise ConfigurationError("members", f"is empty. {TO_BE_A_MEMBER}. For a lone server, leave the setting out")
         is_alone = "members" not in table and not table.get("join")
@@ -86,7 +90,7 @@ def read_settings(
             table["members"] = {str(table.setdefault("node_id", "n1")): table.get("address") or _address(table)}
         config = Config.from_mapping(table)
         has_lost_members = is_alone and environment.get(variable_of("members")) == "" and is_wildcard(config.listen)
-        return Settings(config, log_format, log_level, http, may_begin_cluster=not has_lost_members)
+        return Settings(config, log_format, log_level, http, etcd, etcd_url, may_begin_cluster=not has_lost_members)
     except ConfigurationError as error:
         raise ConfigurationError(error.key, f"{error.problem} (settings from {', '.join(sources)})") from None
 
@@ -150,6 +154,31 @@ def _choice(table: dict[str, Any], name: str, choices: tuple[str, ...]) -> str:
         near = difflib.get_close_matches(str(value).lower(), choices, n=1)
         raise ConfigurationError(name, f"{problem}; did you mean {near[0]}?" if near else problem)
     return str(value).lower()
+
+
+def _listen_address(table: dict[str, Any], name: str) -> str | None:
+    """Take a setting out of the table."""
+    address: str | None = table.pop(name, None)
+    if address is not None:
+        check_listen_address(name, address)
+    return address
+
+
+def _etcd_url(table: dict[str, Any], etcd: str | None) -> str | None:
+    """Take the setting out of the table.  The result has a port, which clients would otherwise guess."""
+    if (url := table.pop("etcd_url", None)) is None:
+        return None
+    if etcd is None:
+        raise ConfigurationError("etcd_url", "is set without etcd; set etcd to the HOST:PORT to listen on")
+    # Without TLS here, a proxy may add it.
+    schemes = "https" if table.get("tls") else "https?"
+    found = re.fullmatch(rf"({schemes})://([\w.-]+|\[[\w:.]+\])(:\d+)?/?", str(url), re.ASCII)
+    if found is None:
+        raise must_be("etcd_url", f"{schemes.replace('s?', '')}://HOST:PORT", url)
+    scheme, host, port = found.groups()
+    address = host + (port or (":443" if scheme == "https" else ":80"))
+    check_address("etcd_url", address)
+    return f"{scheme}://{address}"
 
 
 def _address(table: Mapping[str, Any]) -> str:

@@ -1,0 +1,110 @@
+"""``trio-raft serve --etcd``: gives the gateway its sockets, its URL and the node's certificates."""
+
+import ipaddress
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+from urllib.parse import urlsplit
+
+import trio
+
+from trio_raft import Config
+from trio_raft._cli.serve.log import logger
+from trio_raft._cli.serve.sockets import listening
+from trio_raft._errors import ConfigurationError
+from trio_raft._etcd import browsers
+from trio_raft._etcd.gateway import Gateway
+from trio_raft._etcd.http import Server
+from trio_raft._etcd.replies import Code, Refusal
+from trio_raft._runtime.platform import open_file_limit
+from trio_raft._settings.names import is_wildcard
+from trio_raft._transport.credentials import CurrentCredentials
+from trio_raft._transport.identity import certificate_names, host_of, why_not_proven
+from trio_raft._transport.tcp import TCPListener
+from trio_raft._transport.tls import TLSListener, TLSStream
+from trio_raft._types.messages import CLIENT
+from trio_raft.store import Store
+
+
+def prepare(
+    config: Config, address: str, url: str | None, until_closed: ExitStack
+) -> Callable[[Store], Awaitable[None]]:
+    """Listen, and return the task that serves.  Raises ConfigurationError."""
+    sockets = until_closed.enter_context(listening(address, "etcd"))
+    if config.tls is None and not config.insecure and not _is_loopback(sockets):
+        raise ConfigurationError(
+            "etcd",
+            f"other machines can reach {address}, but tls is missing. Create certificates with trio-raft certificates "
+            f"DIR n1=HOST … client, and set tls as it says. Or set insecure to true: then everyone who can reach this "
+            f"network can read, change and delete the data",
+        )
+    return partial(_serve, config, address, url or _default_url(config, address, sockets[0].getsockname()[1]), sockets)
+
+
+def _is_loopback(sockets: list[socket.socket]) -> bool:
+    return all(ipaddress.ip_address(each.getsockname()[0]).is_loopback for each in sockets)
+
+
+def _default_url(config: Config, address: str, port: int) -> str:
+    known = config.own_address if is_wildcard(address) else address
+    if is_wildcard(known):
+        raise ConfigurationError("etcd_url", "missing, and this member has only wildcards; say where clients reach it")
+    host = host_of(known)
+    return f"{'http' if config.tls is None else 'https'}://{f'[{host}]' if ':' in host else host}:{port}"
+
+
+async def _serve(config: Config, address: str, url: str, sockets: list[socket.socket], store: Store) -> None:
+    gateway, host = Gateway(store, url), urlsplit(url).hostname or ""
+    plain = [TCPListener(trio.SocketListener(trio.socket.from_stdlib_socket(each))) for each in sockets]
+    # The node stops if it cannot open a file, and its own port may take as many for strangers.
+    make_server = partial(Server, gateway.respond, descriptors=open_file_limit() // 4)
+    if config.tls is None:
+        names = frozenset([host.removesuffix("."), host_of(address), host_of(config.own_address)])
+        check = partial(browsers.refuse_pages_and_other_hosts, names=names, is_loopback=_is_loopback(sockets))
+        serve = partial(make_server(admit=_admit_all, check=check).serve, plain)
+    else:
+        node: Any = store.node
+        credentials: CurrentCredentials = node._server.transport.credentials  # noqa: SLF001
+        _warn_unless_certified(config, credentials, host)
+        server = make_server(admit=partial(_admit_clients, credentials), check=browsers.refuse_pages)
+        serve = partial(server.serve, [TLSListener(each, credentials) for each in plain])
+    logger.info("etcd's JSON gateway is at %s", url)
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(gateway.run)
+            nursery.start_soon(serve)
+    finally:
+        # So that clients turn to another member during the handover.
+        for each in plain:
+            each.socket.close()
+        for each in sockets:
+            each.close()
+
+
+async def _admit_all(_: object) -> None:
+    pass
+
+
+async def _admit_clients(credentials: CurrentCredentials, stream: TLSStream) -> None:
+    """Also with ``tls.required`` false, which is for the members' own change to TLS."""
+    # gRPC offers only h2, and must get far enough to read its refusal.  Members offer nothing.
+    credentials.current.accepting.set_alpn_protocols(["http/1.1", "h2"])
+    await stream.shake_hands()
+    if stream.is_plain:
+        raise Refusal(Code.PERMISSION_DENIED, "this port needs https:// and a client's certificate")
+    if why_not_proven(stream.names, CLIENT, {}):
+        raise Refusal(
+            Code.PERMISSION_DENIED, "this is no client's certificate; create one with trio-raft certificates DIR client"
+        )
+
+
+def _warn_unless_certified(config: Config, credentials: CurrentCredentials, host: str) -> None:
+    names = {host_of(f"{name}:0") for name in certificate_names(credentials.current.certificate)}
+    if not names & {host_of(f"{host}:0"), f"*.{host.partition('.')[2]}"}:
+        logger.warning(
+            "HTTPS clients will refuse this member, because its certificate lacks the name %s. Renew it with "
+            "trio-raft certificates DIR %s=%s, or set etcd_url",
+            *(host, config.node_id, host),
+        )

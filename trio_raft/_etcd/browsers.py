@@ -1,0 +1,46 @@
+"""Keeps out the web pages in a browser, which can reach loopback and may have a client's certificate.
+
+A browser sends ``Origin`` with each POST, and a page cannot prevent that.  The check of ``Host`` also stops the GET of
+a page whose own name was made to resolve to this machine (DNS rebinding).
+"""
+
+import functools
+import ipaddress
+import re
+from collections.abc import Collection
+
+from trio_raft._etcd.http_parser import Headers
+from trio_raft._etcd.replies import Code, Refusal
+
+_PRIVATE_NAME = re.compile(r"[^.]*|.*\.(internal|local|svc)")
+"""Only the local network can give such a name an address."""
+
+
+def refuse_pages(headers: Headers) -> None:
+    """Raises Refusal.  With TLS this is enough, because a browser checks the name in the certificate."""
+    # Node's fetch sends Sec-Fetch-Mode, but neither of these.
+    if b"origin" in headers or b"sec-fetch-site" in headers:
+        raise Refusal(Code.PERMISSION_DENIED, "browsers are refused; send neither Origin nor Sec-Fetch-Site")
+
+
+def refuse_pages_and_other_hosts(headers: Headers, *, names: frozenset[str], is_loopback: bool) -> None:
+    """Raises Refusal.  ``names``: those of this server, in lower case."""
+    refuse_pages(headers)
+    host = headers.get(b"host", b"localhost")[:300]
+    if not _is_own(host, names, is_loopback):
+        raise Refusal(
+            Code.PERMISSION_DENIED,
+            f"without TLS, the host {host.decode('latin-1')!r} is refused; use an IP address, or put this name into "
+            f"the member's setting etcd_url",
+        )
+
+
+@functools.lru_cache(maxsize=64)
+def _is_own(header: bytes, names: Collection[str], is_loopback: bool) -> bool:
+    host = re.sub(r"\.?(:\d*)?\Z", "", header.decode("latin-1").strip().lower(), count=1)
+    try:
+        ipaddress.ip_address(host.removeprefix("[").removesuffix("]"))
+    except ValueError:
+        # Containers reach each other by private names.  Their network can reach such a port anyway.
+        return host == "localhost" or host in names or (not is_loopback and bool(_PRIVATE_NAME.fullmatch(host)))
+    return True
