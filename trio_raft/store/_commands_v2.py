@@ -301,6 +301,7 @@ class StoreChangesV2:
     since: int
     previous: bool
     wait: bool
+    at_most: int | None = None
 
     def validate(self) -> None:
         v1.check_integer("revision", self.since)

@@ -1,5 +1,6 @@
 """The answers to the queries of ``raw`` that follow the history or describe a lease."""
 
+import math
 import os
 from collections.abc import Callable
 from itertools import islice
@@ -7,13 +8,17 @@ from itertools import islice
 from trio_raft.store import _commands_v2 as v2
 from trio_raft.store._commands import Answer
 from trio_raft.store._errors import InvalidArgument
-from trio_raft.store._history import Change
+from trio_raft.store._history import CHANGE_BYTES, Change
 from trio_raft.store._listing import MOST_SCANNED
 from trio_raft.store._records import number_of
 from trio_raft.store._state import State
 from trio_raft.store._transactions import READ_BYTES
 
 _FIRST_CHANGE = 2
+
+
+class _TooMuch(Exception):
+    """Ends a search of the history."""
 
 
 def changes_since(state: State, question: v2.StoreChangesV2, wait_for: Callable[[str], Exception]) -> Answer:
@@ -30,11 +35,20 @@ def changes_since(state: State, question: v2.StoreChangesV2, wait_for: Callable[
     if number_of(before) + 1 < since < following:
         return [present, following, 1]  # A restore has lost this revision.
 
+    room = math.inf if question.at_most is None else question.at_most
+
     def view(change: Change) -> Change:
+        nonlocal room
         key, record, kind, previous = change
+        room -= CHANGE_BYTES + len(key) + len(record) + len(previous) * question.previous
+        if room < 0:
+            raise _TooMuch
         return key, record, kind, keys.with_tail(previous) if previous and question.previous else b""
 
-    reached, changes = history.after(before, question.start, question.end, view)
+    try:
+        reached, changes = history.after(before, question.start, question.end, view)
+    except _TooMuch:
+        return [present, question.since, 0]
     if reached == before and question.wait:
         raise wait_for(os.path.commonprefix([question.start, question.end]))  # noqa: RUF071  # These are no paths.
     answer: Answer = [present, max(number_of(reached) + 1 if changes else present + 1, since), 0]

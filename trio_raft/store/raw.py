@@ -139,18 +139,29 @@ class RawStore:
         return await _Decoder().outcome(operation, msgpack.unpackb(result))
 
     async def changes(
-        self, key: str, end: str | None = None, *, since: int, previous: bool = False, wait: bool = True
+        self,
+        key: str,
+        end: str | None = None,
+        *,
+        since: int,
+        previous: bool = False,
+        wait: bool = True,
+        at_most: int | None = None,
     ) -> Changes:
         """Return the next changes of a key or range, as ``Read`` selects it, from the revision ``since`` on.
 
         Waits for one, unless ``wait`` is false.  Now and then it returns none, so that ``next`` stays in the history.
         Raises HistoryGone, with ``first_revision``, rather than skip a change; and NoLeader rather than stay silent
         while cut off.
+
+        ``at_most``: if the changes have more bytes, where each counts 1 KiB more, return none, with ``since`` as
+        ``next``.  So many callers can wait cheaply, and take turns to fetch what is large.
         """
         key, since = typed("the key", key, str), typed("since", since, int)
         end = key + "\0" if end is None else typed("the end", end, str)
+        at_most = None if at_most is None else typed("at_most", at_most, int)
         await self._calls.require_format_2()
-        question = v2.StoreChangesV2(key, end, since, bool(previous), bool(wait))
+        question = v2.StoreChangesV2(key, end, since, bool(previous), bool(wait), at_most)
         revision, following, is_gone, *parts = await self._calls.query(question)
         if is_gone:
             error = HistoryGone(f"the store lacks the changes from revision {since} on; it has those from {following}")
