@@ -1,11 +1,15 @@
-"""What the gateway gives the HTTP server to send."""
+"""What the gateway gives the HTTP server to send, and the store's errors as etcd's."""
 
 import enum
 import json
 from collections.abc import Awaitable, Callable
+from http import HTTPStatus
 from typing import TypeAlias
 
 import attrs
+import trio
+
+from trio_raft.store import Conflict, InvalidArgument, LeaseLost, NoLeader, OutcomeUnknown, RaftError, StoreFull
 
 Send: TypeAlias = Callable[[bytes], Awaitable[None]]
 """Sends one message of a stream as one HTTP chunk."""
@@ -62,3 +66,41 @@ class Refusal(Exception):
 
     def reply(self) -> Reply:
         return Reply(json.dumps({"error": str(self), "message": str(self), "code": self.code}).encode(), self.status)
+
+    def in_stream(self) -> bytes:
+        """The last message of a stream that has begun."""
+        status = HTTPStatus(self.status)
+        error = {"grpc_code": self.code, "http_code": status, "message": str(self), "http_status": status.phrase}
+        return json.dumps({"error": error}).encode() + b"\n"
+
+
+def unsupported(what: str) -> Refusal:
+    """``what`` is a plural."""
+    return Refusal(Code.UNIMPLEMENTED, f"trio-raft: {what} are not supported")
+
+
+FAILURES = Refusal, RaftError, ValueError, trio.ClosedResourceError
+"""What the gateway and the store raise.  A ValueError names a limit of a member."""
+
+TIMED_OUT = "etcdserver: request timed out"
+
+_ERRORS: list[tuple[type[Exception], Code, str]] = [
+    (LeaseLost, Code.NOT_FOUND, "etcdserver: requested lease not found"),
+    (Conflict, Code.INVALID_ARGUMENT, "etcdserver: key not found"),
+    (StoreFull, Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"),
+    (NoLeader, Code.UNAVAILABLE, "etcdserver: no leader"),
+    (OutcomeUnknown, Code.UNAVAILABLE, TIMED_OUT),
+    (trio.ClosedResourceError, Code.UNAVAILABLE, "etcdserver: server stopped"),
+]
+
+
+def refusal_for(error: Exception) -> Refusal:
+    """``error`` is one of ``FAILURES``."""
+    if isinstance(error, Refusal):
+        return error
+    for kind, code, text in _ERRORS:
+        if isinstance(error, kind):
+            return Refusal(code, text)
+    awaits_upgrade = isinstance(error, InvalidArgument) and "needs format 2" in str(error)
+    is_callers = isinstance(error, ValueError) and not awaits_upgrade
+    return Refusal(Code.INVALID_ARGUMENT if is_callers else Code.UNAVAILABLE, f"trio-raft: {error}")

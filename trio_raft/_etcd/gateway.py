@@ -1,0 +1,280 @@
+"""The routes of etcd's JSON gateway, on one member's store.
+
+House rule: this runs on the member's event loop, and one round of a linearizable read releases all reads that wait for
+it in the same turn.  So the more work a request can be, the fewer like it run at once.  Calls on leases never wait for
+others.
+"""
+
+import json
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext, suppress
+from functools import partial
+from itertools import islice
+from typing import Any
+
+import trio
+
+from trio_raft._etcd import requests
+from trio_raft._etcd.answers import Headers, Writer, array, base64, id_of, number
+from trio_raft._etcd.operations import Translation
+from trio_raft._etcd.replies import FAILURES, TIMED_OUT, Code, Refusal, Reply, Send, refusal_for, unsupported
+from trio_raft._etcd.requests import Fields, Message
+from trio_raft._etcd.watches import Watches
+from trio_raft.store import Conflict, LeaseLost, Store, StoreFull
+from trio_raft.store.raw import RawStore, Read
+
+logger = logging.getLogger("trio_raft.etcd")
+
+VERSION, CLUSTER_VERSION = "3.4.23", "3.4.0"
+"""Of the etcd that the tests compare with.  Clients choose their paths by these."""
+
+REQUEST_SECONDS, HEALTH_SECONDS = 7.0, 2.0
+ANNOUNCE_SECONDS = 2.0
+"""Between two looks at this member's URL in the store."""
+SHORTEST_TTL, LONGEST_TTL = 2, 10**9
+MOST_KEEPALIVES = 1000
+"""In one body."""
+SMALL_BODY_BYTES = 4 << 10
+"""Of larger bodies, one is parsed in each turn of the event loop."""
+AT_ONCE = {"one value": 32, "large": 3}
+"""By ``Translation.size``."""
+
+_LEFT_OUT = {
+    "kv/compaction": "compactions",
+    "lease/leases": "lists of all leases",
+    "kv/lease/leases": "lists of all leases",
+    "auth/": "users and roles",
+    "lock/": "etcd's locks",
+    "election/": "etcd's elections",
+    "cluster/": "changes of members through this port",
+    "maintenance/": "maintenance calls other than status",
+}
+"""By the start of the path."""
+
+
+class Gateway:
+    """``url`` is where clients reach this member."""
+
+    def __init__(self, store: Store[Any], url: str) -> None:
+        if store.node is None:
+            raise ValueError("only the store of a member can serve etcd's clients")
+        self._raw, self._node, self._url = RawStore(store), store.node, url
+        self._headers = Headers(self._node.statistics().cluster_id, self._node.node_id, lambda: self._node.term)
+        self._watches = Watches(self._raw, self._headers)
+        self._parsing = trio.Lock()
+        # Stale reads have lines of their own, so that they do not stand behind requests that wait for a leader.
+        self._lines = {(size, stale): trio.Semaphore(most) for size, most in AT_ONCE.items() for stale in (False, True)}
+        calls: dict[str, Callable[[bytes], Awaitable[Reply]]] = {
+            "kv/range": partial(self._operate, "range", requests.RANGE),
+            "kv/put": partial(self._operate, "put", requests.PUT),
+            "kv/deleterange": partial(self._operate, "delete_range", requests.DELETE_RANGE),
+            "kv/txn": partial(self._operate, "txn", requests.TXN),
+            "lease/grant": self._grant,
+            "lease/keepalive": self._keep_alive,
+            "lease/revoke": self._revoke,
+            "kv/lease/revoke": self._revoke,
+            "lease/timetolive": self._time_to_live,
+            "kv/lease/timetolive": self._time_to_live,
+            "watch": self._watch,
+            "cluster/member/list": self._members,
+            "maintenance/status": self._status,
+            "auth/authenticate": self._authenticate,
+        }
+        self._routes = {
+            prefix + path: ("POST", call) for path, call in calls.items() for prefix in ("/v3/", "/v3beta/")
+        }
+        self._routes |= {"/version": ("GET", self._version), "/health": ("GET", self._health)}
+
+    async def respond(self, method: str, path: str, body: bytes) -> Reply:
+        """Never raises for bad input or for an error of the store.  Cancelled: a write may still take effect."""
+        allowed, call = self._routes.get(path, ("", None))
+        if call is None:
+            return _no_route(path).reply()
+        if method != allowed:
+            return Reply(Refusal(Code.UNIMPLEMENTED, f"Method Not Allowed: use {allowed}").reply().body, 405)
+        try:
+            with trio.move_on_after(REQUEST_SECONDS):
+                return await call(body)
+        except FAILURES as error:
+            return refusal_for(error).reply()
+        return Refusal(Code.UNAVAILABLE, TIMED_OUT).reply()
+
+    async def run(self) -> None:
+        """Keep this member's URL in the store, until cancelled.  The first write changes the store to format 2."""
+        member, is_announced, reported = self._node.node_id, False, set[type]()
+        while True:
+            try:
+                if not is_announced or (await self._raw.urls()).get(member) != self._url:
+                    await self._raw.announce(member, self._url)
+                    is_announced = True
+                    reported.clear()
+            except FAILURES as error:
+                if type(error) not in reported and not isinstance(error, trio.ClosedResourceError):
+                    logger.warning("%s cannot announce its URL for etcd's clients yet: %s", member, error)
+                reported.add(type(error))
+            await trio.sleep(ANNOUNCE_SECONDS)
+
+    async def _parse(self, layout: Message, body: bytes) -> Fields:
+        await self._wait_to_parse(body)
+        return layout.parse(body)
+
+    async def _parse_stream(self, layout: Message, body: bytes, most: int) -> list[Fields]:
+        """As in etcd, a malformed request ends the stream, and only the first is an error."""
+        await self._wait_to_parse(body)
+        found: list[Fields] = []
+        try:
+            for request in islice(layout.parse_all(body), most):
+                found.append(request)  # noqa: PERF402  # It keeps those before an error.
+        except Refusal as refusal:
+            if not found:
+                raise Refusal(Code.UNKNOWN, str(refusal)) from None
+        return found
+
+    async def _wait_to_parse(self, body: bytes) -> None:
+        if len(body) > SMALL_BODY_BYTES:
+            async with self._parsing:
+                pass
+
+    async def _revision(self, *, stale: bool) -> int:
+        return (await self._raw.run(Read("", ""), stale=stale)).revision
+
+    async def _answer(self, fields: str) -> str:
+        """With the revision that this member has reached."""
+        return f"{{{self._headers.at(await self._revision(stale=True))}{fields}}}"
+
+    # ------------------------------------------------------------------------------------ keys
+
+    async def _operate(self, kind: str, layout: Message, body: bytes) -> Reply:
+        request = await self._parse(layout, body)
+        translation = Translation(kind, request)
+        stale = translation.is_stale
+        if line := self._lines.get((translation.size, stale)):
+            try:
+                line.acquire_nowait()  # Saves a turn of the event loop.
+            except trio.WouldBlock:
+                await line.acquire()
+        try:
+            outcome = await self._raw.run(translation.operation, stale=stale)
+            fields = await Writer().fields(kind, request, outcome)
+        finally:
+            if line:
+                line.release()
+        return Reply(f"{{{self._headers.at(outcome.revision)}{fields}}}".encode())
+
+    async def _watch(self, body: bytes) -> Reply:
+        found = await self._parse_stream(requests.WATCH, body, 2)
+        if len(found) != 1 or not found[0]["create_request"]:
+            raise unsupported("watch streams with anything but one create_request")
+        return self._watches.open(found[0]["create_request"], await self._revision(stale=False))
+
+    # ------------------------------------------------------------------------------------ leases
+
+    async def _grant(self, body: bytes) -> Reply:
+        request = await self._parse(requests.GRANT, body)
+        if (ttl := max(request["TTL"], SHORTEST_TTL)) > LONGEST_TTL:
+            raise Refusal(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
+        try:
+            lease = await self._raw.grant(ttl, request["ID"])
+        except Conflict:
+            raise Refusal(Code.FAILED_PRECONDITION, "etcdserver: lease already exists") from None
+        except StoreFull as error:
+            raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: {error}") from None
+        return Reply((await self._answer(number("ID", lease) + number("TTL", ttl))).encode())
+
+    async def _keep_alive(self, body: bytes) -> Reply:
+        leases = [request["ID"] for request in await self._parse_stream(requests.LEASE, body, MOST_KEEPALIVES + 1)]
+        if len(leases) > MOST_KEEPALIVES:
+            raise Refusal(Code.INVALID_ARGUMENT, f"trio-raft: a request has at most {MOST_KEEPALIVES} keepalives")
+        first = await self._renew(leases[0]) if leases else b""
+        return Reply(partial(self._renew_each, first, leases[1:]) if leases[1:] else first)
+
+    async def _renew_each(self, first: bytes, leases: list[int], send: Send) -> None:
+        await send(first)
+        for lease in leases:
+            message, is_last = Refusal(Code.UNAVAILABLE, TIMED_OUT).in_stream(), True
+            with trio.move_on_after(REQUEST_SECONDS):
+                try:
+                    message, is_last = await self._renew(lease), False
+                except FAILURES as error:
+                    message = refusal_for(error).in_stream()
+            await send(message)
+            if is_last:
+                return
+
+    async def _renew(self, lease: int) -> bytes:
+        ttl = 0
+        with suppress(LeaseLost):
+            ttl = await self._raw.renew(lease)
+        return f'{{"result":{await self._answer(number("ID", lease) + number("TTL", ttl))}}}\n'.encode()
+
+    async def _revoke(self, body: bytes) -> Reply:
+        await self._raw.revoke((await self._parse(requests.LEASE, body))["ID"])
+        return Reply((await self._answer("")).encode())
+
+    async def _time_to_live(self, body: bytes) -> Reply:
+        request = await self._parse(requests.TIME_TO_LIVE, body)
+        fields = number("TTL", -1)
+        with suppress(LeaseLost):
+            async with self._lines["large", False] if request["keys"] else nullcontext():
+                info = await self._raw.lease_info(request["ID"], keys=request["keys"])
+                keys = await Writer().each(base64(key.encode()) for key in info.keys)
+            fields = number("TTL", info.remaining) + number("grantedTTL", info.ttl) + array("keys", keys)
+        return Reply((await self._answer(number("ID", request["ID"]) + fields)).encode())
+
+    # ------------------------------------------------------------------------------------ the cluster
+
+    async def _members(self, body: bytes) -> Reply:
+        await self._parse(requests.EMPTY, body)
+        urls = await self._raw.urls() | {self._node.node_id: self._url}
+        members: list[str] = []
+        for name, member in self._node.members.items():
+            fields = {
+                "ID": str(id_of(name)),
+                "name": name,
+                "peerURLs": member.address and [f"tcp://{member.address}"],
+                "clientURLs": name in urls and [urls[name]],
+                "isLearner": member.role != "voter",
+            }
+            members.append(
+                json.dumps({field: value for field, value in fields.items() if value}, separators=(",", ":"))
+            )
+        return Reply(f"{{{self._headers.at(0)}{array('members', members)}}}".encode())
+
+    async def _status(self, body: bytes) -> Reply:
+        await self._parse(requests.EMPTY, body)
+        node = self._node
+        fields = (
+            f',"version":"{VERSION}"',
+            number("leader", id_of(node.leader) if node.leader else 0),
+            number("raftIndex", node.commit_index),
+            number("raftTerm", node.term),
+            number("raftAppliedIndex", node.last_applied),
+            array("errors", [] if node.leader else ['"etcdserver: no leader"']),
+        )
+        return Reply((await self._answer("".join(fields))).encode())
+
+    async def _authenticate(self, body: bytes) -> Reply:
+        await self._parse(requests.EMPTY, body)
+        raise Refusal(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
+
+    async def _version(self, _: bytes) -> Reply:
+        return Reply(f'{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}"}}'.encode())
+
+    async def _health(self, _: bytes) -> Reply:
+        with suppress(*FAILURES), trio.move_on_after(HEALTH_SECONDS):
+            await self._revision(stale=False)
+            return Reply(b'{"health":"true"}')
+        return Reply(b'{"health":"false"}', 503)
+
+
+def _no_route(path: str) -> Refusal:
+    version, _, call = path.removeprefix("/").partition("/")
+    if version in ("v2", "v3alpha"):
+        # etcd also answers 404, and clients that try several versions go on after that.
+        return Refusal(Code.NOT_FOUND, f"trio-raft: the {version} API is not supported. Use /v3")
+    if version in ("v3", "v3beta"):
+        for start, what in _LEFT_OUT.items():
+            if call.startswith(start):
+                return unsupported(what)
+    return Refusal(Code.NOT_FOUND, "Not Found")
