@@ -126,6 +126,14 @@ async def test_changes_name_where_the_history_begins(raft_cluster, monkeypatch):
             await raw.changes("k", since=first - 1)
 
 
+async def test_changes_beyond_at_most_are_left_for_another_call(raft_cluster):
+    async with one_store(raft_cluster) as store:
+        raw = RawStore(store)
+        await raw.run(Write("k", bytes(4000)))
+        none, one = [await raw.changes("k", since=1, at_most=size) for size in (5000, 6000)]
+        assert (len(none.items), none.next, len(one.items), one.next) == (0, 1, 1, 3)
+
+
 async def test_changes_wait_for_a_later_revision(raft_cluster):
     async def follow():
         seen.extend((await raw.changes("a/", "a0", since=4)).items)
