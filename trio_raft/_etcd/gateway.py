@@ -10,7 +10,6 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from functools import partial
-from itertools import islice
 from typing import Any
 
 import trio
@@ -19,7 +18,7 @@ from trio_raft._etcd import requests
 from trio_raft._etcd.answers import Headers, Writer, array, base64, id_of, number
 from trio_raft._etcd.operations import Translation
 from trio_raft._etcd.replies import FAILURES, TIMED_OUT, Code, Refusal, Reply, Send, refusal_for, unsupported
-from trio_raft._etcd.requests import Fields, Message
+from trio_raft._etcd.requests import Message
 from trio_raft._etcd.watches import Watches
 from trio_raft.store import Conflict, LeaseLost, Store, StoreFull
 from trio_raft.store.raw import RawStore, Read
@@ -35,8 +34,6 @@ ANNOUNCE_SECONDS = 2.0
 SHORTEST_TTL, LONGEST_TTL = 2, 10**9
 MOST_KEEPALIVES = 1000
 """In one body."""
-SMALL_BODY_BYTES = 4 << 10
-"""Of larger bodies, one is parsed in each turn of the event loop."""
 AT_ONCE = {"one value": 32, "large": 3}
 """By ``Translation.size``."""
 
@@ -62,7 +59,6 @@ class Gateway:
         self._raw, self._node, self._url = RawStore(store), store.node, url
         self._headers = Headers(self._node.statistics().cluster_id, self._node.node_id, lambda: self._node.term)
         self._watches = Watches(self._raw, self._headers)
-        self._parsing = trio.Lock()
         # Stale reads have lines of their own, so that they do not stand behind requests that wait for a leader.
         self._lines = {(size, stale): trio.Semaphore(most) for size, most in AT_ONCE.items() for stale in (False, True)}
         calls: dict[str, Callable[[bytes], Awaitable[Reply]]] = {
@@ -115,27 +111,6 @@ class Gateway:
                 reported.add(type(error))
             await trio.sleep(ANNOUNCE_SECONDS)
 
-    async def _parse(self, layout: Message, body: bytes) -> Fields:
-        await self._wait_to_parse(body)
-        return layout.parse(body)
-
-    async def _parse_stream(self, layout: Message, body: bytes, most: int) -> list[Fields]:
-        """As in etcd, a malformed request ends the stream, and only the first is an error."""
-        await self._wait_to_parse(body)
-        found: list[Fields] = []
-        try:
-            for request in islice(layout.parse_all(body), most):
-                found.append(request)  # noqa: PERF402  # It keeps those before an error.
-        except Refusal as refusal:
-            if not found:
-                raise Refusal(Code.UNKNOWN, str(refusal)) from None
-        return found
-
-    async def _wait_to_parse(self, body: bytes) -> None:
-        if len(body) > SMALL_BODY_BYTES:
-            async with self._parsing:
-                pass
-
     async def _revision(self, *, stale: bool) -> int:
         return (await self._raw.run(Read("", ""), stale=stale)).revision
 
@@ -146,7 +121,7 @@ class Gateway:
     # ------------------------------------------------------------------------------------ keys
 
     async def _operate(self, kind: str, layout: Message, body: bytes) -> Reply:
-        request = await self._parse(layout, body)
+        request = layout.parse(body)
         translation = Translation(kind, request)
         stale = translation.is_stale
         if line := self._lines.get((translation.size, stale)):
@@ -157,13 +132,17 @@ class Gateway:
         try:
             outcome = await self._raw.run(translation.operation, stale=stale)
             fields = await Writer().fields(kind, request, outcome)
+        except Conflict:
+            if kind == "put" and request["lease"]:
+                await self._raw.lease_info(request["lease"])  # If both are missing, etcd names the lease, not the key.
+            raise
         finally:
             if line:
                 line.release()
         return Reply(f"{{{self._headers.at(outcome.revision)}{fields}}}".encode())
 
     async def _watch(self, body: bytes) -> Reply:
-        found = await self._parse_stream(requests.WATCH, body, 2)
+        found = requests.WATCH.parse_stream(body, 2)
         if len(found) != 1 or not found[0]["create_request"]:
             raise unsupported("watch streams with anything but one create_request")
         return self._watches.open(found[0]["create_request"], await self._revision(stale=False))
@@ -171,7 +150,7 @@ class Gateway:
     # ------------------------------------------------------------------------------------ leases
 
     async def _grant(self, body: bytes) -> Reply:
-        request = await self._parse(requests.GRANT, body)
+        request = requests.GRANT.parse(body)
         if (ttl := max(request["TTL"], SHORTEST_TTL)) > LONGEST_TTL:
             raise Refusal(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
         try:
@@ -183,7 +162,7 @@ class Gateway:
         return Reply((await self._answer(number("ID", lease) + number("TTL", ttl))).encode())
 
     async def _keep_alive(self, body: bytes) -> Reply:
-        leases = [request["ID"] for request in await self._parse_stream(requests.LEASE, body, MOST_KEEPALIVES + 1)]
+        leases = [request["ID"] for request in requests.LEASE.parse_stream(body, MOST_KEEPALIVES + 1)]
         if len(leases) > MOST_KEEPALIVES:
             raise Refusal(Code.INVALID_ARGUMENT, f"trio-raft: a request has at most {MOST_KEEPALIVES} keepalives")
         first = await self._renew(leases[0]) if leases else b""
@@ -209,11 +188,11 @@ class Gateway:
         return f'{{"result":{await self._answer(number("ID", lease) + number("TTL", ttl))}}}\n'.encode()
 
     async def _revoke(self, body: bytes) -> Reply:
-        await self._raw.revoke((await self._parse(requests.LEASE, body))["ID"])
+        await self._raw.revoke(requests.LEASE.parse(body)["ID"])
         return Reply((await self._answer("")).encode())
 
     async def _time_to_live(self, body: bytes) -> Reply:
-        request = await self._parse(requests.TIME_TO_LIVE, body)
+        request = requests.TIME_TO_LIVE.parse(body)
         fields = number("TTL", -1)
         with suppress(LeaseLost):
             async with self._lines["large", False] if request["keys"] else nullcontext():
@@ -225,7 +204,7 @@ class Gateway:
     # ------------------------------------------------------------------------------------ the cluster
 
     async def _members(self, body: bytes) -> Reply:
-        await self._parse(requests.EMPTY, body)
+        requests.EMPTY.parse(body)
         urls = await self._raw.urls() | {self._node.node_id: self._url}
         members: list[str] = []
         for name, member in self._node.members.items():
@@ -242,7 +221,7 @@ class Gateway:
         return Reply(f"{{{self._headers.at(0)}{array('members', members)}}}".encode())
 
     async def _status(self, body: bytes) -> Reply:
-        await self._parse(requests.EMPTY, body)
+        requests.EMPTY.parse(body)
         node = self._node
         fields = (
             f',"version":"{VERSION}"',
@@ -255,7 +234,7 @@ class Gateway:
         return Reply((await self._answer("".join(fields))).encode())
 
     async def _authenticate(self, body: bytes) -> Reply:
-        await self._parse(requests.EMPTY, body)
+        requests.EMPTY.parse(body)
         raise Refusal(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
 
     async def _version(self, _: bytes) -> Reply:

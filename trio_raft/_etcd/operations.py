@@ -1,7 +1,7 @@
 """etcd's ranges, puts, deletes and transactions as operations of the store, with etcd's checks in etcd's order."""
 
 from collections.abc import Iterator, Sequence
-from typing import Literal
+from typing import Literal, TypeAlias
 
 from trio_raft._etcd.keys import key_to_write, range_of
 from trio_raft._etcd.replies import Code, Refusal, unsupported
@@ -13,7 +13,7 @@ MOST_OPERATIONS = 128
 MOST_PARTS, DEEPEST = 1000, 32
 """The store's limits on a transaction."""
 
-Operation = Read | Write | Erase | Transaction
+Operation: TypeAlias = Read | Write | Erase | Transaction
 
 REVISION_FILTERS = "min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision"
 _OPERATORS: dict[str, Literal["==", "!=", "<", ">"]] = {"EQUAL": "==", "NOT_EQUAL": "!=", "LESS": "<", "GREATER": ">"}

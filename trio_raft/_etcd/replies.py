@@ -20,7 +20,7 @@ class Reply:
     """An HTTP response with a body of JSON."""
 
     body: bytes | Callable[[Send], Awaitable[None]]
-    """A function makes a stream.  It is cancelled when the client has gone."""
+    """A function makes a stream.  It is cancelled when the client has gone, and raises Refusal to disconnect it."""
     status: int = 200
 
 

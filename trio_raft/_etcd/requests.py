@@ -8,6 +8,7 @@ import binascii
 import json
 import re
 from collections.abc import Callable, Iterator
+from itertools import islice
 from typing import Any, NoReturn, TypeAlias
 
 from trio_raft._etcd.replies import Code, Refusal
@@ -21,7 +22,14 @@ _Kind: TypeAlias = Callable[[Any], Any]
 
 _SPACE = re.compile(r"[ \t\r\n]*")
 _INTEGER = re.compile(r"[ \t\r\n]*(?:(-?(?:0|[1-9][0-9]{0,18}))|null)[ \t\r\n]*")
-_JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "bool", int: "number", float: "number"}
+_JSON_TYPES: dict[type, str] = {
+    dict: "object",
+    list: "array",
+    str: "string",
+    bool: "bool",
+    int: "number",
+    float: "number",
+}
 
 
 class Message:
@@ -56,9 +64,20 @@ class Message:
 
     def parse(self, body: bytes) -> Fields:
         """The first request of a body.  Raises Refusal."""
-        return next(self.parse_all(body), None) or self(None)
+        return next(self._parse_each(body), None) or self(None)
 
-    def parse_all(self, body: bytes) -> Iterator[Fields]:
+    def parse_stream(self, body: bytes, most: int) -> list[Fields]:
+        """As in etcd, a malformed request ends the stream, and raises Refusal only if it is the first."""
+        found: list[Fields] = []
+        try:
+            for request in islice(self._parse_each(body), most):
+                found.append(request)  # noqa: PERF402  # It keeps those before an error.
+        except Refusal as refusal:
+            if not found:
+                raise Refusal(Code.UNKNOWN, str(refusal)) from None
+        return found
+
+    def _parse_each(self, body: bytes) -> Iterator[Fields]:
         """Raises Refusal at the first one that is malformed."""
         if len(body) > MOST_PARTS and sum(map(body.count, b",[{")) > MOST_PARTS:
             _malformed(f"trio-raft: the JSON of the request has more than {MOST_PARTS} parts")

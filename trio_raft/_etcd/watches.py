@@ -5,8 +5,8 @@ stands in line, and the messages that it then makes count against one bound unti
 """
 
 import math
-from collections.abc import Generator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import contextmanager
 from functools import partial
 
 import trio
@@ -21,12 +21,14 @@ from trio_raft.store.raw import Changes, RawStore, Record
 MOST_WATCHES = 500
 LITTLE_BYTES = 32 << 10
 """Of changes that a watch takes without standing in line."""
-UNSENT_BYTES, UNSENT_SECONDS = 64 << 20, 5.0
+UNSENT_BYTES, UNSENT_SECONDS = 32 << 20, 5.0
 """When other watches wait for this memory, one ends whose client has not read its messages for so long."""
 MESSAGE_BYTES, FRAGMENT_BYTES = 256 << 10, 2 << 20
 """A message with so many ends with its revision; and with the second, at once, if the client accepts fragments."""
 PROGRESS_SECONDS = 600.0
 """etcd's default."""
+
+_Fetch = Callable[..., Awaitable[Changes]]
 
 
 class Watches:
@@ -48,54 +50,54 @@ class Watches:
             raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: this member has {MOST_WATCHES} watches, its limit")
 
     async def _stream(self, request: Fields, revision: int, send: Send) -> None:
-        message = _Messages(self._headers, request)
         key, end = request["key"] or b"\0", request["range_end"]
         if end not in (b"", NO_END) and key >= end:
             refused = ',"created":true,"canceled":true,"cancel_reason":"mvcc: watcher range is empty"'
             await send(_Messages(self._headers, request | {"watch_id": -1}).of(revision, refused))
             return
+        message = _Messages(self._headers, request)
+        fetch = partial(self._raw.changes, *range_of(key, end), previous=request["prev_kv"])
+        quiet = PROGRESS_SECONDS if request["progress_notify"] else math.inf
         try:
             self._check_count()  # Others may have begun since ``open``.
             self._count += 1
             try:
                 await send(message.of(revision, ',"created":true'))
-                await self._follow(request, *range_of(key, end), request["start_revision"] or revision + 1, send)
+                await self._follow(fetch, request["start_revision"] or revision + 1, message, quiet, send)
             finally:
                 self._count -= 1
         except HistoryGone as gone:
             await send(message.of(0, ',"canceled":true' + number("compact_revision", gone.first_revision)))
         except FAILURES as error:
             await send(refusal_for(error).in_stream())
+        else:
+            # Half of a message may have been sent, so the stream cannot end in order.
+            raise Refusal(Code.RESOURCE_EXHAUSTED, "trio-raft: the client does not read its watch")
 
-    async def _follow(self, request: Fields, key: str, end: str | None, since: int, send: Send) -> None:
-        """Returns if the client does not read."""
-        message = _Messages(self._headers, request)
-        fetch = partial(self._raw.changes, key, end, previous=request["prev_kv"])
-        quiet = PROGRESS_SECONDS if request["progress_notify"] else math.inf
+    async def _follow(self, fetch: _Fetch, since: int, message: "_Messages", quiet: float, send: Send) -> None:
+        """Reports its progress after ``quiet`` seconds.  Returns if its memory was taken from it."""
         progress_due = trio.current_time() + quiet
-        while True:
-            changes = None
-            sending: AbstractContextManager[None]
-            with trio.move_on_at(progress_due):
-                changes = await fetch(since=since, at_most=LITTLE_BYTES)
-            if changes is not None and changes.next > since:
-                messages, since, sending = await message.of_changes(changes), changes.next, nullcontext()
-            else:
-                async with self._line:
-                    changes = await fetch(since=since, wait=False)
-                    messages, since = await message.of_changes(changes), changes.next
+        with trio.CancelScope() as scope:
+            while True:
+                changes = None
+                with trio.move_on_at(progress_due):
+                    changes = await fetch(since=since, at_most=LITTLE_BYTES)
+                if changes is not None and changes.next > since:
+                    messages, since, counted = await message.of_changes(changes), changes.next, 0
+                else:
+                    async with self._line:
+                        await self._unsent.wait_for_room()
+                        changes = await fetch(since=since, wait=False)
+                        messages, since = await message.of_changes(changes), changes.next
                     if not messages and trio.current_time() >= progress_due:
-                        messages = [message.of(min(since - 1, changes.revision), "")]
-                    del changes
-                    await self._unsent.wait_for_room()
-                sending = self._unsent.counting(sum(map(len, messages)))
-            if messages:
-                progress_due = trio.current_time() + quiet
-            with sending:
-                while messages:
-                    await send(messages.pop(0))
-                continue
-            return
+                        messages = [message.of(changes.revision, "")]
+                    counted = sum(map(len, messages))
+                del changes  # It does not count, and the client may take long.
+                if messages:
+                    progress_due = trio.current_time() + quiet
+                with self._unsent.counting(counted, scope):
+                    while messages:
+                        await send(messages.pop(0))
 
 
 class _Unsent:
@@ -116,15 +118,16 @@ class _Unsent:
                 oldest.cancel()
 
     @contextmanager
-    def counting(self, size: int) -> Generator[None]:
-        """The block may be cancelled to free its memory."""
-        with trio.CancelScope() as scope:
-            self._senders[scope] = trio.current_time()
+    def counting(self, size: int, sender: trio.CancelScope) -> Generator[None]:
+        """The sender may be cancelled to free its memory."""
+        if size:
+            self._senders[sender] = trio.current_time()
             self._size += size
-            try:
-                yield
-            finally:
-                del self._senders[scope]
+        try:
+            yield
+        finally:
+            if size:
+                del self._senders[sender]
                 self._size -= size
                 self._freed.unpark_all()
 
@@ -145,14 +148,13 @@ class _Messages:
         items = [item for item in changes.items if ("NOPUT" if item[0].version else "NODELETE") not in filters]
         events = await Writer().each(_event(*item) for item in items)
         messages: list[bytes] = []
+        fragment_bytes = FRAGMENT_BYTES if self._request["fragment"] else math.inf
         first = size = 0
         for following, (record, _) in enumerate(items, 1):
             size += len(events[following - 1])
             is_last = following == len(items)
             is_inside = not is_last and items[following][0].modified == record.modified
-            if is_last or (
-                size >= FRAGMENT_BYTES and self._request["fragment"] if is_inside else size >= MESSAGE_BYTES
-            ):
+            if is_last or size >= (fragment_bytes if is_inside else MESSAGE_BYTES):
                 fields = flag("fragment", is_inside) + array("events", events[first:following])
                 messages.append(self.of(changes.next - 1 if is_last else record.modified, fields))
                 first, size = following, 0
