@@ -33,6 +33,7 @@ ROOT = Path(__file__).parent.parent
 PROCESSES = ("tests/processes", "tests/releases")
 SLOW = (
     *PROCESSES,
+    "tests/etcd/test_differential.py",
     "tests/scenarios",
     "tests/simulation",
     "tests/monitoring/test_probes.py",
@@ -66,6 +67,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--schedule-seed",
         default=None,
         help="repeat the Trio schedules of the run that printed this seed (default: a new one)",
+    )
+    parser.addoption(
+        "--etcd-seeds",
+        type=int,
+        default=3,
+        help="compare the gateway with etcd for so many series of random requests (default: %(default)s)",
     )
     parser.addoption(
         "--lock-faults",

@@ -1,0 +1,235 @@
+"""What a comparison with a healthy etcd cannot show: outages, our refusals and bounds, and hostile input."""
+
+import json
+
+import pytest
+import trio
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.etcd.calling import EVERYTHING, URL, gateway, keys_of
+from tests.store.driving import LARGE, SETTINGS
+from trio_raft._etcd.gateway import Gateway
+from trio_raft._etcd.keys import range_of
+from trio_raft._server.core.member_vocabularies import MemberVocabularies
+from trio_raft.store import Put, StoreMachine, use_store
+from trio_raft.store.raw import RawStore
+
+
+def put(key, **fields):
+    return {"request_put": {"key": key, **fields}}
+
+
+def nested(depth):
+    return {"success": [{"request_txn": nested(depth - 1)} if depth > 1 else put(b"k")]}
+
+
+TEXTS = st.text(st.sampled_from("\0a\x7f\x80é\u07ff\u0800\ud7ff\ue000\uffff\U00010000\U0010ffff"), max_size=3)
+
+
+@given(st.lists(TEXTS, min_size=20), TEXTS, st.binary(max_size=4), st.integers(0, 3))
+def test_a_bound_in_bytes_selects_the_same_keys_as_text(keys, head, tail, cut):
+    bound = (head.encode() + tail)[: -cut or None]
+    start, _ = range_of(bound, b"\0")
+    assert [key >= start for key in keys] == [key.encode() >= bound for key in keys]
+
+
+# ---------------------------------------------------------------------------------------------- refusals
+
+READ = {"request_range": {"key": b"k"}}
+DUPLICATE = "etcdserver: duplicate key given in txn request"
+
+REFUSED = [
+    ("kv/range", {"key": b"k", "revision": 1}, 501, "past revisions"),
+    ("kv/txn", {"success": [{"request_range": {"key": b"k", "revision": 2}}, put(b"a")]}, 501, "at a revision"),
+    ("kv/compaction", {"revision": 1}, 501, "compactions"),
+    ("lease/leases", {}, 501, "all leases"),
+    ("auth/user/add", {}, 501, "users"),
+    ("auth/authenticate", {}, 412, "etcdserver: authentication is not enabled"),
+    ("lock/lock", {}, 501, "locks"),
+    ("election/campaign", {}, 501, "elections"),
+    ("cluster/member/add", {}, 501, "changes of members"),
+    ("maintenance/snapshot", {}, 501, "maintenance"),
+    ("nothing", {}, 404, "Not Found"),
+    ("watch", b"", 501, "one create_request"),
+    ("watch", {"cancel_request": {}}, 501, "one create_request"),
+    ("watch", b'{"create_request": {}}' * 2, 501, "one create_request"),
+    ("watch", b"{", 500, "unexpected EOF"),
+    ("lease/keepalive", b"{}" * 1001, 400, "1000 keepalives"),
+    ("lease/grant", {"TTL": 10**9 + 1}, 400, "etcdserver: too large lease TTL"),
+    ("kv/put", {"key": b"\xff"}, 400, "not UTF-8"),
+    ("kv/put", {"key": b"k" * 1025}, 400, "limit is 1024"),
+    ("kv/put", {"key": b"k", "value": bytes((1 << 20) + 1)}, 400, "limit is 1048576"),
+    ("kv/txn", {"success": [put(b"a"), {"request_delete_range": EVERYTHING}]}, 400, DUPLICATE),
+    ("kv/txn", {"success": [{"request_txn": {"success": [READ] * 64}}] * 64}, 400, "at most 1000"),
+    ("kv/txn", nested(33), 400, "32 levels"),
+    ("kv/txn", {"success": [None], "compare": [None]}, 400, "etcdserver: key is not provided"),
+    ("kv/txn", {"success": [{"request_put": None}]}, 400, "etcdserver: key not found"),
+    ("kv/range", {"key": b"k", "sort_target": 5}, 400, "unknown value"),
+    ("kv/range", {"key": b"k", "sort_order": "\ud800" * 9999}, 400, "unknown value"),
+    ("kv/range", {"key": b"k", "sort_order": [1]}, 400, "cannot unmarshal array"),
+    ("kv/put", {"key": "YQ"}, 400, "illegal base64 data at input byte 0"),
+    ("kv/put", {"key": "YWJj-_8="}, 400, "illegal base64 data at input byte 4"),
+    ("kv/put", {"key": b"k", "lease": True}, 400, "cannot unmarshal bool"),
+    ("kv/put", {"key": b"k", "lease": "١"}, 400, "cannot unmarshal string"),  # noqa: RUF001
+    ("kv/put", b'{"key": "YQ==", "lease": 1e999}', 400, "cannot unmarshal number"),
+    ("kv/put", b'{"key": "YQ==", "lease": %s}' % (b"9" * 100_000), 400, "cannot unmarshal"),
+    ("kv/put", b'{"key": "YQ==", "value": -Infinity}', 400, "invalid character"),
+    ("kv/put", b"\xff\xfe{\0}\0", 400, "invalid character"),
+    ("kv/put", b"[" * 19_000, 400, "nested too deeply"),
+    ("kv/txn", b'{"success":[{"request_txn":' * 250 + b"{}" + b"}]}" * 250, 400, "nested too deeply"),
+    ("kv/put", b'{"key": "YQ==", "x": [%s0]}' % (b"[]," * 600_000), 400, "20000 parts"),
+]
+
+
+async def test_a_refusal_names_its_cause_briefly_and_changes_nothing(raft_cluster):
+    async with gateway(raft_cluster) as etcd:
+        await etcd.ok("kv/txn", nested(32))
+        for path, request, expected, words in REFUSED:
+            status, _, text = await etcd.error(path, request)
+            assert (status, words in text, len(text) < 400) == (expected, True, True), text
+        assert await etcd.revision() == 2
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "status", "words"),
+    [
+        ("GET", "/version", 200, '{"etcdserver":"3.4.23","etcdcluster":"3.4.0"}'),
+        ("GET", "/health", 200, '{"health":"true"}'),
+        ("GET", "/v3/kv/range", 405, "use POST"),
+        ("POST", "/version", 405, "use GET"),
+        ("GET", "/v2/keys/a", 404, "v2 API is not supported"),
+        ("POST", "/v3alpha/kv/range", 404, "v3alpha API is not supported"),
+        ("GET", "", 404, "Not Found"),
+    ],
+)
+async def test_other_paths_and_methods(raft_cluster, method, path, status, words):
+    async with gateway(raft_cluster) as etcd:
+        reply = await etcd.gateway.respond(method, path, b"")
+        assert (reply.status, words in reply.body.decode()) == (status, True)
+
+
+async def test_a_full_store_refuses_puts_as_etcd_does(raft_cluster):
+    async with gateway(raft_cluster, LARGE) as etcd:
+        await etcd.store.set_quota(1 << 20)
+        refusal = await etcd.error("kv/put", {"key": b"k", "value": bytes(1 << 20)})
+        assert refusal == (429, 8, "etcdserver: mvcc: database space exceeded")
+
+
+async def test_a_range_beyond_the_bound_is_refused_but_can_be_paged(raft_cluster):
+    async with gateway(raft_cluster, LARGE) as etcd:
+        for thousand in range(11):
+            await etcd.store.commit([Put(f"{thousand:02}{each:03}", 0) for each in range(1000)])
+        assert "more than 10000 keys" in (await etcd.error("kv/range", EVERYTHING))[2]
+        assert "more than 1000 keys" in (await etcd.error("kv/deleterange", EVERYTHING))[2]
+        page = await etcd.ok("kv/range", EVERYTHING | {"limit": 2, "sort_order": "ASCEND"})
+        assert (keys_of(page["kvs"]), page["more"], page["count"]) == ([b"00000", b"00001"], True, "11000")
+        assert (await etcd.ok("kv/range", EVERYTHING | {"count_only": True}))["count"] == "11000"
+
+
+async def test_renewals_and_single_keys_pass_a_line_of_ranges(raft_cluster):
+    async def call(path, request):
+        await etcd.ok(path, request)
+        done.append(request)
+
+    async with gateway(raft_cluster, size=3) as etcd:
+        await etcd.ok("lease/grant", {"ID": 1, "TTL": 60})
+        done = []
+        async with trio.open_nursery() as nursery:
+            for _ in range(300):
+                nursery.start_soon(call, "kv/range", EVERYTHING)
+            await trio.lowlevel.checkpoint()
+            nursery.start_soon(call, "lease/keepalive", {"ID": 1})
+            nursery.start_soon(call, "kv/range", {"key": b"k"})
+        assert done[-200:] == [EVERYTHING] * 200
+
+
+# ---------------------------------------------------------------------------------------------- outages
+
+
+async def test_without_a_quorum_only_what_needs_none_is_answered(raft_cluster):
+    async def fails(path, request):
+        with trio.fail_after(7.1):
+            assert (await etcd.error(path, request))[:2] == (503, 14)
+
+    async with gateway(raft_cluster, size=3) as etcd:
+        await etcd.ok("kv/put", {"key": b"k"})
+        etcd.cluster.partition(["n1"])
+        await trio.sleep(5)
+        async with trio.open_nursery() as nursery:
+            for path in ["kv/put", "kv/deleterange", "kv/txn", *["kv/range"] * 9]:
+                nursery.start_soon(fails, path, EVERYTHING)
+            for path in ("lease/grant", "lease/keepalive", "lease/revoke", "lease/timetolive"):
+                nursery.start_soon(fails, path, {"ID": 1})
+            nursery.start_soon(fails, "watch", {"create_request": EVERYTHING})
+            await trio.sleep(1)
+            with trio.fail_after(0.1):
+                assert (await etcd.ok("kv/range", EVERYTHING | {"serializable": True}))["count"] == "1"
+                members = (await etcd.ok("cluster/member/list"))["members"]
+                status = await etcd.ok("maintenance/status")
+            health = await etcd.gateway.respond("GET", "/health", b"")
+        assert [(each["name"], each.get("clientURLs")) for each in members] == [
+            ("n1", [URL]),
+            ("n2", None),
+            ("n3", None),
+        ]
+        assert (status["header"]["member_id"], status.get("leader")) == (members[0]["ID"], None)
+        assert (health.status, json.loads(health.body)) == (503, {"health": "false"})
+
+
+async def test_a_stream_of_keepalives_ends_with_an_error_when_the_member_is_cut_off(raft_cluster):
+    async with gateway(raft_cluster, size=3) as etcd:
+        await etcd.ok("lease/grant", {"ID": 1, "TTL": 60})
+        messages = await etcd.stream("lease/keepalive", b'{"ID": 1}' * 3)
+        etcd.cluster.partition(["n1"])
+        first, last = [each async for each in messages]
+        assert (first["result"]["TTL"], last["error"]["grpc_code"]) == ("60", 14)
+
+
+async def test_a_closed_member_is_unavailable(raft_cluster):
+    async with gateway(raft_cluster, size=3) as etcd:
+        await etcd.store.node.aclose()
+        for path in ("kv/put", "kv/range", "lease/grant"):
+            assert await etcd.error(path, {"key": b"k"}) == (503, 14, "etcdserver: server stopped")
+        await etcd.cluster.restart("n1")
+
+
+async def test_a_member_announces_its_url_after_an_outage_and_when_it_is_missing(raft_cluster, caplog):
+    async def urls():
+        return {each["name"]: each.get("clientURLs") for each in (await etcd.ok("cluster/member/list"))["members"]}
+
+    async with gateway(raft_cluster, size=3) as etcd, use_store(etcd.cluster.nodes["n2"]) as other:
+        etcd.cluster.partition(["n2"])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Gateway(other, "http://n2:1").run)
+            await trio.sleep(45)
+            assert await urls() == {"n1": [URL], "n2": None, "n3": None}
+            etcd.cluster.heal()
+            await trio.sleep(15)
+            assert await urls() == {"n1": [URL], "n2": ["http://n2:1"], "n3": None}
+            await RawStore(etcd.store).announce("n2", "")
+            await RawStore(etcd.store).announce("former", "http://former:1")
+            await trio.sleep(5)
+            assert await urls() == {"n1": [URL], "n2": ["http://n2:1"], "n3": None}
+            written = other.node.commit_index
+            await trio.sleep(10)
+            assert other.node.commit_index == written
+            nursery.cancel_scope.cancel()
+    assert 1 <= sum("cannot announce" in line for line in caplog.messages) <= 2
+
+
+async def test_writes_are_unavailable_until_all_members_know_format_2(raft_cluster, monkeypatch, caplog):
+    use = MemberVocabularies.use
+
+    def as_an_earlier_release(self, machine):
+        use(self, machine)
+        self.announcement = b""
+
+    monkeypatch.setattr(MemberVocabularies, "use", as_an_earlier_release)
+    async with raft_cluster(StoreMachine, SETTINGS) as cluster, use_store(cluster.nodes["n1"]) as store:
+        served = Gateway(store, URL)
+        with trio.move_on_after(15):
+            await served.run()
+        reply = await served.respond("POST", "/v3/kv/put", b'{"key": "YQ=="}')
+        assert (reply.status, b"Upgrade all members" in reply.body) == (503, True)
+    assert sum("cannot announce" in line and "Upgrade all members" in line for line in caplog.messages) == 1
