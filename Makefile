@@ -52,7 +52,7 @@ test: $(WITH)-test
 	$(PYTEST) -m 'not slow'
 
 # The tests of the public types run mypy and pyright.
-test-slow: $(WITH)-dev
+test-slow: $(WITH)-dev $(WITH)-test-etcd
 	$(PYTEST) -m slow
 
 docs: $(WITH)-docs
@@ -94,7 +94,7 @@ compare: $(WITH)-test
 	@$(RUN) benchmarks/compare.py clients
 
 # Both suites. Tracing makes the longest simulations several times as slow.
-coverage: $(WITH)-dev
+coverage: $(WITH)-dev $(WITH)-test-etcd
 	$(RUN) -m coverage run -m pytest -o faulthandler_timeout=600
 	$(RUN) -m coverage report
 
