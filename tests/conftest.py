@@ -16,6 +16,7 @@ import gc
 import random
 import secrets
 import signal
+import sys
 from pathlib import Path
 
 import hypothesis
@@ -36,6 +37,7 @@ SLOW = (
     "tests/etcd/test_differential.py",
     "tests/scenarios",
     "tests/simulation",
+    *(f"tests/etcd/test_{name}.py" for name in ("client_suites", "patroni", "tooz_outage")),
     "tests/monitoring/test_probes.py",
     "tests/storage/test_log_store_crashes.py",
     *(f"tests/store/test_{name}.py" for name in ("dead_waiters", "digest", "outages", "repairs", "retries")),
@@ -149,7 +151,10 @@ def pytest_collection_finish() -> None:
 @pytest.hookimpl(optionalhook=True, wrapper=True)
 def pytest_xdist_auto_num_workers():
     """One worker more than cores, because tests on the real clock mostly wait."""
-    return (yield) + 1
+    # With psutil, which Patroni brings, xdist would count the machine's physical cores instead of this process's CPUs.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(sys.modules, "psutil", None)
+        return (yield) + 1
 
 
 def pytest_report_header(config: pytest.Config) -> str:

@@ -18,8 +18,7 @@ import time
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-import pytest
-
+from tests.etcd.programs import missing
 from tests.processes.programs import POLL_SECONDS, TIMEOUT_SECONDS, environment
 from tests.support.ports import held_ports
 
@@ -183,7 +182,7 @@ def our_cluster(directory: Path, size=3, *, tls=False, flags=()):
 def real_etcd(directory: Path, *, flags=()):
     """One member of the system's etcd, ready."""
     if (program := shutil.which("etcd")) is None:
-        pytest.skip("needs etcd (Debian: etcd-server)")
+        missing("etcd (Debian: etcd-server)")
     directory.mkdir(parents=True, exist_ok=True)
     with held_ports(2) as ports:
         url, peer = (f"http://127.0.0.1:{port}" for port in ports)

@@ -1,0 +1,78 @@
+"""The suites in the wheels of etcd3gw and tooz give the same results through a follower of three as with etcd."""
+
+import os
+import signal
+import subprocess
+import sys
+from collections import Counter
+from contextlib import contextmanager, suppress
+from xml.etree import ElementTree
+
+from tests.etcd.programs import lift_time_limit, need_modules, plain_environment
+from tests.etcd.servers import our_cluster, real_etcd
+
+# Only these use etcd. The other modules test other drivers, and some would dial those drivers' default ports.
+SUITES = ("etcd3gw.tests.test_etcd3gw", "tooz.tests.test_coordination", "tooz.tests.test_partitioner")
+LEFT_OUT = "test_connection_error_bad_host"
+"""It dials a port that is not ours."""
+
+WORKERS = 3
+"""The suites sleep for three minutes, and their tests share no keys."""
+
+DEADLINE_SECONDS = 400
+
+
+@contextmanager
+def running_suites(server, directory):
+    """Yields a function that waits for the end, and returns the outcome of each test."""
+    directory.mkdir()
+    # The suites get none of our settings and none of our plugins.
+    (directory / "pytest.ini").touch()
+    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "xdist.plugin", f"-n={WORKERS}"]
+    command += ["--dist=worksteal", "--config-file=pytest.ini", "--noconftest", "--junit-xml=results.xml", "-v"]
+    command += ["-k", f"not {LEFT_OUT}", "--pyargs", *SUITES]
+    variables = {
+        "TOOZ_TEST_URL": f"etcd3+{server.url}",
+        "TOOZ_TEST_HTTP_URL": server.url,
+        "TOOZ_TEST_ETCD_PORT": str(server.port),
+        "HOME": str(directory),
+        "TMPDIR": str(directory),
+    }
+    log = directory / "log"
+    with log.open("wb") as output:
+        process = subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            cwd=directory,
+            env=plain_environment() | variables,
+            start_new_session=True,
+        )
+
+    def outcomes():
+        process.wait(DEADLINE_SECONDS)
+        cases = ElementTree.parse(directory / "results.xml").iter("testcase")
+        return {(case.get("classname"), case.get("name")): case[0].tag if len(case) else "passed" for case in cases}
+
+    try:
+        yield outcomes
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+        print(f"---- with {server.name}\n{log.read_text()}")  # noqa: T201  # pytest shows it after a failure
+
+
+def test_same_results_as_with_etcd(tmp_path):
+    need_modules("etcd3gw", "tooz", "oslotest")
+    lift_time_limit()
+    with (
+        real_etcd(tmp_path / "etcd") as etcd,
+        our_cluster(tmp_path / "store") as store,
+        running_suites(etcd, tmp_path / "theirs") as theirs,
+        running_suites(store.follower(), tmp_path / "ours") as ours,
+    ):
+        outcomes = ours()
+        assert outcomes == theirs()
+    assert Counter(outcomes.values()) == {"passed": 103, "skipped": 17}
