@@ -35,6 +35,7 @@ PROCESSES = ("tests/processes", "tests/releases")
 SLOW = (
     *PROCESSES,
     "tests/etcd/test_differential.py",
+    "tests/etcd/test_serve.py",
     "tests/scenarios",
     "tests/simulation",
     *(f"tests/etcd/test_{name}.py" for name in ("client_suites", "patroni", "tooz_outage")),

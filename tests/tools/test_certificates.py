@@ -13,6 +13,7 @@ import pytest
 import trio_raft
 from trio_raft.__main__ import main
 from trio_raft._transport.credentials import load_credentials
+from trio_raft._transport.identity import why_not_proven
 
 pytest.importorskip("cryptography", reason="needs the extra tls: pip install --editable '.[test]'")
 
@@ -41,7 +42,7 @@ def context(directory: Path, side: ssl.Purpose) -> ssl.SSLContext:
     return made
 
 
-def names_shown(server: Path, client: Path) -> tuple[object, object]:
+def names_shown(server: Path, client: Path) -> list[frozenset[str]]:
     """The names that each side sees in the certificate of the other one, after a handshake."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = [
@@ -56,14 +57,36 @@ def names_shown(server: Path, client: Path) -> tuple[object, object]:
                 shaken.add(side)
             except ssl.SSLWantReadError:
                 pass
-    names = [(side.getpeercert() or {}).get("subjectAltName") for side in sides]
-    return names[0], names[1]
+    return [trio_raft.certificate_names(side.getpeercert()) for side in sides]
+
+
+def ids_proven(server: Path, client: Path) -> tuple[list[str], ...]:
+    """As whom each side could pass with the other, which knows one member at a time, on the host ``localhost``."""
+    ids = ("client", "n1", "n2", "n3", "db", "localhost", "127.0.0.1", "10.0.0.1")
+    return tuple(
+        [each for each in ids if not why_not_proven(names, each, {each: "localhost:7101"})]
+        for names in names_shown(server, client)
+    )
 
 
 def test_members_prove_their_ids(tmp_path: Path) -> None:
-    """Each member accepts the certificate of the other one, and that names its id alone (A1)."""
+    """Each member accepts the certificate of the other one, and that proves its id alone (A1)."""
     create(tmp_path / "tls", "n1=10.0.0.1", "n2=10.0.0.1:7102")
-    assert names_shown(tmp_path / "tls/n1", tmp_path / "tls/n2") == ((("DNS", "n2"),), (("DNS", "n1"),))
+    assert ids_proven(tmp_path / "tls/n1", tmp_path / "tls/n2") == (["n2"], ["n1"])
+
+
+def test_hosts_are_for_https_clients_and_outlast_a_renewal(tmp_path: Path) -> None:
+    """A host that is another's id is left out, because earlier releases would take it for that."""
+    tls, names = tmp_path / "tls", ["--name=bücher.test", "--name=[fd00::1]", "--name=n2", "--name=client"]
+    create(tls, "n1=db", "n2=10.0.0.1", "client", *names)
+    hosts = {"db", "xn--bcher-kva.test", "FD00:0:0:0:0:0:0:1", "localhost", "127.0.0.1", "0:0:0:0:0:0:0:1"}
+    for _ in range(2):
+        assert names_shown(tls / "n1", tls / "client") == [{"client"}, {"n1", "trio-raft://member/n1", *hosts}]
+        assert ids_proven(tls / "n1", tls / "n2") == (["n2"], ["n1"])
+        create(tls)
+    create(tls, "--name=store.test", status=2)
+    with pytest.raises(SystemExit, match="2"):
+        create(tls, "n1=db", "--name=store.test:1")
 
 
 def test_node_accepts_its_files(tmp_path: Path) -> None:
@@ -111,7 +134,7 @@ def test_renewal_changes_one_file(tmp_path: Path) -> None:
     after = contents(tmp_path / "tls")
     assert {name for name, data in before.items() if after[name] != data} == {"n1/certificate.pem"}
     assert {name.partition("/")[0] for name in after.keys() - before.keys()} == {"n3"}
-    assert names_shown(tmp_path / "tls/n2", tmp_path / "tls/n3") == ((("DNS", "n3"),), (("DNS", "n2"),))
+    assert ids_proven(tmp_path / "tls/n2", tmp_path / "tls/n3") == (["n3"], ["n2"])
 
 
 def test_renewal_without_the_key(tmp_path: Path) -> None:
@@ -121,7 +144,7 @@ def test_renewal_without_the_key(tmp_path: Path) -> None:
     create(tmp_path / "tls", "n1=host1")
     assert not (tmp_path / "tls/n1/key.pem").exists()
     key.rename(tmp_path / "tls/n1/key.pem")
-    assert names_shown(tmp_path / "tls/n1", tmp_path / "tls/n2") == ((("DNS", "n2"),), (("DNS", "n1"),))
+    assert ids_proven(tmp_path / "tls/n1", tmp_path / "tls/n2") == (["n2"], ["n1"])
 
 
 def test_renewal_of_all(tmp_path: Path, capsys: Captured) -> None:
@@ -160,7 +183,7 @@ def test_certificate_of_clients(tmp_path: Path, capsys: Captured) -> None:
     shown = capsys.readouterr().out
     assert f"  trio_raft.open_client(…, tls=trio_raft.TLS.from_directory('{tmp_path}/tls/client'))\n" in shown
     assert "  members={'n1': '10.0.0.1:7101'},\n" in shown
-    assert names_shown(tmp_path / "tls/n1", tmp_path / "tls/client") == ((("DNS", "client"),), (("DNS", "n1"),))
+    assert ids_proven(tmp_path / "tls/n1", tmp_path / "tls/client") == (["client"], ["n1"])
     config = trio_raft.Config(node_id="n1", cluster_id="c", members={"n1": "10.0.0.1:7101"}, data_directory="n1")
     with pytest.raises(trio_raft.ConfigurationError, match="its certificate is that of a client, not of n1"):
         load_credentials(config, trio_raft.TLS.from_directory(tmp_path / "tls/client"))

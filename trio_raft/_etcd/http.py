@@ -20,9 +20,6 @@ from trio_raft._etcd.replies import Code, Refusal, Reply, Respond, Send
 MOST_CONNECTIONS = 2048
 """Streams may take three quarters of the connections, so that leases can still be renewed."""
 
-MOST_RUNNING, QUEUE_SECONDS = 64, 5.0
-"""Requests that the store works on at once, and for how long another one waits.  Each answer may take megabytes."""
-
 BODY_BYTES, SMALL_BODY = 64 << 20, 16 << 10
 """Of all bodies that are arriving or being answered.  Small ones do not count, so that large ones cannot block them."""
 
@@ -54,7 +51,6 @@ class Server:
         self.respond, self.admit, self.check = respond, admit, check
         self.connections = Connections(min(MOST_CONNECTIONS, descriptors))
         self.turns, self.warn = Turns(), SparseLog().warn
-        self.running = trio.Semaphore(MOST_RUNNING)
         self.body_bytes = self.streams = 0
 
     async def serve(self, listeners: Sequence[trio.abc.Listener[Any]]) -> None:
@@ -88,10 +84,10 @@ class Server:
         try:
             with connection.scope:
                 await conversation.run()
-        except (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
+        except* (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
             pass
-        except Exception as error:
-            self.report(error)
+        except* Exception as errors:
+            self.report(errors)
         finally:
             self.body_bytes -= conversation.body_bytes
             self.connections.close(connection)
@@ -134,9 +130,10 @@ class _Conversation:
                     pass
         except Refusal as refusal:
             self._server.warn(f"refused a request of %s with status {refusal.status}: %s", peer, refusal)
+            self._requests.body.clear()
+            self._hold(0)
             await self._send_reply(refusal.reply(), None)
         # To close with unread input would reset the connection, and the client might lose the answer.
-        self._requests.body.clear()
         self._connection.enter(Phase.CLOSE)
         socket.socket.shutdown(self._stream.socket, socket.SHUT_WR)  # That of ``SSLSocket`` would end TLS.
         while discarded := await self._stream.receive_some(LARGE_READ):
@@ -200,21 +197,14 @@ class _Conversation:
 
     async def _reply_to(self, request: Request) -> Reply:
         server = self._server
-        if server.running.value:
-            server.running.acquire_nowait()
-        else:
-            with trio.move_on_after(QUEUE_SECONDS) as queue:
-                await server.running.acquire()
-            if queue.cancelled_caught:
-                return Refusal(Code.UNAVAILABLE, "etcdserver: request timed out").reply()
         try:
             await server.turns.wait(WORK_PER_REQUEST + len(request.body))
-            return await server.respond("GET" if request.method == "HEAD" else request.method, *request[1:3])
+            return await server.respond(
+                "GET" if request.method == "HEAD" else request.method, request.path, request.body
+            )
         except Exception as error:
             server.report(error)
             return Refusal(Code.INTERNAL, "the request failed; see the member's log").reply()
-        finally:
-            server.running.release()
 
     # ------------------------------------------------------------------------------------ responses
 

@@ -59,7 +59,8 @@ class TLSStream(TCPStream):
     def __init__(self, tcp: TCPStream, credentials: CurrentCredentials, *, accepted: bool) -> None:
         """Take over the connection of another stream."""
         super().__init__(tcp.socket)
-        self._host = self.peer_name.rpartition(":")[0]
+        self.queue = self.peer_name.rpartition(":")[0]
+        """With whom an accepted connection waits for its turns in the handshake: all others of its host."""
         self.names: frozenset[str] = frozenset()
         """The names in the peer's certificate, once the handshake is done."""
         self.is_plain = False
@@ -99,7 +100,7 @@ class TLSStream(TCPStream):
         if accepted:
             if await self._first_byte() != TLS_BEGINS and not self._credentials.settings.required:
                 return None
-            await wait_for_turn(self._host)
+            await wait_for_turn(self.queue)
             self._check_open()
         credentials = self._credentials.current
         context = credentials.accepting if accepted else credentials.dialling
@@ -138,7 +139,7 @@ class TLSStream(TCPStream):
             except ssl.SSLWantReadError:
                 await trio.lowlevel.wait_readable(tls)
                 if self._accepted:
-                    await wait_for_turn(self._host)
+                    await wait_for_turn(self.queue)
             except ssl.SSLWantWriteError:
                 await trio.lowlevel.wait_writable(tls)
             except (OSError, ValueError) as error:

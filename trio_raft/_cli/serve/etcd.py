@@ -91,6 +91,7 @@ async def _admit_clients(credentials: CurrentCredentials, stream: TLSStream) -> 
     """Also with ``tls.required`` false, which is for the members' own change to TLS."""
     # gRPC offers only h2, and must get far enough to read its refusal.  Members offer nothing.
     credentials.current.accepting.set_alpn_protocols(["http/1.1", "h2"])
+    stream.queue += " etcd"  # A member on the same host must not wait behind a flood of these.
     await stream.shake_hands()
     if stream.is_plain:
         raise Refusal(Code.PERMISSION_DENIED, "this port needs https:// and a client's certificate")
