@@ -95,8 +95,8 @@ class Server:
 
     def report(self, error: BaseException) -> None:
         """Without the error's text, which may quote keys and values."""
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
+        while inner := getattr(error, "exceptions", None):
+            error = inner[0]
         places = [f"{frame.f_code.co_qualname}:{line}" for frame, line in traceback.walk_tb(error.__traceback__)]
         self.warn("a request failed with %s in %s; please report this", type(error).__name__, " ".join(places[-4:]))
 

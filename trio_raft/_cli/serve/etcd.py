@@ -77,8 +77,6 @@ async def _serve(config: Config, address: str, url: str, sockets: list[socket.so
             nursery.start_soon(serve)
     finally:
         # So that clients turn to another member during the handover.
-        for each in plain:
-            each.socket.close()
         for each in sockets:
             each.close()
 
