@@ -11,7 +11,9 @@ import pytest
 
 T = TypeVar("T")
 
-DEADLINE_SECONDS = 120
+DEADLINE_SECONDS = 240
+"""Each stall of the machine counts as an outage. So a dead holder's lease can last a minute longer than its ttl."""
+
 POLL_SECONDS = 0.25
 
 
