@@ -52,10 +52,12 @@ class Content:
 
 KEYS, JOBS = Content("keys", "fill", "put", "put"), Content("jobs", "fill queue", "work", "job")
 
-MEMORY = "memory of the largest member, MB"
+PEAK = "peak so far, MB"
+MOST_MB = 500
+"""The goal for a million keys."""
 SNAPSHOT, EXPIRY = "snapshot", "mass expiry"
 GOALS: dict[str, tuple[str, Callable[[Row], bool]]] = {
-    MEMORY: ("≤ 450", lambda row: float(row["highest"] or 0) <= 450),
+    PEAK: (f"≤ {MOST_MB}", lambda row: float(row["highest"] or 0) <= MOST_MB),
     **{each.ratio: ("≥ 0.8", lambda row: float(row["figure"] or 0) >= 0.8) for each in (KEYS, JOBS)},
     f"{SNAPSHOT}: elections": ("0", lambda row: not row["highest"]),
     f"{EXPIRY}: elections": ("0", lambda row: not row["highest"]),
@@ -80,8 +82,8 @@ async def measure(plan: Plan, results: Results, *, content: Content = KEYS) -> N
             if content == JOBS:
                 _record(turn, "peak memory of a member, MB", _megabytes(turn.cluster, peak_resident_bytes))
                 return
-            _record(turn, MEMORY, _megabytes(turn.cluster, resident_bytes))
-            _record(turn, "peak so far, MB", _megabytes(turn.cluster, peak_resident_bytes))
+            _record(turn, "memory of the largest member, MB", _megabytes(turn.cluster, resident_bytes))
+            _record(turn, PEAK, _megabytes(turn.cluster, peak_resident_bytes))
             await _measure_expiry(client, plan.keys, ttl=1.5 * fill_seconds + 5)
             _record(turn, "peak with a ttl on each key, MB", _megabytes(turn.cluster, peak_resident_bytes))
 
