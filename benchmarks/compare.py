@@ -11,7 +11,9 @@ Columns:
                              run in a separate client process
   others_percent             the part of the machine that other programs used meanwhile
   figure, lowest, highest    for clients: per_second divided by its_per_second within one round, or KiB; the median
-                             and the extremes. For store: the column ours divided by the column its
+                             and the extremes. For store: the column ours divided by the column its. For gateway:
+                             trio_raft's per_second divided by etcd's
+  member_cpu_us              processor time per request of the member that the callers are connected to
 
 Compare only figures of one run on a quiet machine.
 """
@@ -83,7 +85,8 @@ def main() -> None:
 async def run(arguments: argparse.Namespace) -> int:
     """Measure until done or interrupted, and report the results so far. Returns the exit status."""
     measure = MEASURES[arguments.measure]
-    systems = installed(with_given_programs(arguments.systems or measure.systems, arguments))
+    chosen = with_given_programs(arguments.systems or measure.systems, arguments)
+    systems = installed([measure.adapt(system) for system in chosen])
     if not systems:
         return WRONG_INPUT
     if arguments.baseline is not None:
@@ -217,7 +220,8 @@ def read_arguments() -> argparse.Namespace:
         "--callers",
         type=counts,
         metavar="C,C,...",
-        help="numbers of callers (default: 64 for the store and nodes, 1,16,64,256,1024 for embedded writes)",
+        help="numbers of callers (default: 64 for the store and nodes, 16 for gateway, "
+        "1,16,64,256,1024 for embedded writes)",
     )
     parser.add_argument(
         "--rounds",
@@ -252,7 +256,7 @@ def read_arguments() -> argparse.Namespace:
         "--baseline",
         type=Path,
         metavar="DIRECTORY",
-        help="clients only: another checkout of trio_raft, which also takes turns",
+        help="clients and store only: another checkout of trio_raft, which also takes turns",
     )
     add_common_options(parser)
     parser.add_argument("--plot", type=Path, metavar="FILE.svg", help="writes only: draw the table as a picture too")
@@ -264,8 +268,10 @@ def read_arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if arguments.plot is not None and (arguments.measure != "writes" or not os.access(arguments.plot.parent, os.W_OK)):
         parser.error("argument --plot: only for writes, and its directory must be writable")
-    if (other := arguments.baseline) and (arguments.measure != "clients" or not (other / "trio_raft").is_dir()):
-        parser.error("argument --baseline: only for clients, and it must contain the package trio_raft")
+    if (other := arguments.baseline) and not (
+        arguments.measure in ("clients", "store") and (other / "trio_raft").is_dir()
+    ):
+        parser.error("argument --baseline: only for clients and store, and it must contain the package trio_raft")
     if arguments.keys < 1:
         parser.error("argument --keys: must be a positive number")
     builds = [build.name for build in arguments.hashicorp or ()]

@@ -54,7 +54,11 @@ class Child:
             return answer
         if timeout.cancelled_caught:
             raise BenchmarkFailed(f"{self.name} did not answer {request['do']!r} within {within:g} s")
-        raise BenchmarkFailed(f"{self.name} ended: {last_line(self._log)}")
+        raise BenchmarkFailed(self.last_words())
+
+    def last_words(self) -> str:
+        """Why the process has ended, according to its log."""
+        return f"{self.name} ended: {last_line(self._log)}"
 
 
 @asynccontextmanager

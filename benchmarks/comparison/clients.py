@@ -12,7 +12,7 @@ from .interleaving import WARM_UP_SECONDS, Plan, Results, Turn, each_turn, warm_
 from .machine import resident_bytes
 from .outside import Outside, etcd_client, python_client
 from .systems import BASELINE, ETCD, EXTRA_SECONDS, SUBJECT, Etcd
-from .tables import Row, median, spread, yes_or_no
+from .tables import Row, at_least, median, spread, yes_or_no
 from .writes import measure_load
 
 COLUMNS = {
@@ -223,9 +223,7 @@ def summarise(rows: list[Row]) -> list[Row]:
                 "per_second": median([*ours.values()]),
                 "beside": goal.beside,
                 "its_per_second": median([*theirs.values()]),
-                **spread(ratios),
-                "goal": f"≥ {goal.least:g}",
-                "met": yes_or_no(statistics.median(ratios) >= goal.least) if ratios else None,
+                **at_least(goal.least, spread(ratios)),
                 "rounds": len({number for number, _pair in ours or theirs}),
             }
         )

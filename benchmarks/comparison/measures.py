@@ -5,7 +5,7 @@ from functools import partial
 
 import attrs
 
-from . import clients, failover, nodes, overview, steady, store, store_size, store_steady, writes
+from . import clients, failover, gateway, nodes, overview, steady, store, store_size, store_steady, writes
 from .interleaving import Plan, Results
 from .systems import ETCD, HASHICORP, OVER_TLS, PEER_SYSTEMS, SKELETON, SUBJECT, System
 from .tables import Row, medians, print_table
@@ -13,6 +13,10 @@ from .tables import Row, medians, print_table
 
 def _as_measured(rows: list[Row], _subject: str) -> list[Row]:
     return rows
+
+
+def _as_given(system: System) -> System:
+    return system
 
 
 def _all_rows(rows: list[Row]) -> list[Row]:
@@ -30,6 +34,8 @@ class Measure:
     """Makes the rows of the table from the rows of all rounds."""
     columns: Mapping[str, str]
     systems: Sequence[System]
+    adapt: Callable[[System], System] = _as_given
+    """Gives a system the programs that this measurement needs."""
     callers: Sequence[int] = (1,)
     rounds: int = 4
     seconds: float = 2.0
@@ -74,6 +80,15 @@ MEASURES = {
         columns=store.COLUMNS,
         systems=(SUBJECT, ETCD),
         callers=(store.CALLERS,),
+    ),
+    "gateway": Measure(
+        summary="puts and ranges by HTTP and JSON at a leader and a follower, beside etcd's own gateway, with goals",
+        measure=gateway.measure,
+        summarise=gateway.summarise,
+        columns=gateway.COLUMNS,
+        systems=(SUBJECT, ETCD),
+        adapt=gateway.with_gateway,
+        callers=(gateway.CALLERS,),
     ),
     "store-jobs": Measure(
         summary="jobs per second and a snapshot in a queue of --keys jobs, with goals; ignores --callers",

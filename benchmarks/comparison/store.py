@@ -10,8 +10,8 @@ import attrs
 from .children import BenchmarkFailed
 from .interleaving import WARM_UP_SECONDS, Plan, Results, Turn, each_turn
 from .outside import Outside, etcd_client, python_client
-from .systems import ETCD, EXTRA_SECONDS, STORE, SUBJECT, Etcd
-from .tables import Row, by_round, median, side_by_side
+from .systems import BASELINE, ETCD, EXTRA_SECONDS, STORE, SUBJECT, Etcd, System
+from .tables import Row, at_least, by_round, median, side_by_side
 
 COLUMNS = {
     "load": "{}",
@@ -19,14 +19,19 @@ COLUMNS = {
     "cpu_us_per_command": "{:,.0f}",
     "beside": "{}",
     "its": "{:,.2f}",
+    "its_cpu_us": "{:,.0f}",
     "figure": "{:.2f}",
     "lowest": "{:.2f}",
     "highest": "{:.2f}",
+    "goal": "{}",
+    "met": "{}",
     "rounds": "{:d}",
 }
 
 CALLERS, FEW_WAITERS, MANY_WAITERS = 64, 10, 1000
 KEYS = 4096
+LEAST = 0.95
+"""The goal for each rate, relative to a baseline."""
 
 CALLS = {
     "put": "puts/s",
@@ -53,7 +58,7 @@ async def measure(plan: Plan, results: Results) -> None:
 
 async def measure_turn(plan: Plan, turn: Turn) -> None:
     """Make one row for each load."""
-    if turn.system == STORE:
+    if turn.system.name in (STORE.name, BASELINE):
         async with store_client(turn, plan.directory, plan.command_bytes) as client:
             await _measure_loads(client, plan)
     elif isinstance(turn.system, Etcd):
@@ -64,7 +69,13 @@ async def measure_turn(plan: Plan, turn: Turn) -> None:
 
 def with_store(plan: Plan) -> Plan:
     """The plan, in which trio_raft runs the store."""
-    return attrs.evolve(plan, systems=[STORE if system == SUBJECT else system for system in plan.systems])
+
+    def as_store(system: System) -> System:
+        if system.name == BASELINE:
+            return attrs.evolve(system, program=(*system.python, *STORE.program[1:]))
+        return STORE if system == SUBJECT else system
+
+    return attrs.evolve(plan, systems=[as_store(system) for system in plan.systems])
 
 
 @asynccontextmanager
@@ -90,7 +101,7 @@ async def _measure_loads(client: Outside, plan: Plan) -> None:
             # Twice as long, so that the default time includes a renewal of the waiters' leases.
             for name, waiters in ((FEW, FEW_WAITERS), (MANY, MANY_WAITERS)):
                 _record(client, name, await client.measure_own("hand over", callers=waiters, seconds=2 * plan.seconds))
-        elif client.turn.system == STORE:
+        elif not isinstance(client.turn.system, Etcd):
             await client.child.ask(do="fill queue", count=KEYS, command_bytes=plan.command_bytes, within=EXTRA_SECONDS)
             for name, workers in JOBS.items():
                 _record(client, name, await client.measure("work", callers=workers, seconds=plan.seconds))
@@ -107,15 +118,25 @@ def _record(client: Outside, load: str, figures: Row, name: str = "writes_per_se
 
 
 def summarise(rows: Sequence[Row]) -> list[Row]:
-    """Make one row for each load, and one that compares many waiters of a lock with few."""
-    table: list[Row] = []
-    for load in dict.fromkeys(str(row["load"]) for row in rows):
-        ours, theirs = (by_round(rows, "value", system=system.name, load=load) for system in (STORE, ETCD))
-        cpu = median([*by_round(rows, "cpu_us_per_command", system=STORE.name, load=load).values()])
-        beside = ETCD.name if theirs else None
-        table.append({"load": load, "cpu_us_per_command": cpu, "beside": beside, **side_by_side(ours, theirs)})
-    table.sort(key=lambda row: row["load"] in JOBS)
+    """Make one row for each load, one that compares many waiters of a lock with few, and those beside a baseline."""
+    loads = sorted(dict.fromkeys(str(row["load"]) for row in rows), key=lambda load: load in JOBS)
+    table = [_beside(ETCD.name, rows, load) for load in loads]
     many, few = (by_round(rows, "value", system=STORE.name, load=load) for load in (MANY, FEW))
     if many:
         table.append({"load": MANY, "beside": f"{FEW_WAITERS} waiters", **side_by_side(many, few)})
-    return table
+    changes = [_beside(BASELINE, rows, load) for load in loads]
+    return table + [row if row["load"] == WATCH else at_least(LEAST, row) for row in changes if row["beside"]]
+
+
+def _beside(other: str, rows: Sequence[Row], load: str) -> Row:
+    sides = (STORE.name, other)
+    ours, theirs = (by_round(rows, "value", system=name, load=load) for name in sides)
+    cpu, its_cpu = (median([*by_round(rows, "cpu_us_per_command", system=name, load=load).values()]) for name in sides)
+    beside = other if theirs else None
+    return {
+        "load": load,
+        "cpu_us_per_command": cpu,
+        "beside": beside,
+        "its_cpu_us": its_cpu,
+        **side_by_side(ours, theirs),
+    }

@@ -142,8 +142,44 @@ class System:
 
 
 @attrs.frozen
-class Etcd(System):
-    """etcd: its servers, and a client as the driver."""
+class Driven(System):
+    """A system whose servers are finished programs. One client of all of them is the driver."""
+
+    driver: tuple[str, ...] = attrs.field(kw_only=True)
+    """The command. The servers' process ids and URLs are added to it."""
+
+    def options(self, name: str, directory: Path, peers: Mapping[str, str], address: str) -> list[str]:
+        """The options of one server. It serves clients at the address."""
+        raise NotImplementedError
+
+    @asynccontextmanager
+    async def start(self, directory: Path, size: int) -> AsyncIterator[Cluster]:
+        """Run the servers and the client for the length of a block."""
+        addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * size)]
+        names = [f"n{number}" for number in range(1, size + 1)]
+        peers, clients = (dict(zip(names, half, strict=True)) for half in (addresses[:size], addresses[size:]))
+        async with AsyncExitStack() as processes:
+            servers = {}
+            for name in names:
+                command = [*self.program, *self.options(name, directory / name, peers, clients[name])]
+                servers[name] = await processes.enter_async_context(run_child(name, command, directory / f"{name}.log"))
+            # If this program is killed, the client's input ends, and the client kills the servers.
+            pids = ",".join(str(server.process.pid) for server in servers.values())
+            command = [*self.driver, f"--servers={pids}", *(f"{name}=http://{at}" for name, at in clients.items())]
+            driver = await processes.enter_async_context(run_child("client", command, directory / "client.log"))
+            try:
+                yield Cluster(servers=servers, drivers={driver.name: driver})
+            except BenchmarkFailed as failure:
+                # The client sees only that a server is gone. The server's log says why.
+                for server in servers.values():
+                    if (server.process.returncode or 0) > 0:
+                        raise BenchmarkFailed(f"{failure}; {server.last_words()}") from None
+                raise
+
+
+@attrs.frozen
+class Etcd(Driven):
+    """etcd."""
 
     def missing(self) -> str | None:
         """Why this system cannot be measured here, if so."""
@@ -156,32 +192,30 @@ class Etcd(System):
         words = await output_of([*self.program, "--version"], within=START_SECONDS)
         if (found := re.match(r"etcd Version: (\S+)", words)) is None:
             raise BenchmarkFailed(f"{self.program[0]} is not etcd's server: it does not answer --version as that does")
+        if self.needs is None:
+            return found[1]
         return f"{found[1]}, with the Go client of {await super().version() or 'an unknown version'}"
 
-    @asynccontextmanager
-    async def start(self, directory: Path, size: int) -> AsyncIterator[Cluster]:
-        """Run the servers and the client for the length of a block."""
-        ports = free_ports(2 * size)
-        names = [f"n{number}" for number in range(1, size + 1)]
-        peers = {name: f"http://127.0.0.1:{port}" for name, port in zip(names, ports[:size], strict=True)}
-        clients = {name: f"http://127.0.0.1:{port}" for name, port in zip(names, ports[size:], strict=True)}
-        async with AsyncExitStack() as processes:
-            servers = {}
-            for name in names:
-                command = [
-                    *self.program,
-                    *("--name", name, "--data-dir", str(directory / name)),
-                    *("--listen-peer-urls", peers[name], "--initial-advertise-peer-urls", peers[name]),
-                    *("--listen-client-urls", clients[name], "--advertise-client-urls", clients[name]),
-                    *("--initial-cluster", ",".join(f"{peer}={url}" for peer, url in peers.items())),
-                    *("--initial-cluster-state", "new", "--logger", "zap", "--log-level", "error"),
-                ]
-                servers[name] = await processes.enter_async_context(run_child(name, command, directory / f"{name}.log"))
-            # If this program is killed, the client's input ends, and the client kills the servers.
-            pids = ",".join(str(server.process.pid) for server in servers.values())
-            command = [str(self.needs), f"--servers={pids}", *(f"{name}={url}" for name, url in clients.items())]
-            driver = await processes.enter_async_context(run_child("client", command, directory / "client.log"))
-            yield Cluster(servers=servers, drivers={driver.name: driver})
+    def options(self, name: str, directory: Path, peers: Mapping[str, str], address: str) -> list[str]:
+        """The options of one server."""
+        peer, url = f"http://{peers[name]}", f"http://{address}"
+        return [
+            *("--name", name, "--data-dir", str(directory)),
+            *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
+            *("--listen-client-urls", url, "--advertise-client-urls", url),
+            *("--initial-cluster", ",".join(f"{each}=http://{at}" for each, at in peers.items())),
+            *("--initial-cluster-state", "new", "--logger", "zap", "--log-level", "error"),
+        ]
+
+
+@attrs.frozen
+class Served(Driven):
+    """``trio-raft serve`` with its gateway for etcd's clients."""
+
+    def options(self, name: str, directory: Path, peers: Mapping[str, str], address: str) -> list[str]:
+        """The options of one server."""
+        members = ",".join(f"{each}={at}" for each, at in peers.items())
+        return [f"--node-id={name}", f"--data-directory={directory}", f"--members={members}", f"--etcd={address}"]
 
 
 @attrs.frozen
@@ -237,6 +271,7 @@ ETCD = Etcd(
     remark="the figures include its client and the network",
     package="etcd",
     needs=PEERS / "etcd-client",
+    driver=(str(PEERS / "etcd-client"),),
 )
 
 PYSYNCOBJ = System(

@@ -66,6 +66,12 @@ def yes_or_no(met: bool) -> str:
     return "yes" if met else "NO"
 
 
+def at_least(least: float, row: Row) -> Row:
+    """The row with a goal for its ``figure``, and the verdict if it has one."""
+    figure = row["figure"]
+    return {**row, "goal": f"≥ {least:g}", "met": None if figure is None else yes_or_no(float(figure) >= least)}
+
+
 def percentile(numbers: Sequence[float], share: float) -> float:
     """The number below which this share of all numbers lies."""
     return sorted(numbers)[min(len(numbers) - 1, int(len(numbers) * share))]

@@ -2,7 +2,9 @@
 
 import itertools
 import shlex
+import shutil
 import signal
+import socket
 import sys
 import xml.etree.ElementTree as ElementTree
 from collections.abc import AsyncIterator
@@ -12,16 +14,18 @@ from pathlib import Path
 
 import attrs
 import compare
+import gateway_client
 import pytest
 import store_memory
 import trio
-from comparison import clients, overview, store, store_size, store_steady
+from comparison import clients, gateway, overview, store, store_size, store_steady
 from comparison.children import BenchmarkFailed, deadline, run_child
 from comparison.interleaving import Plan, Results
 from comparison.measures import MEASURES
 from comparison.plot import svg
 from comparison.systems import BASELINE, ETCD, PEER_SYSTEMS, SKELETON, SUBJECT, Cluster, System, baseline
 from comparison.tables import Row, add_ratios, medians, print_table
+from node_program import RequestFailed
 
 from tests.processes.programs import COMPARE, TIMEOUT_SECONDS, run_program, start_program, wait_until_no_process_names
 
@@ -110,7 +114,7 @@ async def test_compare_measures(tmp_path: Path) -> None:
             assert {row["system"] for row in rows} == {SUBJECT.name}
             assert all(float(row[figure] or 0) >= 0 for row in rows), name
     others = {"writes", "overview", "clients", "store", "store-size", "store-jobs", "store-steady", "failover-silent"}
-    assert {*FIGURES, *others} == set(MEASURES)
+    assert {*FIGURES, *others, "gateway"} == set(MEASURES)
 
 
 async def test_compare_clients(tmp_path: Path) -> None:
@@ -167,6 +171,68 @@ async def test_compare_store(tmp_path: Path) -> None:
     assert [row["load"] for row in rows] == [*calls, store.WATCH, store.FEW, store.MANY, *store.JOBS, store.MANY]
     assert all(row["ours"] > 0 for row in rows)
     assert [row["beside"] for row in rows if row["figure"]] == ["10 waiters"]
+
+
+async def test_compare_store_beside_baseline(tmp_path: Path) -> None:
+    """The other checkout's package runs in three members and a client, and the load gets a ratio and a verdict."""
+    package, imports = tmp_path / "trio_raft", tmp_path / "imports"
+    shutil.copytree(COMPARE.parents[1] / "trio_raft", package)
+    with (package / "__init__.py").open("a") as source:
+        source.write(f"with open({str(imports)!r}, 'a') as _file: _file.write('x')\n")
+    options = ("--systems=trio_raft", f"--baseline={tmp_path}", "--loads=get", f"--directory={tmp_path}")
+    ended = await run_program(COMPARE, "store", *options, *TINY)
+    assert ended.status == 0, ended
+    _alone, row = ended.last_json["table"]
+    assert (row["beside"], row["goal"]) == (BASELINE, "≥ 0.95")
+    assert row["figure"] == pytest.approx(row["ours"] / row["its"])
+    assert imports.read_text() == "xxxx"
+
+
+@pytest.mark.parametrize("system", [SUBJECT, ETCD], ids=attrgetter("name"))
+async def test_compare_gateway(system: System, tmp_path: Path) -> None:
+    """Every load has its row, at the leader and at a follower."""
+    if why_not := gateway.with_gateway(system).missing():
+        pytest.skip(why_not)
+    options = (f"--systems={system.name}", f"--directory={tmp_path}")
+    ended = await run_program(COMPARE, "gateway", *options, *TINY, "--seconds=0.05")
+    assert ended.status == 0, ended
+    rows = ended.last_json["table"]
+    loads = itertools.product(("leader", "follower"), gateway.CALLS.values())
+    assert [row["load"] for row in rows] == [f"{unit} at a {role}, 16 callers" for role, unit in loads]
+    assert all(row["per_second"] > 0 and row["p99_ms"] >= row["p50_ms"] > 0 for row in rows)
+    await wait_until_no_process_names(tmp_path)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_gateway_verdict_is_on_ratios_within_a_round() -> None:
+    """The ratio of the two medians would meet the goal."""
+    rows: list[Row] = [
+        {"system": system, "load": "puts", "round": number, "per_second": rate}
+        for system, rates in {SUBJECT.name: (70, 200, 210), ETCD.name: (100, 200, 300)}.items()
+        for number, rate in enumerate(rates)
+    ]
+    ours, theirs = gateway.summarise(rows)
+    assert (ours["per_second"], ours["figure"], ours["highest"], ours["met"]) == (200, 0.7, 1, "NO")
+    assert theirs == {"load": "puts", "system": ETCD.name, "per_second": 200, "rounds": 3}
+
+
+@pytest.mark.parametrize(
+    ("answer", "reason"),
+    [
+        (b"HTTP/1.1 503 Unavailable\r\nContent-Length: 4\r\n\r\ngood", "status 503"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", "a wrong answer"),
+        (b"", "closed a connection"),
+    ],
+)
+def test_gateway_client_refuses_a_bad_answer(answer: bytes, reason: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        connection = gateway_client.Connection(f"127.0.0.1:{server.getsockname()[1]}")
+        with connection.socket, server.accept()[0] as member:
+            connection.send(gateway_client.Exchange(b"request", b"good"))
+            member.sendall(answer)
+            member.shutdown(socket.SHUT_WR)
+            with pytest.raises(RequestFailed, match=reason):
+                connection.receive()
 
 
 async def test_compare_store_of_etcd_by_its_path(tmp_path: Path) -> None:

@@ -1,0 +1,84 @@
+"""``trio-raft serve --etcd`` beside etcd's own JSON gateway. ``gateway_client.py`` drives both."""
+
+import sys
+from collections.abc import Sequence
+from functools import partial
+
+import attrs
+
+from .children import BenchmarkFailed
+from .interleaving import WARM_UP_SECONDS, Plan, Results, Turn, each_turn
+from .outside import Outside
+from .store import KEYS, callers_in_words
+from .systems import BENCHMARKS, ETCD, SUBJECT, Driven, Etcd, Served, System
+from .tables import Row, at_least, by_round, medians, side_by_side
+
+COLUMNS = {
+    "load": "{}",
+    "system": "{}",
+    "per_second": "{:,.0f}",
+    "p50_ms": "{:.2f}",
+    "p99_ms": "{:.2f}",
+    "member_cpu_us": "{:,.0f}",
+    "cpu_us_per_command": "{:,.0f}",
+    "figure": "{:.2f}",
+    "lowest": "{:.2f}",
+    "highest": "{:.2f}",
+    "goal": "{}",
+    "met": "{}",
+    "rounds": "{:d}",
+}
+
+CALLERS = 16
+"""Each has a connection of its own."""
+CALLS = {"put": "puts", "get": "ranges of 1 key", "page": "ranges of 100 keys"}
+LEAST = 0.8
+"""The goal for each ratio to etcd."""
+
+DRIVER = (sys.executable, str(BENCHMARKS / "gateway_client.py"))
+
+
+def with_gateway(system: System) -> System:
+    """The system as this measurement runs it."""
+    if system == SUBJECT:
+        return Served(SUBJECT.name, (sys.executable, "-m", "trio_raft", "serve"), driver=DRIVER)
+    return attrs.evolve(system, driver=DRIVER, needs=None, remark="") if isinstance(system, Etcd) else system
+
+
+async def measure(plan: Plan, results: Results) -> None:
+    """Make one row for each round, system and load."""
+    await each_turn(plan, results, partial(_measure_turn, plan))
+
+
+async def _measure_turn(plan: Plan, turn: Turn) -> None:
+    if not isinstance(turn.system, Driven):
+        raise BenchmarkFailed(f"only {SUBJECT.name} and {ETCD.name} have a gateway")
+    driver = turn.cluster.driver_of(turn.leader)
+    await Outside(turn, driver, plan.command_bytes).call_each("put", callers=CALLERS, count=KEYS)
+    follower = next(name for name in turn.cluster.servers if name != turn.leader)
+    for role, member in (("leader", turn.leader), ("follower", follower)):
+        # The figures of "the leader" are then those of the member that is called.
+        client = Outside(attrs.evolve(turn, leader=member), driver, plan.command_bytes)
+        load_of = partial(client.measure_own, "call", member=member)
+        await load_of(call="put", callers=CALLERS, seconds=min(plan.seconds, WARM_UP_SECONDS))
+        for call, unit in CALLS.items():
+            for callers in plan.callers:
+                figures = await load_of(call=call, callers=callers, seconds=plan.seconds)
+                if await turn.cluster.leader() != turn.leader:
+                    raise BenchmarkFailed("the leader changed")
+                figures["per_second"] = figures.pop("writes_per_second")
+                figures["member_cpu_us"] = figures.pop("leader_cpu_us_per_command")
+                load = f"{unit} at a {role}, {callers_in_words(callers)}"
+                turn.record(figures, load=load)
+                turn.report(f"{load}: {figures['per_second']:,.0f}/s")
+
+
+def summarise(rows: Sequence[Row]) -> list[Row]:
+    """Make one row for each load and system. Ours has the ratio to etcd, and the verdict."""
+    table: list[Row] = []
+    for load in dict.fromkeys(row["load"] for row in rows):
+        ours, theirs = (by_round(rows, "per_second", system=system.name, load=load) for system in (SUBJECT, ETCD))
+        verdict = at_least(LEAST, side_by_side(ours, theirs))
+        of_load = medians([row for row in rows if row["load"] == load], ("load", "system"))
+        table += [row | verdict if row["system"] == SUBJECT.name else row for row in of_load]
+    return table
