@@ -32,6 +32,8 @@ Staged = dict[str, tuple[bytes, Owner | None] | None]
 """What a command makes of its keys: a packed value and an owner, or None for one that is deleted."""
 
 _NEVER = b"\xff" * (STAMP.size + 1)
+_TAIL_START = -TAIL.size
+_WITHOUT_TAIL = slice(_TAIL_START)
 
 
 def tick_at(time: float) -> int:
@@ -70,7 +72,8 @@ class Keys:
 
     def get_plain(self, key: str) -> bytes:
         """The record without its tail, or nothing."""
-        return b"" if self.is_hidden(key) else self.without_tail(self.records.get(key, b""))
+        record = b"" if key in self.owners and self.is_hidden(key) else self.records.get(key, b"")
+        return record[_WITHOUT_TAIL] if record >= self.tails_from else record
 
     def is_hidden(self, key: str) -> bool:
         owner = self.owners.get(key)
@@ -94,13 +97,13 @@ class Keys:
         """Returns the new record, and the old one or nothing."""
         old = self.records.get(key, b"")
         self.records[key] = record = self.successor(old, revision, value, owner)
-        if not old:
+        if old >= self.tails_from:
+            self.size += len(record) - len(old)
+        elif old:
+            self.size += len(value) + STAMP.size - len(old)
+        else:
             self._order.add(key)
             self.size += size_of(key, record)
-        elif old >= self.tails_from:
-            self.size += len(record) - len(old)
-        else:
-            self.size += len(value) + STAMP.size - len(old)
         if key in self.owners:
             self._disown(key)
         if owner is not None:
@@ -138,19 +141,19 @@ class Keys:
 
     def successor(self, old: bytes, revision: bytes, value: bytes, owner: Owner | None) -> bytes:
         """The record that replaces ``old``, which is empty for a new key."""
-        if revision < self.tails_from:
-            return revision + value
         if old >= self.tails_from:
-            created, version, _ = TAIL.unpack_from(old, -TAIL.size)
+            created, version, _ = TAIL.unpack_from(old, _TAIL_START)
+        elif revision < self.tails_from:
+            return revision + value
         else:
             created, version = number_of(old or revision), 1 if old else 0
-        return b"".join((revision, value, TAIL.pack(created, version + 1, owner if owner.__class__ is bytes else b"")))
+        return revision + value + TAIL.pack(created, version + 1, owner if type(owner) is bytes else b"")
 
     def with_tail(self, record: bytes) -> bytes:
         return record if record >= self.tails_from else record + TAIL.pack(number_of(record), 1, b"")
 
     def without_tail(self, record: bytes) -> bytes:
-        return record[: -TAIL.size] if record >= self.tails_from else record
+        return record[_WITHOUT_TAIL] if record >= self.tails_from else record
 
     # ------------------------------------------------------------------------------------ owners
 

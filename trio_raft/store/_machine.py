@@ -26,9 +26,9 @@ from trio_raft.store._keys import Staged, size_of, tick_at
 from trio_raft.store._leases import LOCK, PLAIN, RELEASED, TAKE, Lease, LineName
 from trio_raft.store._listing import MOST_SCANNED, page, tokens_and_values, under
 from trio_raft.store._numbered_leases import NumberedLease, id_of
-from trio_raft.store._operations import AFTER_ALL_KEYS, may_write, operation_in
+from trio_raft.store._operations import AFTER_ALL_KEYS, operation_in
 from trio_raft.store._own import OwnT_co
-from trio_raft.store._raw_answers import changes_since, time_to_live
+from trio_raft.store._raw_answers import answer_raw
 from trio_raft.store._state import State, unpacked
 from trio_raft.store._thresholds import replay_seconds
 from trio_raft.store._transactions import Plan
@@ -37,7 +37,7 @@ MOST_NOTIFIES = 50_000
 """For one revision.  Instead of more, all watches are woken, which the node does in portions."""
 
 _LARGEST_GROWTH = v1.COMMIT_BYTES + 1000 * MOST_ITEMS
-"""Bytes.  With more room than this, no commit can exceed the quota."""
+"""Bytes.  With more room than this, no commit or batch can exceed the quota."""
 
 _ALL_WATCHES = None
 """A topic.  The others are the ids of leases, and ``(prefix,)`` for watches."""
@@ -97,9 +97,9 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
         result: Result = None
         match command:
             case v2.StoreCommitV2() | v1.StoreCommitV1():
-                result = self._commit(command, entry.time)
+                result = self._commit(command, entry.time, may_be_full=self._may_be_full())
             case v2.StoreBatchV2():
-                result = pack_outcomes([self._outcome(each, entry.time) for each in commits_in(command)])
+                result = self._commit_each(commits_in(command), entry.time)
             case v1.StoreLeaseV1() | v1.StoreLockV1() | v1.StoreTakeV1():
                 result = self._grant(command, entry.time)
             case v1.StoreRenewV1():
@@ -120,14 +120,21 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
                 result = self._apply_raw(command, entry.time)
         return result
 
-    def _outcome(self, commit: v2.StoreCommitV2, time: float) -> object:
-        try:
-            commit.validate()
-            return self._commit(commit, time)
-        except Rejected as error:
-            return refusal(error)
+    def _commit_each(self, commits: list[v2.StoreCommitV2], time: float) -> Result:
+        outcomes, may_be_full = list[object](), self._may_be_full()
+        for commit in commits:
+            try:
+                commit.validate()
+                outcomes.append(self._commit(commit, time, may_be_full=may_be_full))
+            except Rejected as error:
+                outcomes.append(refusal(error))
+        return pack_outcomes(outcomes)
 
-    def _commit(self, command: _Commit, time: float) -> Result:
+    def _may_be_full(self) -> bool:
+        """Could one command, also a batch, exceed the quota?"""
+        return self._state.refused is not None or self._state.size + _LARGEST_GROWTH > self._state.quota
+
+    def _commit(self, command: _Commit, time: float, *, may_be_full: bool = True) -> Result:
         state = self._state
         finished = self._check_conditions(command) if command.expect or command.holding or command.finish else None
         staged: Staged = {}
@@ -139,7 +146,7 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
                 results.append(0)
             else:
                 results.append(self._stage(change, staged, time))
-        if state.refused is not None or state.size + _LARGEST_GROWTH > state.quota:
+        if may_be_full:
             self._check_quota(staged, [*pushes.values()], state.leases.job_of(finished) if finished else None)
         # Nothing is refused from here on.
         if finished is not None:
@@ -401,22 +408,7 @@ class StoreMachine(StateMachine[Command, Result], Generic[OwnT_co]):
                 leases = len(state.leases.by_id) if state.format == 1 else state.leases.count
                 return [len(state.keys.records), len(state.jobs), leases, state.size, state.quota]
             case _:
-                return self._answer_raw(question)
-
-    def _answer_raw(self, question: v2.RawQuery) -> Answer:
-        match question:
-            case v2.StoreReadV2():
-                if may_write(operation := operation_in(question.operation)):
-                    raise InvalidArgument("an operation that may write is no query")
-                return [msgpack.packb(Plan(self._state, operation).outcome)]
-            case v2.StoreChangesV2():
-                return changes_since(self._state, question, self._wait_for)
-            case v2.StoreTimeToLiveV2():
-                return time_to_live(self._state, question)
-            case v2.StoreUrlsV2():
-                return [part for item in self._state.urls.items() for part in item]
-            case _:
-                assert_never(question)
+                return answer_raw(state, question, self._wait_for)
 
     def status_figures(self, time: float) -> Iterable[Figure]:
         return figures_of(self._state, time)

@@ -1,18 +1,22 @@
-"""The answers to the queries of ``raw`` that follow the history or describe a lease."""
+"""The answers to the queries of ``raw``."""
 
 import math
 import os
 from collections.abc import Callable
 from itertools import islice
+from typing import assert_never
+
+import msgpack
 
 from trio_raft.store import _commands_v2 as v2
 from trio_raft.store._commands import Answer
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._history import CHANGE_BYTES, Change
 from trio_raft.store._listing import MOST_SCANNED
+from trio_raft.store._operations import may_write, operation_in
 from trio_raft.store._records import number_of
 from trio_raft.store._state import State
-from trio_raft.store._transactions import READ_BYTES
+from trio_raft.store._transactions import READ_BYTES, Plan
 
 _FIRST_CHANGE = 2
 
@@ -21,8 +25,24 @@ class _TooMuch(Exception):
     """Ends a search of the history."""
 
 
-def changes_since(state: State, question: v2.StoreChangesV2, wait_for: Callable[[str], Exception]) -> Answer:
-    """``wait_for``: the NotYet that waits for the keys with a prefix."""
+def answer_raw(state: State, question: v2.RawQuery, wait_for: Callable[[str], Exception]) -> Answer:
+    """``wait_for`` makes the NotYet that waits for the keys with a prefix."""
+    match question:
+        case v2.StoreReadV2():
+            if may_write(operation := operation_in(question.operation)):
+                raise InvalidArgument("an operation that may write is no query")
+            return [msgpack.packb(Plan(state, operation).outcome)]
+        case v2.StoreChangesV2():
+            return _changes(state, question, wait_for)
+        case v2.StoreTimeToLiveV2():
+            return _time_to_live(state, question)
+        case v2.StoreUrlsV2():
+            return [part for item in state.urls.items() for part in item]
+        case _:
+            assert_never(question)
+
+
+def _changes(state: State, question: v2.StoreChangesV2, wait_for: Callable[[str], Exception]) -> Answer:
     history, keys, since = state.history, state.keys, max(question.since, _FIRST_CHANGE)
     if state.format == 1:
         raise InvalidArgument("the store has format 1, which keeps no versions. Write to it once, and try again")
@@ -57,7 +77,7 @@ def changes_since(state: State, question: v2.StoreChangesV2, wait_for: Callable[
     return answer
 
 
-def time_to_live(state: State, question: v2.StoreTimeToLiveV2) -> Answer:
+def _time_to_live(state: State, question: v2.StoreTimeToLiveV2) -> Answer:
     lease = state.numbered.get(question.lease)
     keys = sorted(islice(state.keys.owned_by(lease.id), MOST_SCANNED + 1)) if question.keys else []
     if len(keys) > MOST_SCANNED or sum(map(len, map(str.encode, keys))) > READ_BYTES:
