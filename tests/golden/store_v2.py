@@ -81,7 +81,7 @@ QUERIES = [
     v2.StoreJobsV2("q/failed", "", 2),
     v1.StoreGrantV1("worker"),
     v1.StoreUsageV1(),
-    v2.StoreReadV2(pack_operation(Read("a", "s", 6))),
+    v2.StoreReadV2([pack_operation(Read("a", "s", 6)), pack_operation(Read("long"))]),
     v2.StoreChangesV2("long", "s", 3, previous=True, wait=False),
     v2.StoreTimeToLiveV2(7, keys=True),
     v2.StoreUrlsV2(),

@@ -101,6 +101,28 @@ async def test_large_values_are_bounded_in_a_read_and_in_the_history(raft_cluste
         assert [(new.version, old) for new, old in changes.items] == [(0, None)] * 6
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("first", [Read("a"), Read("a", limit=-1), Read("big")], ids=["small", "refused", "large"])
+async def test_reads_that_begin_together_each_get_their_own_outcome(raft_cluster, first):
+    async def outcome_of(read):
+        try:
+            return await raw.run(read)
+        except InvalidArgument as error:
+            return str(error)
+
+    async def note(place):
+        together[place] = await outcome_of(reads[place])
+
+    async with one_store(raft_cluster, LARGE) as store:
+        raw, together = RawStore(store), {}
+        await store.commit([Put("a", 1), Put("b", 2), Put("big", bytes(1 << 20))])
+        reads = [first] * 3 + [Read("b"), Read("big"), Read("absent"), Read(5), Read("a", "c", values=False)] * 3
+        async with trio.open_nursery() as nursery:
+            for place in range(len(reads)):
+                nursery.start_soon(note, place)
+        assert together == {place: await outcome_of(read) for place, read in enumerate(reads)}
+
+
 async def test_the_quota_refuses_a_whole_transaction(raft_cluster):
     async with one_store(raft_cluster) as store:
         raw = RawStore(store)
@@ -208,9 +230,9 @@ def test_no_bytes_of_a_client_stop_a_member(packed):
     with pytest.raises(InvalidArgument):
         driver.apply(v2.StoreTransactV2(packed))
     with pytest.raises(InvalidArgument):
-        driver.machine.query(v2.StoreReadV2(packed))
+        driver.machine.query(v2.StoreReadV2([packed]))
 
 
 def test_a_query_cannot_write():
     with pytest.raises(InvalidArgument):
-        Driver().machine.query(v2.StoreReadV2(pack_operation(Write("k", b""))))
+        Driver().machine.query(v2.StoreReadV2([pack_operation(Write("k", b""))]))

@@ -7,7 +7,6 @@ import contextlib
 import operator
 import random
 
-import attrs
 import pytest
 
 from tests.store.driving import Driver, commit, put
@@ -72,7 +71,7 @@ class Model:
         return {"succeeded": succeeded, "outcomes": [*map(self.run, it.success if succeeded else it.failure)]}
 
     def read(self, it):
-        found = [each if it.values else attrs.evolve(each, value=b"") for each in selected(self.records, it)]
+        found = [each if it.values else each._replace(value=b"") for each in selected(self.records, it)]
         return {"count": len(found), "records": found[: it.limit]}
 
     def write(self, it):

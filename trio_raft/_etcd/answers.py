@@ -6,6 +6,7 @@ Every text in it is base64 or a number, so it needs no escaping.  A field is wri
 import hashlib
 from binascii import b2a_base64
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from operator import attrgetter
 
 import trio
@@ -53,13 +54,14 @@ def base64(data: bytes) -> str:
 
 
 def key_value(record: Record, *, keys_only: bool = False) -> str:
-    key = base64(record.key.encode())
-    if not record.version:
-        return f'{{"key":{key},"mod_revision":"{record.modified}"}}'
-    value = f',"value":{base64(record.value)}' if record.value and not keys_only else ""
+    name, data, created, modified, version, lease = record
+    key = b2a_base64(name.encode(), newline=False).decode()
+    if not version:
+        return f'{{"key":"{key}","mod_revision":"{modified}"}}'
+    value = f',"value":"{b2a_base64(data, newline=False).decode()}"' if data and not keys_only else ""
     return (
-        f'{{"key":{key},"create_revision":"{record.created}","mod_revision":"{record.modified}",'
-        f'"version":"{record.version}"{value}{number("lease", record.lease)}}}'
+        f'{{"key":"{key}","create_revision":"{created}","mod_revision":"{modified}",'
+        f'"version":"{version}"{value}{number("lease", lease) if lease else ""}}}'
     )
 
 
@@ -103,9 +105,8 @@ class Writer:
             raise unsupported("reads of past revisions")
         records, limit, keys_only = _selected(request, outcome.records), request["limit"], request["keys_only"]
         has_more = 0 < limit < len(records)
-        written = await self.each(
-            key_value(each, keys_only=keys_only) for each in records[: limit if has_more else None]
-        )
+        write = partial(key_value, keys_only=True) if keys_only else key_value
+        written = await self.each(map(write, records[:limit] if has_more else records))
         return array("kvs", written) + flag("more", has_more) + number("count", outcome.count)
 
 

@@ -123,8 +123,12 @@ class Gateway:
     async def _operate(self, kind: str, layout: Message, body: bytes) -> Reply:
         request = layout.parse(body)
         translation = Translation(kind, request)
-        stale = translation.is_stale
-        if line := self._lines.get((translation.size, stale)):
+        size, stale = translation.size, translation.is_stale
+        if size == "large" and translation.only_reads and not stale:
+            # Outside of the line, so that all such reads share the wait.  Any later state is then current.
+            await self._node.barrier()
+            stale = True
+        if line := self._lines.get((size, stale)):
             try:
                 line.acquire_nowait()  # Saves a turn of the event loop.
             except trio.WouldBlock:

@@ -54,6 +54,10 @@ class Translation:
         return not self._writes and bool(self._ranges) and all(each["serializable"] for each in self._ranges)
 
     @property
+    def only_reads(self) -> bool:
+        return not self._writes
+
+    @property
     def size(self) -> Literal["small", "one value", "large"]:
         """How much work the operation and its answer can be."""
         if self._has_end or self._values > 1 or self._parts > 16:

@@ -48,12 +48,14 @@ class Calls:
     _lost_leases: set[str] = attrs.field(factory=set[str], init=False)
     _commits: Batcher = attrs.field(init=False)
     _gets: Batcher = attrs.field(init=False)
+    _reads: Batcher = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         commit, get = partial(self._send, partial(self._in_order, self._propose)), partial(self._send, self._query)
         closed = OutcomeUnknown("the store was closed")
         self._commits = Batcher(self.nursery, pack_commit, self._commit_together, commit, if_interrupted=closed)
         self._gets = Batcher(self.nursery, _packed_key, self._get_together, get, if_interrupted=None)
+        self._reads = Batcher(self.nursery, _only_operation, self._read_together, get, if_interrupted=None)
 
     def propose(self, command: v2.Command, *, urgent: bool = False) -> Awaitable[Any]:
         """``urgent`` is for leases: it overtakes the other writes."""
@@ -88,6 +90,8 @@ class Calls:
     def query(self, query: v2.Query) -> Awaitable[Any]:
         if query.__class__ is v2.StoreGetV2:
             return self._gets.call(query)
+        if query.__class__ is v2.StoreReadV2:
+            return self._reads.call(query)
         return self._send(self._query, query)
 
     def propose_as_is(self, command: object) -> Awaitable[Any]:
@@ -157,9 +161,18 @@ class Calls:
             return []
         return [[record, revision] if record else [] for record in records]
 
+    async def _read_together(self, operations: list[bytes]) -> Sequence[Any]:
+        if self.why_not_connected():
+            return []
+        try:
+            return [[outcome] for outcome in await self._query(v2.StoreReadV2(operations))]
+        except (TypeError, ValueError):  # Likewise, or the first one is refused.
+            return []
+
     def end_batching(self) -> list[trio.Event]:
         """Call this before the nursery is cancelled.  Returns the end of each batch of commits that is under way."""
         self._gets.close()
+        self._reads.close()
         return self._commits.close()
 
     def _in_order(self, send: Send, command: object) -> Awaitable[Any]:
@@ -181,6 +194,10 @@ class Calls:
         with trio.move_on_at(began + self._outcome_timeout):
             return await send(command)
         raise OutcomeUnknown(f"timeouts.outcome_timeout, {self._outcome_timeout:g} s, has passed")
+
+
+def _only_operation(read: v2.StoreReadV2) -> bytes:
+    return read.operations[0]
 
 
 def _packed_key(get: v2.StoreGetV2) -> bytes:

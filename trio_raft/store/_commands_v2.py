@@ -281,12 +281,12 @@ class StoreJobsV2:
 
 @attrs.frozen
 class StoreReadV2:
-    """As ``StoreTransactV2``, for an operation that does not write."""
+    """Operations that do not write.  The answer has their outcomes, but ends before a refusal, and after much work."""
 
-    operation: bytes
+    operations: list[bytes]
 
     def validate(self) -> None:
-        pass
+        check_batch(len(self.operations))
 
 
 @attrs.frozen

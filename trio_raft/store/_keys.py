@@ -147,10 +147,11 @@ class Keys:
             return revision + value
         else:
             created, version = number_of(old or revision), 1 if old else 0
-        return revision + value + TAIL.pack(created, version + 1, owner if type(owner) is bytes else b"")
+        lease = int.from_bytes(owner, signed=True) if type(owner) is bytes else 0
+        return revision + value + TAIL.pack(created, version + 1, lease)
 
     def with_tail(self, record: bytes) -> bytes:
-        return record if record >= self.tails_from else record + TAIL.pack(number_of(record), 1, b"")
+        return record if record >= self.tails_from else record + TAIL.pack(number_of(record), 1, 0)
 
     def without_tail(self, record: bytes) -> bytes:
         return record[_WITHOUT_TAIL] if record >= self.tails_from else record
@@ -187,6 +188,9 @@ class Keys:
         """While hidden keys are left, that is the very next log time."""
         first = -math.inf if self.ended_leases else self._ticks[0] / TICKS_PER_SECOND if self._ticks else math.inf
         return max(first, math.nextafter(self.time, math.inf))
+
+    def has_hidden(self) -> bool:
+        return next(self.hidden(), None) is not None
 
     def hidden(self) -> Iterator[str]:
         """The hidden keys.  Do not change anything meanwhile."""

@@ -102,12 +102,12 @@ _MALFORMED = "a part of the operation has the wrong type or is too large: see Re
 
 
 def pack_operation(operation: Operation) -> bytes:
-    """Raises InvalidArgument, as a member would."""
+    """Raises InvalidArgument.  Only ``operation_in`` checks all of it."""
     try:
         packed = msgpack.packb(_flat(operation, DEEPEST))
     except (KeyError, TypeError, OverflowError, UnicodeEncodeError):
         raise InvalidArgument(_MALFORMED) from None
-    operation_in(packed)
+    check_size("transaction", len(packed), COMMIT_BYTES)
     return packed
 
 

@@ -20,6 +20,9 @@ from trio_raft.store._transactions import READ_BYTES, Plan
 
 _FIRST_CHANGE = 2
 
+_BATCH_WORK = 0.25
+"""The share of one operation's limits after which a batch of reads ends."""
+
 
 class _TooMuch(Exception):
     """Ends a search of the history."""
@@ -29,9 +32,7 @@ def answer_raw(state: State, question: v2.RawQuery, wait_for: Callable[[str], Ex
     """``wait_for`` makes the NotYet that waits for the keys with a prefix."""
     match question:
         case v2.StoreReadV2():
-            if may_write(operation := operation_in(question.operation)):
-                raise InvalidArgument("an operation that may write is no query")
-            return [msgpack.packb(Plan(state, operation).outcome)]
+            return _read(state, question.operations)
         case v2.StoreChangesV2():
             return _changes(state, question, wait_for)
         case v2.StoreTimeToLiveV2():
@@ -40,6 +41,24 @@ def answer_raw(state: State, question: v2.RawQuery, wait_for: Callable[[str], Ex
             return [part for item in state.urls.items() for part in item]
         case _:
             assert_never(question)
+
+
+def _read(state: State, operations: list[bytes]) -> Answer:
+    answer: Answer = []
+    work = 0.0
+    for packed in operations:
+        try:
+            if may_write(operation := operation_in(packed)):
+                raise InvalidArgument("an operation that may write is no query")
+            plan = Plan(state, operation)
+        except InvalidArgument:
+            if answer:
+                break
+            raise
+        answer.append(msgpack.packb(plan.outcome))
+        if (work := work + plan.work + len(packed) / READ_BYTES) >= _BATCH_WORK:
+            break
+    return answer
 
 
 def _changes(state: State, question: v2.StoreChangesV2, wait_for: Callable[[str], Exception]) -> Answer:

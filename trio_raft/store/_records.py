@@ -15,8 +15,8 @@ import msgpack
 
 from trio_raft.store._commands import STAMP
 
-TAIL = struct.Struct(">QQ8s")
-"""The number of the revision that created the key, its version, and the id of its numbered lease or zeros."""
+TAIL = struct.Struct(">QQq")
+"""The number of the revision that created the key, its version, and the id of its numbered lease or 0."""
 
 NUMBERS_PER_TERM = 1_000_000
 """The term of a restored cluster begins at the Unix time (O2).  No store makes so many revisions in a second."""
@@ -55,8 +55,8 @@ def is_structured(packed: bytes) -> bool:
 
 def as_bytes(packed: bytes) -> bytes:
     """Bytes as they are, text as UTF-8, and other values as JSON.  What the store's calls never write stays packed."""
-    if not is_structured(packed):
-        return packed and packed[_HEADS_OF_TEXT_AND_BYTES[packed[0]] :]
+    if packed and (head := _HEADS_OF_TEXT_AND_BYTES.get(packed[0])):
+        return packed[head:]
     try:
         if _is_shallow(value := msgpack.unpackb(packed)):
             return json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=_in_json).encode()

@@ -7,7 +7,7 @@ import heapq
 import operator
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Any
 
 from trio_raft.store._commands import MOST_ITEMS, STAMP
@@ -46,6 +46,11 @@ class Plan:
         self.staged: Staged = {}
         self.outcome = self._run(operation)
 
+    @property
+    def work(self) -> float:
+        """As a share of the limits."""
+        return max(self._scanned / MOST_SCANNED, self._size / READ_BYTES)
+
     def _run(self, operation: Operation) -> _Outcome:
         items: list[Any]
         if isinstance(operation, Write):
@@ -76,13 +81,15 @@ class Plan:
             self._count(len(packed) * (CONVERSION_FACTOR if is_structured(packed) else 1))
             return as_bytes(packed)
         created, version, lease = TAIL.unpack_from(record, -TAIL.size)
-        fields = {"created": created, "modified": number_of(record), "version": version}
-        return int.from_bytes(lease, signed=True) if field == "lease" else int(fields[field])
+        return int({"created": created, "modified": number_of(record), "version": version, "lease": lease}[field])
 
     def _read(self, read: Read) -> tuple[int, list[str | bytes]]:
+        if read.end is None and not self.staged:  # The most common case, without the iterators.
+            found = [read.key] if self._keys.get(read.key) else []
+            return len(found), self._items(found[: read.limit], read.values)
         present = self._present(read.key, read.end)
         items = self._items(islice(present, None if read.limit is None else min(read.limit, 1 << 32)), read.values)
-        if read.end is None or read.limit is None or self.staged or next(self._keys.hidden(), None):
+        if read.end is None or read.limit is None or self.staged or self._keys.has_hidden():
             return len(items) // 2 + sum(1 for _ in present), items
         # So a caller can page through any number of keys.
         return self._keys.count(read.key, read.end), items
@@ -126,7 +133,8 @@ class Plan:
         """The keys before the operation."""
         if end is None:
             return iter([start] if self._keys.get(start) else [])
-        return (key for key in map(self._scan, self._keys.between(start, end)) if not self._keys.is_hidden(key))
+        stored = map(self._scan, self._keys.between(start, end))
+        return filterfalse(self._keys.is_hidden, stored) if self._keys.has_hidden() else stored
 
     def _present(self, start: str, end: str | None) -> Iterator[str]:
         """The keys after its changes so far."""
@@ -137,16 +145,19 @@ class Plan:
         return heapq.merge((key for key in self._stored(start, end) if key not in self.staged), written)
 
     def _items(self, found: Iterable[str], values: bool) -> list[str | bytes]:
+        keys, staged, size, room = self._keys, self.staged, 0, READ_BYTES - self._size
         items: list[str | bytes] = []
         for key in found:
-            if (new := self.staged.get(key)) is None:
-                record = self._keys.with_tail(self._keys.records[key])
+            if staged and (new := staged.get(key)):
+                record = keys.successor(keys.get(key) or b"", self._state.next_revision(), *new)
             else:
-                record = self._keys.successor(self._keys.get(key) or b"", self._state.next_revision(), *new)
+                record = keys.with_tail(keys.records[key])
             if not values:
                 record = record[: STAMP.size] + record[-TAIL.size :]
-            self._count(len(key) + len(record))
             items += key, record
+            if (size := size + len(key) + len(record)) > room:
+                break
+        self._count(size)
         return items
 
     def _scan(self, key: str) -> str:

@@ -12,7 +12,8 @@
 
 import secrets
 from collections.abc import Sequence
-from typing import Any
+from itertools import compress
+from typing import Any, NamedTuple
 
 import attrs
 import msgpack
@@ -51,12 +52,13 @@ __all__ = [
     "LeaseInfo",
 ]
 
+_VALUE = slice(STAMP.size, -TAIL.size)
+
 _WORK_PER_TURN, _WORK_PER_RECORD = 1 << 15, 1 << 7
 """Bytes converted to JSON before other tasks may run, and as how many a record counts."""
 
 
-@attrs.frozen
-class Record:
+class Record(NamedTuple):
     """A key with its value.  In a change that deleted the key, all but ``key`` and ``modified`` are empty or 0."""
 
     key: str
@@ -130,12 +132,13 @@ class RawStore:
         than 10,000 keys or 4 MiB.
         """
         packed = pack_operation(operation)
-        if isinstance(operation, Transaction):
-            operation = operation_in(packed)  # The caller's lists may change meanwhile.
+        if operation.__class__ is not Read:
+            # So that what would be refused costs no entry; and the caller's lists may change meanwhile.
+            operation = operation_in(packed)
         if may_write(operation):
             [result] = await self._calls.propose(v2.StoreTransactV2(packed))
         else:
-            [result] = await self._query(v2.StoreReadV2(packed), stale=stale)
+            [result] = await self._query(v2.StoreReadV2([packed]), stale=stale)
         return await _Decoder().outcome(operation, msgpack.unpackb(result))
 
     async def changes(
@@ -167,11 +170,10 @@ class RawStore:
             error = HistoryGone(f"the store lacks the changes from revision {since} on; it has those from {following}")
             error.first_revision = following
             raise error
-        decoder = _Decoder()
-        items = [
-            (await decoder.record(name, record), await decoder.record(name, old) if old else None)
-            for name, record, old in zip(parts[::3], parts[1::3], parts[2::3], strict=True)
-        ]
+        decoder, names, olds = _Decoder(), parts[::3], parts[2::3]
+        news = await decoder.records(names, parts[1::3])
+        earlier = iter(await decoder.records([*compress(names, olds)], [*filter(None, olds)]))
+        items = [(new, next(earlier) if old else None) for new, old in zip(news, olds, strict=True)]
         return Changes(items, following, revision)
 
     # ------------------------------------------------------------------------------------ leases
@@ -226,15 +228,19 @@ class _Decoder:
         if isinstance(operation, Transaction):
             branch = zip(operation.success if count else operation.failure, items, strict=True)
             return Outcome(revision, succeeded=bool(count), outcomes=[await self.outcome(*each) for each in branch])
-        return Outcome(revision, count, [await self.record(*items[at : at + 2]) for at in range(0, len(items), 2)])
+        return Outcome(revision, count, await self.records(items[::2], items[1::2]))
 
-    async def record(self, key: str, record: bytes) -> Record:
-        if len(record) == STAMP.size:
-            return Record(key, b"", 0, number_of(record), 0, 0)
-        packed = record[STAMP.size : -TAIL.size]
-        self._work += _WORK_PER_RECORD + len(packed) * is_structured(packed)
-        if self._work > _WORK_PER_TURN:
-            self._work = 0
-            await trio.lowlevel.checkpoint()
-        created, version, lease = TAIL.unpack_from(record, -TAIL.size)
-        return Record(key, as_bytes(packed), created, number_of(record), version, int.from_bytes(lease, signed=True))
+    async def records(self, keys: Sequence[str], records: Sequence[bytes]) -> list[Record]:
+        decoded: list[Record] = []
+        for key, record in zip(keys, records, strict=True):
+            if len(record) == _VALUE.start:
+                decoded.append(Record(key, b"", 0, number_of(record), 0, 0))
+                continue
+            packed = record[_VALUE]
+            self._work += _WORK_PER_RECORD + len(packed) * is_structured(packed)
+            if self._work > _WORK_PER_TURN:
+                self._work = 0
+                await trio.lowlevel.checkpoint()
+            created, version, lease = TAIL.unpack_from(record, _VALUE.stop)
+            decoded.append(Record(key, as_bytes(packed), created, number_of(record), version, lease))
+        return decoded
