@@ -127,7 +127,15 @@ async def test_a_range_beyond_the_bound_is_refused_but_can_be_paged(raft_cluster
         assert (await etcd.ok("kv/range", EVERYTHING | {"count_only": True}))["count"] == "11000"
 
 
-async def test_renewals_and_single_keys_pass_a_line_of_ranges(raft_cluster):
+async def test_renewals_and_single_keys_pass_a_line_of_ranges(raft_cluster, monkeypatch):
+    async def slowly(self, operation, **options):
+        if getattr(operation, "end", None):
+            await trio.sleep(0.01)  # On the mock clock, a large range would take no time.
+        return await run(self, operation, **options)
+
+    run = RawStore.run
+    monkeypatch.setattr(RawStore, "run", slowly)
+
     async def call(path, request):
         await etcd.ok(path, request)
         done.append(request)

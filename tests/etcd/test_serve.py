@@ -3,6 +3,7 @@
 import http.client
 import http.server
 import json
+import shlex
 import shutil
 import signal
 import socket
@@ -16,6 +17,7 @@ import pytest
 
 from tests.etcd.servers import TOOL, Server, client_context, our_cluster, run_tool, running, wait_for
 from tests.processes.programs import TIMEOUT_SECONDS, environment
+from tests.support.manual import blocks
 from tests.support.ports import held_ports
 from tests.support.tls import Authority
 
@@ -175,6 +177,14 @@ def test_curl_is_served(request, kind):
     for flag in ("--http1.0", "--http2", "-HExpect: 100-continue", "-HTransfer-Encoding: chunked"):
         ended = run("curl", "-sS", "--noproxy", "*", flag, *files, "-d", json.dumps(PUT), f"{member.url}/v3/kv/put")
         assert "revision" in ended.stdout, ended
+
+
+def test_the_example_of_the_manual_runs(plain):
+    [script] = blocks("etcd", "With curl", "sh")
+    put, read, get = (shlex.split(line.replace("http://127.0.0.1:2379", plain.url)) for line in script.splitlines())
+    answers = [json.loads(run(*words, "--noproxy", "*").stdout) for words in (put, read)]
+    assert answers[1]["kvs"][0]["mod_revision"] == answers[0]["header"]["revision"]
+    assert run_tool(*get[1:], "--address", plain.address).stdout == "hello\n"
 
 
 @pytest.mark.parametrize("kind", ["plain", "secure"])
