@@ -8,7 +8,16 @@ import trio
 
 from tests.store.driving import LARGE, SETTINGS, Driver, commit, one_store, put
 from trio_raft import NoLeader
-from trio_raft.store import HistoryGone, InvalidArgument, Put, StoreFull, StoreMachine, _history, use_store
+from trio_raft.store import (
+    HistoryGone,
+    InvalidArgument,
+    Put,
+    StoreFull,
+    StoreMachine,
+    _history,
+    _transactions,
+    use_store,
+)
 from trio_raft.store import _commands_v2 as v2
 from trio_raft.store._operations import pack_operation
 from trio_raft.store.raw import AFTER_ALL_KEYS, Compare, Erase, RawStore, Read, Record, Transaction, Write
@@ -121,6 +130,27 @@ async def test_reads_that_begin_together_each_get_their_own_outcome(raft_cluster
             for place in range(len(reads)):
                 nursery.start_soon(note, place)
         assert together == {place: await outcome_of(read) for place, read in enumerate(reads)}
+
+
+def test_a_read_counts_the_bytes_of_its_keys(monkeypatch):
+    """By their characters, the result of a write could exceed a frame."""
+    monkeypatch.setattr(_transactions, "READ_BYTES", 1000)
+    driver = Driver()
+    driver.apply(commit(put("\U0001f600" * 256)))
+    with pytest.raises(InvalidArgument, match="reads more"):
+        driver.apply(v2.StoreTransactV2(pack_operation(Transaction([], [EVERYTHING, Write("a", b"")]))))
+
+
+async def test_the_largest_revision_fits_into_the_answer_to_a_watch(raft_cluster):
+    async with one_store(raft_cluster, LARGE) as store:
+        raw, value = RawStore(store), b"x" * ((1 << 20) - 500)
+        for key in "abcd":
+            written = await raw.run(Write(key, value))
+        kept, new = [Write(key, None) for key in "abcd"], [Write(key, value) for key in "efg"]
+        with pytest.raises(InvalidArgument, match="changes more"):
+            await raw.run(Transaction([], kept + new))
+        await raw.run(Transaction([], kept[:2] + new[:1]))
+        assert len((await raw.changes("a", "z", since=written.revision - 1)).items) == 5
 
 
 async def test_the_quota_refuses_a_whole_transaction(raft_cluster):

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import filterfalse, islice
 from typing import Any
 
-from trio_raft.store._commands import MOST_ITEMS, STAMP
+from trio_raft.store._commands import COMMIT_BYTES, MOST_ITEMS, STAMP
 from trio_raft.store._errors import Conflict, InvalidArgument
 from trio_raft.store._keys import Staged
 from trio_raft.store._listing import MOST_SCANNED
@@ -19,7 +19,7 @@ from trio_raft.store._records import TAIL, as_bytes, is_structured, number_of, p
 from trio_raft.store._state import State
 
 READ_BYTES = 4 << 20
-"""Of the keys and values that one operation returns, compares or keeps."""
+"""Of the keys and values that one operation returns or compares."""
 
 CONVERSION_FACTOR = 16
 """A value that is compared as JSON counts so many times."""
@@ -40,7 +40,7 @@ class Plan:
 
     def __init__(self, state: State, operation: Operation) -> None:
         self._state, self._keys = state, state.keys
-        self._scanned = self._size = 0
+        self._scanned = self._size = self._written = 0
         self._order: list[str] = []
         """The keys of ``staged``, sorted."""
         self.staged: Staged = {}
@@ -103,12 +103,9 @@ class Plan:
             owner = keys.owners.get(key)
         else:
             owner = self._state.numbered.get(write.lease).id if write.lease else None
-        if write.value is None:
-            self._count(len(value := keys.get_plain(key)[STAMP.size :]))
-        else:
-            value = packed_bytes(write.value)
+        value = keys.get_plain(key)[STAMP.size :] if write.value is None else packed_bytes(write.value)
         previous = self._items([key], values=True) if write.previous and old and key not in self.staged else []
-        self._stage(key)
+        self._stage(key, len(value))
         self.staged[key] = value, owner
         return previous
 
@@ -116,15 +113,19 @@ class Plan:
         found = [*islice(self._present(erase.key, erase.end), MOST_ITEMS + 1)]
         previous = self._items(found, values=True) if erase.previous else []
         for key in found:
-            self._stage(key)
+            self._stage(key, 0)
             self.staged[key] = None
         return len(found), previous
 
-    def _stage(self, key: str) -> None:
+    def _stage(self, key: str, value_bytes: int) -> None:
         if key in self.staged:
             raise InvalidArgument(f"the transaction changes the key {key!r} twice, but a revision has one change of it")
         if len(self.staged) == MOST_ITEMS:
             raise InvalidArgument(f"the operation changes more than {MOST_ITEMS} keys: split its ranges")
+        # Kept values and erased ranges exceed the command, and the revision must fit into the answer to a watch.
+        self._written += len(key.encode()) + value_bytes
+        if self._written > COMMIT_BYTES:
+            raise InvalidArgument(f"the operation changes more than {COMMIT_BYTES} bytes of keys and values: split it")
         insort(self._order, key)
 
     # ------------------------------------------------------------------------------------ ranges
@@ -155,7 +156,7 @@ class Plan:
             if not values:
                 record = record[: STAMP.size] + record[-TAIL.size :]
             items += key, record
-            if (size := size + len(key) + len(record)) > room:
+            if (size := size + len(key.encode()) + len(record)) > room:
                 break
         self._count(size)
         return items
