@@ -16,6 +16,7 @@ import trio_raft.aio
 import trio_raft.store
 from tests.store.test_own_machine import AtLeast, Bank, Deposit, Hold
 from trio_raft.store import ConfigurationError, LeaseLost, NoLeader
+from trio_raft.store.raw import RawStore, Read, Write
 from trio_raft.sync import connect_store
 from trio_raft.testing import MemoryStore
 from trio_raft.testing._store import settling
@@ -352,6 +353,22 @@ def test_the_example_of_the_manual(raft_store):
     manual = (Path(__file__).parents[2] / "docs" / "testing.md").read_text()
     exec(manual.split("```python\n")[1].split("```")[0], names := {})
     names["test_mail_after_an_outage"](raft_store)
+
+
+def test_raw_calls_work_and_their_leases_outlast_an_outage(raft_store):
+    async def main():
+        async with trio_raft.store.connect_store() as store:
+            raw = RawStore(store)
+            written = await raw.run(Write("key", b"text", await raw.grant(5)))
+            async with raft_store.outage():
+                await raft_store.advance("1h")
+            assert (await store.get("key")).value == "text"
+            await raft_store.advance(5)
+            assert (await raw.run(Read("key"), stale=True)).count == 0
+            [(deleted, _)] = (await raw.changes("key", since=written.revision + 1)).items
+            assert deleted.version == 0
+
+    trio.run(main)
 
 
 def test_mistakes_get_an_error(raft_store):

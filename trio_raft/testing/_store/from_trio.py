@@ -142,7 +142,27 @@ class TrioPortal:
             run_now(self._host, trio.testing.wait_all_tasks_blocked)
 
 
+class _Calls:
+    """The ``Calls`` of a store in the host's thread."""
+
+    def __init__(self, call: Callable[..., Awaitable[Any]], store: Store) -> None:
+        self._call, self._inner = call, store._calls  # noqa: SLF001
+
+    def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
+        return lambda *arguments, **options: self._call(partial(getattr(self._inner, name), *arguments, **options))
+
+
 class _Store(aio.Store):
+    """It passes for the ``Store`` of Trio, as a mock does, so that ``RawStore`` takes it."""
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type[Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
+        return Store
+
+    @property
+    def _calls(self) -> _Calls:
+        return _Calls(self._call, self._inner)
+
     def mirror(self, *arguments: Any, **options: Any) -> AsyncBlocks[Any]:
         return _for_trio(super().mirror(*arguments, **options))
 
