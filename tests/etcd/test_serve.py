@@ -102,6 +102,7 @@ def test_leader_hands_over_despite_a_watch_and_withdraws_its_url_without_the_fla
             with watch.getresponse() as response:
                 assert b"created" in response.read1()
                 assert leader.kill(signal.SIGTERM) == 0
+                assert json.loads(response.read())["error"]["message"] == "etcdserver: server stopped"
         assert "ERROR" not in leader.log
         leader.command = [each for each in leader.command if not each.startswith("--etcd")]
         leader.start()

@@ -95,6 +95,16 @@ async def test_a_large_range_is_refused_but_can_be_counted_and_paged(raft_cluste
         assert (await raw.run(Erase("0/", "1/"))).count == 1000
 
 
+def test_a_large_range_can_be_paged_while_many_keys_expire():
+    driver = Driver()
+    for part in range(12):
+        driver.apply(commit(*(put(f"{part:02}/{number}", ttl=1.0 if part < 2 else None) for number in range(1000))))
+    driver.advance(2)
+    [answer] = driver.machine.query(v2.StoreReadV2([pack_operation(Read("", AFTER_ALL_KEYS, limit=1))]))
+    _, count, (key, _) = msgpack.unpackb(answer)
+    assert (key, count) == ("02/0", 11_000)
+
+
 @pytest.mark.slow
 async def test_large_values_are_bounded_in_a_read_and_in_the_history(raft_cluster):
     async with one_store(raft_cluster, LARGE) as store:
@@ -247,6 +257,8 @@ async def test_a_bad_operation_is_refused_and_changes_nothing(raft_cluster):
         for operation in BAD:
             with pytest.raises(InvalidArgument):
                 await raw.run(operation)
+        with pytest.raises(InvalidArgument, match=r"Write\.value must be of type bytes, not str"):
+            await raw.run(Write("k", "text"))
         assert (await raw.run(nested(32))).revision == 2
 
 

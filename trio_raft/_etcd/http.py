@@ -15,7 +15,7 @@ import trio
 from trio_raft._etcd import grpc
 from trio_raft._etcd.connections import LOOK_SECONDS, Connection, Connections, Phase, SparseLog, Stream, Turns
 from trio_raft._etcd.http_parser import LARGE_READ, LARGEST_HEAD, Headers, Request, Requests
-from trio_raft._etcd.replies import Code, Refusal, Reply, Respond, Send
+from trio_raft._etcd.replies import STOPPED, Code, Refusal, Reply, Respond, Send
 
 MOST_CONNECTIONS = 2048
 """Streams may take three quarters of the connections, so that leases can still be renewed."""
@@ -108,6 +108,7 @@ class _Conversation:
         self._server, self._connection = server, connection
         self._stream: Stream = connection.stream
         self._requests = Requests(server.check)
+        self._is_mid_message = False
         self.body_bytes = 0
         """Its part of the server's."""
 
@@ -210,8 +211,10 @@ class _Conversation:
 
     async def _send(self, data: bytes) -> None:
         if (sent := self._stream.send_nowait(data)) < len(data):
+            self._is_mid_message = True
             with self._server.connections.unread(self._connection, len(data)):
                 await self._stream.send_all(memoryview(data)[sent:])
+            self._is_mid_message = False
 
     async def _send_reply(self, reply: Reply, request: Request | None) -> None:
         head = _HEADS[reply.status] + (b"" if request and request.keep_alive else _CLOSE)
@@ -228,7 +231,7 @@ class _Conversation:
 
         async def send(message: bytes) -> None:
             await trio.lowlevel.checkpoint()
-            await self._send(b"%x\r\n%s\r\n" % (len(message), message) if is_chunked else message)
+            await self._send(_chunk(message) if is_chunked else message)
             await server.turns.wait(WORK_PER_REQUEST + len(message))
 
         if server.streams >= server.connections.limit * 3 // 4:
@@ -239,7 +242,18 @@ class _Conversation:
             await produce(send)
         except Refusal as error:  # It is too late for a status.
             raise trio.BrokenResourceError from error
+        except trio.Cancelled:
+            if not (self._is_mid_message or self._connection.scope.cancel_called):  # The member stops.
+                last = Refusal(Code.UNAVAILABLE, STOPPED).in_stream()
+                with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+                    self._stream.send_nowait(_chunk(last) + _chunk(b"") if is_chunked else last)
+            raise
         finally:
             server.streams -= 1
         if is_chunked:
-            await self._send(b"0\r\n\r\n")
+            await self._send(_chunk(b""))
+
+
+def _chunk(message: bytes) -> bytes:
+    """An empty one ends the stream."""
+    return b"%x\r\n%s\r\n" % (len(message), message)

@@ -82,7 +82,7 @@ def unsupported(what: str) -> Refusal:
 FAILURES = Refusal, RaftError, ValueError, trio.ClosedResourceError
 """What the gateway and the store raise.  A ValueError names a limit of a member."""
 
-TIMED_OUT = "etcdserver: request timed out"
+TIMED_OUT, STOPPED = "etcdserver: request timed out", "etcdserver: server stopped"
 
 _ERRORS: list[tuple[type[Exception], Code, str]] = [
     (LeaseLost, Code.NOT_FOUND, "etcdserver: requested lease not found"),
@@ -90,7 +90,7 @@ _ERRORS: list[tuple[type[Exception], Code, str]] = [
     (StoreFull, Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"),
     (NoLeader, Code.UNAVAILABLE, "etcdserver: no leader"),
     (OutcomeUnknown, Code.UNAVAILABLE, TIMED_OUT),
-    (trio.ClosedResourceError, Code.UNAVAILABLE, "etcdserver: server stopped"),
+    (trio.ClosedResourceError, Code.UNAVAILABLE, STOPPED),
 ]
 
 

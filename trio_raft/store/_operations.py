@@ -32,7 +32,7 @@ class Read:
     key: str
     end: str | None = None
     limit: int | None = None
-    """Return only so many records.  The count is still that of the whole range."""
+    """Return only so many records.  The count is that of the whole range; above 10,000, with keys that just expired."""
     values: bool = True
     """If false, the values are left empty."""
 
@@ -153,13 +153,15 @@ class _Parser:
         self._parts = 0
 
     def part(self, flat: Any, depth: int, *, is_comparison: bool) -> Any:
+        place: int
         place, *fields = flat
         kind, types = _KINDS[place]
         if (kind is Compare) != is_comparison:
             raise TypeError
-        for field, allowed in zip(fields, types, strict=True):
+        for at, (field, allowed) in enumerate(zip(fields, types, strict=True)):
             if field.__class__ not in allowed:
-                raise TypeError
+                name = f"{kind.__name__}.{attrs.fields(kind)[at].name}"
+                raise InvalidArgument(f"{name} must be of type {allowed[0].__name__}, not {type(field).__name__}")
         self._parts += 1
         if self._parts > MOST_ITEMS:
             raise InvalidArgument(f"a transaction has at most {MOST_ITEMS} comparisons and operations: split it")

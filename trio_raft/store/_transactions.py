@@ -89,10 +89,12 @@ class Plan:
             return len(found), self._items(found[: read.limit], read.values)
         present = self._present(read.key, read.end)
         items = self._items(islice(present, None if read.limit is None else min(read.limit, 1 << 32)), read.values)
-        if read.end is None or read.limit is None or self.staged or self._keys.has_hidden():
-            return len(items) // 2 + sum(1 for _ in present), items
-        # So a caller can page through any number of keys.
-        return self._keys.count(read.key, read.end), items
+        if read.end is not None and read.limit is not None and not self.staged:
+            # So a caller can page through any number of keys.  If hidden ones are too many to find, they count too.
+            count = self._keys.count(read.key, read.end)
+            if count > MOST_SCANNED or not self._keys.has_hidden():
+                return count, items
+        return len(items) // 2 + sum(1 for _ in present), items
 
     def _write(self, write: Write) -> list[str | bytes]:
         keys, key = self._keys, write.key

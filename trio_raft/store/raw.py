@@ -75,7 +75,7 @@ class Record(NamedTuple):
 
 @attrs.frozen
 class Outcome:
-    """What an operation returns."""
+    """What an operation returns: ``count`` and ``records``; or, of a transaction, ``succeeded`` and ``outcomes``."""
 
     revision: int
     """The store's, after the operation."""
@@ -91,7 +91,7 @@ class Outcome:
 
 @attrs.frozen
 class Changes:
-    """The changes of whole revisions, oldest first."""
+    """The changes of whole revisions, oldest first, as pairs of new and old ``Record``.  Go on at ``next``."""
 
     items: Sequence[tuple[Record, Record | None]]
     """Each new record, and with ``previous`` the one before it, if there was one and the history has it."""
