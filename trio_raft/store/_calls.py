@@ -61,7 +61,8 @@ class Calls:
         """``urgent`` is for leases: it overtakes the other writes."""
         if self._has_format_2 and command.__class__ is v2.StoreCommitV2 and not urgent:
             send: Send = self._commits.call
-        elif isinstance(command, v1.Request | v1.StoreRenewV1):  # A holder must keep its lease in any case.
+        elif isinstance(command, v1.Request | v1.StoreRenewV1 | v2.StoreKeepAliveV2):
+            # A holder must keep its lease in any case.
             send = partial(self._send, self._propose_urgent)
         else:
             send = partial(self._send, partial(self._in_order, self._propose_urgent if urgent else self._propose))

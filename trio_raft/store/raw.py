@@ -20,7 +20,7 @@ import msgpack
 import trio
 
 from trio_raft.store import _commands_v2 as v2
-from trio_raft.store._commands import STAMP
+from trio_raft.store._commands import STAMP, PutV1
 from trio_raft.store._errors import HistoryGone
 from trio_raft.store._operations import (
     AFTER_ALL_KEYS,
@@ -34,7 +34,7 @@ from trio_raft.store._operations import (
     operation_in,
     pack_operation,
 )
-from trio_raft.store._records import TAIL, as_bytes, is_structured, number_of
+from trio_raft.store._records import TAIL, as_bytes, is_structured, number_of, packed_bytes
 from trio_raft.store._store import Store
 from trio_raft.store._values import typed
 
@@ -135,11 +135,21 @@ class RawStore:
         if operation.__class__ is not Read:
             # So that what would be refused costs no entry; and the caller's lists may change meanwhile.
             operation = operation_in(packed)
-        if may_write(operation):
-            [result] = await self._calls.propose(v2.StoreTransactV2(packed))
-        else:
-            [result] = await self._query(v2.StoreReadV2([packed]), stale=stale)
+        match operation:
+            case Write(key, bytes(value), lease=0, previous=False):
+                return await self._put(key, value)
+            case _ if may_write(operation):
+                [result] = await self._calls.propose(v2.StoreTransactV2(packed))
+            case _:
+                [result] = await self._query(v2.StoreReadV2([packed]), stale=stale)
         return await _Decoder().outcome(operation, msgpack.unpackb(result))
+
+    async def _put(self, key: str, value: bytes) -> Outcome:
+        """As a commit, because commits that begin together share an entry."""
+        await self._calls.require_format_2()
+        put = PutV1(key, packed_bytes(value), None, "")
+        revision, _ = await self._calls.propose(v2.StoreCommitV2([put], {}, "", ""))
+        return Outcome(number_of(revision), 1, [])
 
     async def changes(
         self,
