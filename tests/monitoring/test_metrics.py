@@ -16,7 +16,8 @@ from tests.aio import support as with_asyncio
 from tests.monitoring.support import Notes, client_of, needs_prometheus, samples_of, web_of
 from trio_raft import monitoring
 from trio_raft.monitoring import _access
-from trio_raft.store import StoreMachine
+from trio_raft.store import StoreMachine, use_store
+from trio_raft.store.raw import RawStore
 
 PACKAGE = resources.files("trio_raft.monitoring")
 MANUAL = Path(__file__).parents[2] / "docs" / "monitoring.md"
@@ -175,7 +176,8 @@ async def test_scrape_leaves_out_an_asyncio_node_that_hangs(tmp_path, monkeypatc
 async def test_manual_and_files_name_the_metrics(raft_cluster):
     async with raft_cluster(StoreMachine) as cluster:
         leader = await cluster.wait_leader()
-        await leader.barrier()
+        async with use_store(leader) as store:
+            await RawStore(store).grant(60)  # Without such a lease, its gauges are absent.
         text = generate_latest(registry_of(leader)).decode()
     metrics = re.findall(r"^# HELP trio_raft_(\w+) (.*)\n# TYPE \w+ (\w+)$", text, re.MULTILINE)
     table = re.findall(r"^\| `(\w+)` \| (gauge|counter|histogram) \| (.*) \|$", MANUAL.read_text(), re.MULTILINE)
