@@ -208,13 +208,15 @@ def run_seed(seed):
 
     def noting_add(history, changes):
         # The simulator's checks apply commands to copies, too.
-        if any(history is machine._state.history for each in clusters for machine in each.machines.values()):
-            revisions[as_text(changes[0][1])] = changes
+        for state in (machine._state for each in clusters for machine in each.machines.values()):
+            if history is state.history:
+                plain = [(key, state.keys.without_tail(record), kind) for key, record, kind, _ in changes]
+                revisions[as_text(changes[0][1])] = plain
         return add(history, changes)
 
-    def noting_after(history, revision, prefix):
+    def noting_after(history, revision, *more):
         counts["history gone"] += revision < history.floor
-        return after(history, revision, prefix)
+        return after(history, revision, *more)
 
     with ExitStack() as stack:
         stack.enter_context(mock.patch.object(command_codec, "Shapes", SHAPES))
