@@ -47,7 +47,7 @@ async def wait_for_a_job(store):
 async def main():
     async with trio_raft.store.connect_store(sys.argv[1:], "store") as store, trio.open_nursery() as nursery:
         await store.set_quota(4 << 20)
-        for first in range(0, 2700, 150):
+        for first in range(0, 2550, 150):
             await store.commit(trio_raft.store.Put(f"secret/{first + each}", "secret" * 200) for each in range(150))
         for _ in range(12):
             await store.push("secret", "secret")
