@@ -128,8 +128,8 @@ class RawStore:
 
         ``stale``: a member answers such an operation from its own state, which may be behind, and needs no quorum.
 
-        Raises InvalidArgument if the operation would change a key twice, change more than 1,000 keys, or read more
-        than 10,000 keys or 4 MiB.
+        Raises InvalidArgument if the operation would change a key twice, change more than 1,000 keys or 3 MiB, or
+        read more than 10,000 keys or 4 MiB.
         """
         packed = pack_operation(operation)
         if operation.__class__ is not Read:
