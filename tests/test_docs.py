@@ -166,7 +166,7 @@ def test_only_one_table_has_commits() -> None:
     found = [
         (file.name, commit)
         for file in [*PAGES, *PACKAGE.rglob("*.py")]
-        for commit in re.findall(r"\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7}\b", file.read_text(encoding="utf-8"))
+        for commit in re.findall(r"\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,8}\b", file.read_text(encoding="utf-8"))
     ]
     assert found == [("upgrading.md", commit) for commit in releases().values()]
     assert found
