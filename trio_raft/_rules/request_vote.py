@@ -16,12 +16,14 @@ not disturb the cluster when it comes back (E8).  A voter decides::
     term = current_term            refused: term has begun       by voted_for and log
     term > current_term            by log                        term adopted, then by log
     what a yes changes             nothing (E6)                  voted_for, durable before the reply (E2)
+    what a no by log changes       a learner may campaign (E7)   the same
 
 Every reply carries the voter's term, and a candidate with a lower term adopts it.  This also resolves a long log with
 a low term against a short log with a high term (E5): the short log's requests lose by log; the long log's first
 request loses by term, and the next one, with the adopted term, wins.
 
-House rule: ``decide`` changes nothing.  Its caller adopts the term, records the vote and makes both durable.
+House rule: ``decide`` changes nothing.  Its caller adopts the term, records the vote and makes both durable.  It
+records a refusal by log in memory only: after a restart, the candidate asks again.
 """
 
 import attrs
@@ -40,8 +42,8 @@ def make(state: State, *, pre_vote: bool, transfer: bool = False) -> RequestVote
     A vote is for ``current_term``, a pre-vote for the term after it.  ``transfer``: the leader of the term before asked
     this server to take over.
 
-    Raises AssertionError unless this server is a candidate and a voter (E7) and, for a vote, has started an election in
-    this term.
+    Raises AssertionError unless this server is a candidate, may campaign (E7) and, for a vote, has started an election
+    in this term.
     """
     if state.role is not Role.CANDIDATE or not state.may_campaign or not (pre_vote or state.started_election):
         kind = "pre-vote" if pre_vote else "vote"
@@ -70,6 +72,8 @@ class VoteDecision:
     """The higher term to enter as a follower before the vote is recorded, granted or not; None if there is none."""
     reason: str
     """Why the vote was refused, for people to read ("it" is the voter); empty if it was granted."""
+    by_log: bool = attrs.field(default=False, eq=False)
+    """Was it refused because the voter's log is newer?  Then ``reason`` says so too."""
 
 
 def decide(state: State, request: RequestVote, *, sticky: bool, ready: bool, lost_data: bool = False) -> VoteDecision:
@@ -96,11 +100,13 @@ def decide(state: State, request: RequestVote, *, sticky: bool, ready: bool, los
     if request.term < state.current_term:
         return VoteDecision(False, None, f"term {request.term} is over, it is in term {state.current_term}")
     newer = request.term > state.current_term
-    if request.pre_vote:
-        reason = _log_objection(state, request) if newer else f"it is in term {state.current_term} already"
-        return VoteDecision(not reason, None, reason)
-    reason = ("" if newer else _vote_objection(state, request.candidate)) or _log_objection(state, request)
-    return VoteDecision(not reason, request.term if newer else None, reason)
+    if not newer and request.pre_vote:
+        return VoteDecision(False, None, f"it is in term {state.current_term} already")
+    if not newer and (reason := _vote_objection(state, request.candidate)):
+        return VoteDecision(False, None, reason)
+    reason = _log_objection(state, request)
+    adopt_term = request.term if newer and not request.pre_vote else None
+    return VoteDecision(not reason, adopt_term, reason, by_log=bool(reason))
 
 
 def _replaces_leader(state: State, request: RequestVote) -> bool:

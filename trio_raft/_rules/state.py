@@ -111,6 +111,8 @@ class State:
     """The latest term that this server has led."""
     started_election: bool = attrs.field(init=False, default=False)
     """The server is a candidate, and it entered ``current_term`` as one.  False while it only requests pre-votes."""
+    refused_candidate: bool = attrs.field(init=False, default=False)
+    """It has refused a candidate because its own log is newer, and has neither heard a leader nor led since (E7)."""
     _term_leader: ServerId | None = attrs.field(init=False, default=None)
     """Leader of ``current_term``, as far as this server ever knew.  Only a higher term clears it."""
 
@@ -140,6 +142,7 @@ class State:
         if role is Role.LEADER:
             self.last_led_term = term
             self.leader = self._term_leader = self.node_id
+            self.refused_candidate = False
         if role is not Role.CANDIDATE:
             self.started_election = False
         self.role = role
@@ -163,13 +166,27 @@ class State:
 
     @property
     def may_campaign(self) -> bool:
-        """Only a voter may become a candidate (E7).
+        """A voter may become a candidate, and so may a learner that stands in the way of one (E7).
+
+        A candidate asks a learner only if its own log makes that learner a voter.  If the learner's log is newer, the
+        candidate may never win, and its log keeps it from voting for the other voters.  So the learner must offer its
+        own log.  That is safe: a majority of the voters elects it, and it does not count itself.
+        """
+        return self.may_be_voter or (self.refused_candidate and self.is_member)
+
+    @property
+    def may_be_voter(self) -> bool:
+        """Is this server a voter in its latest configuration, or in the previous one while the latest may be lost?
 
         "A server that is not part of its own latest configuration should still start new elections, as it might still
         be needed until the Cnew entry is committed" (dissertation 4.2.2): the others may lack that entry, and then it
         votes for none of them.  It does not count itself.
+
+        The previous configuration is committed (M1), even if a restart has left the commit index below it.
         """
-        known = (self.configuration, self.configuration_at(self.commit_index))
+        known = [self.configuration]
+        if self.configuration.index > self.commit_index:
+            known += self.earlier_configurations[-1:]
         return any(each.is_voter(self.node_id) and each.names(self.node_id, self.incarnation) for each in known)
 
     @property
@@ -228,6 +245,10 @@ class State:
             )
         self.voted_for = candidate
 
+    def record_refusal(self) -> None:
+        """This server has refused a candidate because its own log is newer (E7)."""
+        self.refused_candidate = True
+
     def follow(self, leader: ServerId) -> None:
         """Record the leader of ``current_term``: the sender of an AppendEntries or InstallSnapshot of this term.
 
@@ -240,6 +261,7 @@ class State:
             )
         self.check_leader(leader)
         self.leader = self._term_leader = leader
+        self.refused_candidate = False
 
     def check_leader(self, leader: ServerId) -> None:
         """Raise Contradiction if this server knows another leader of the current term.

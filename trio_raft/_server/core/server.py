@@ -518,6 +518,8 @@ class Server:
             self.transition(decision.adopt_term, Role.FOLLOWER, f"{request.candidate} {doing}")
             if request.transfer:
                 self.election_timer.leader_resigned()
+        if decision.by_log:
+            state.record_refusal()
         if decision.granted and not request.pre_vote:
             if state.voted_for is not None and self.vote_process not in ("", process):
                 # Two processes with one identity must not both win this term (S12).
@@ -563,6 +565,8 @@ class Server:
             self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
             self.events.publish(LeaderChanged(leader, term))
             self.change_lot.unpark_all()
+        elif state.refused_candidate:
+            state.follow(leader)  # The same leader, after a silence.
 
     def follows(self, leader: ServerId, term: Term) -> bool:
         """Does this server follow that leader in that term?"""
@@ -609,7 +613,7 @@ class Server:
             self.transition(term, Role.FOLLOWER, f"{source} is in a later term")
 
     def may_campaign(self) -> bool:
-        """Is this server a voter of its own configuration, and does its disk accept writes (E7, E10)?"""
+        """Do the rules let this server campaign, and does its disk accept writes (E7, E10)?"""
         return (
             self.standing.may_vote
             and not self.closed

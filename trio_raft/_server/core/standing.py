@@ -163,7 +163,9 @@ class Standing:
         if not self._outgrown_by(before):
             self.warn_if_outgrown(server.events.publish)
         is_news = after.index > self.bootstrap.recalled_at
-        if is_news and before.names(server.node_id, server.state.incarnation) and not server.state.is_member:
+        own = server.node_id, server.state.incarnation
+        # The latest configuration alone proves nothing: it may be a removal that is never committed.
+        if is_news and before.names(*own) and not after.names(*own) and not server.state.is_member:
             self.note_removed()
 
     def note_removed(self) -> None:

@@ -6,6 +6,8 @@ A follower waits for its election timer and becomes a candidate.  Two kinds of f
 * One whose state machine is behind, or is being restored, could win but not serve.  It lets the others go first, and
   campaigns only if none of them has won after ``PATIENCE`` heartbeat timeouts.
 
+A learner's timer runs too, but it becomes a candidate only if it has refused one since it last heard a leader (E7).
+
 A candidate runs two rounds, each in one call of ``campaign``:
 
 1. *Pre-vote* (dissertation 9.6), in the unchanged term: would a majority vote for this server?  Without a majority the

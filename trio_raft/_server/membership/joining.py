@@ -96,7 +96,7 @@ def _reaches_voters(server: Server) -> bool:
     Not if they are gone, too.  Then only learners of that time may know.
     """
     found_no_majority = server.state.role is Role.CANDIDATE and server.candidacy.no_majority is not None
-    return server.state.may_campaign and not found_no_majority
+    return server.state.may_be_voter and not found_no_majority
 
 
 def _knows_addresses(server: Server) -> bool:

@@ -73,11 +73,25 @@ async def manage_members(server: Server, leadership: Leadership, nursery: trio.N
         is_catching_up = False
         if state.configuration is committed:
             is_catching_up = _report_progress(server, leadership, reported, inherited)
-            if server.node_id in committed.learners:
-                server.hand_over("it is a learner now")
+            if not state.is_member:
+                # ``Standing`` misses this if the server had forgotten that its admission was committed.
+                server.standing.note_removed()
+            elif not committed.is_voter(server.node_id):
+                nursery.start_soon(_hand_over_to_voter, server, leadership, name="learner hands over")
         # How far a learner is wakes nobody.
         with clock.move_on_after(interval if is_catching_up else math.inf):
             await server.membership_lot.park()
+
+
+async def _hand_over_to_voter(server: Server, leadership: Leadership) -> None:
+    """A leader that is a learner leads only until it has committed an entry of its term (E7, M4).
+
+    It may have been elected because no voter could win.  With that entry one can, even if the transfer fails.
+    """
+    while server.state.commit_index < leadership.no_op_index:
+        await server.change_lot.park()
+    if server.leadership is leadership:
+        server.hand_over("it is a learner now")
 
 
 def _report_progress(

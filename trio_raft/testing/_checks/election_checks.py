@@ -24,6 +24,8 @@ class ElectionChecks(LifeChecks):
         self._began = began
         self._silent_until = began + timeout if life.number > 1 and life.server.standing.bootstrap.done else began
         """Before the start it may have heard a leader, so it votes for no other until then (E12)."""
+        self._has_refused = False
+        """It has refused a candidate with an older log, and has neither heard a leader nor led since (E7)."""
 
     def around_transition(self, original: Callable[..., None]) -> Callable[..., None]:
         def transition(term: int, role: Role, reason: str) -> None:
@@ -37,7 +39,9 @@ class ElectionChecks(LifeChecks):
                 self._note(f"{before} -> {role.value} of term {term}: {reason}")
             if role is Role.CANDIDATE:
                 self._life.run(self._check_disk_answers)
+                self._life.run(self._check_may_campaign)
             if role is Role.LEADER:
+                self._has_refused = False
                 # Check this before the call, which appends the first entry of the term.
                 self._life.run(self._before_leading, term)
                 self._life.run(self._check_leases, term)
@@ -54,6 +58,19 @@ class ElectionChecks(LifeChecks):
             self._fail(
                 "A server with a hung disk does not campaign (E10)",
                 expected="no candidate whose write or read takes longer than disk_stall_timeout",
+                seen=f"{self._id} campaigns",
+            )
+
+    def _check_may_campaign(self) -> None:
+        life, own = self._life, self._server.node_id
+        known = [life.configuration]
+        if life.configuration.index > self._state.commit_index:
+            known += self._state.earlier_configurations[-1:]
+        is_voter = any(each.is_voter(own) and each.names(own, self._state.incarnation) for each in known)
+        if not is_voter and not (self._has_refused and life.configuration.names(own, self._state.incarnation)):
+            self._fail(
+                "A learner campaigns only after it has refused a candidate with an older log (E7)",
+                expected=f"a candidate among {life.names()}",
                 seen=f"{self._id} campaigns",
             )
 
@@ -191,6 +208,7 @@ class ElectionChecks(LifeChecks):
 
     def after_accept_leader(self, _: None, term: int, leader: str) -> None:
         """The server received a message from the leader of the term."""
+        self._has_refused = False
         if not self._server.is_sticky():
             self._fail(
                 "A server that hears a leader does not help to replace it (E5, E11)",
@@ -234,7 +252,10 @@ class ElectionChecks(LifeChecks):
         if ordered:
             # The leader to which it had promised a lease, or that it may have heard before the start, has resigned.
             self._silent_until = self._life.promised_until = -math.inf
+        last = self._life.slots[-1]
+        is_older = (request.last_log_term, request.last_log_index) < (last.term, last.index)
         if not reply.granted:
+            self._has_refused |= is_older
             return
         # Before the answer, since a request for a transfer makes the server forget its last contact.
         heard_none = before[3] == -math.inf and not self._state.last_led_term
@@ -258,8 +279,7 @@ class ElectionChecks(LifeChecks):
                 f"{self._server.election_timer.last_contact}",
                 seen=f"{'a pre-vote' if request.pre_vote else 'its vote'} granted to {request.candidate}",
             )
-        last = self._life.slots[-1]
-        if (request.last_log_term, request.last_log_index) < (last.term, last.index):
+        if is_older:
             self._fail(
                 "A vote goes only to a log that is at least as up to date (paper 5.4.1, E3)",
                 expected=f"a refusal, because its own log ends at {last}",

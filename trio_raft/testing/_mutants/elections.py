@@ -132,6 +132,17 @@ def ignore_log(_state: State, _request: RequestVote) -> str:
     return ""
 
 
+@replaces("silent-learner", "E7", State, "record_refusal")
+def forget_refusal(_self: State) -> None:
+    """a learner never campaigns, although it refuses every candidate because of its newer log"""
+
+
+@replaces("eager-learner", "E7", State, "may_campaign")
+def campaign_as_any_member(self: State) -> bool:
+    """a learner campaigns although it has refused no candidate"""
+    return self.may_be_voter or self.is_member
+
+
 @wraps("sticky-adopts-term", "E8", request_vote, "decide")
 def adopt_term_though_sticky(original: Any, state: State, request: RequestVote, *, sticky: bool, **others: bool) -> Any:
     """a vote request that is refused because of stickiness still raises the term"""
