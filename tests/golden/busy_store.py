@@ -3,6 +3,7 @@
     PYTHONPATH=CHECKOUT python tests/golden/busy_store.py tests/golden/stores/NAME.tar.xz
 
 The backup has the part "snapshot".  The directory also has the part "log", in the entries after that snapshot.
+If NAME ends in "_own", the store has the machine ``OwnLedger`` beside it.
 Add an archive for each release.  Never make an existing one again: users have data like it.
 """
 
@@ -11,14 +12,14 @@ import shutil
 import sys
 import tarfile
 import tempfile
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 import trio
-from sample import SMALL_FILES, free_address, without_owner
+from sample import SMALL_FILES, OwnLedger, Pay, free_address, without_owner
 
 import trio_raft
-from trio_raft.store import open_store
+from trio_raft.store import LeaseLost, open_store, raw
 
 LONG = 1e9
 """Seconds; the longest ttl."""
@@ -34,7 +35,7 @@ async def write_part(store, part, held, nursery):
     lease = await held.enter_async_context(store.lease(LONG))
     lock = await held.enter_async_context(store.lock(part, ttl=LONG, value="holder"))
     jobs = [await store.push(part, value) for value in ("taken", "second", "third")]
-    job = await held.enter_async_context(store.take(part, ttl=LONG))
+    job = await held.enter_async_context(store.take(part, ttl=LONG, backoff=0))
     for block in (
         store.lock(part, ttl=LONG, value="next"),
         store.lock(part, ttl=LONG, value="last"),
@@ -47,7 +48,12 @@ async def write_part(store, part, held, nursery):
     await store.put(f"{part}/ttl", "long", ttl=LONG)
     await store.put(f"{part}/leased", "here", lease=lease)
     await store.add(f"{part}/count", 7, holding=lock)
+    if hasattr(store.node.machine, "own"):
+        await store.propose(Pay(len(part)), holding=lock)
+    leases = store.node.machine._state.leases.by_id.values()
     return {
+        "next": next(each.id for each in leases if (each.name, each.value) == (part, b"\xa4next")),
+        "format 2": await write_format_2(store, f"2/{part}"),
         "revisions": {item.key: item.revision for item in (await store.list(part)).items},
         "token": lock.token,
         "jobs": jobs,
@@ -55,12 +61,48 @@ async def write_part(store, part, held, nursery):
     }
 
 
-async def fill(root, running):
+async def write_format_2(store, part):
+    """What format 1 cannot store."""
+    before = store.node.last_applied
+    async with trio.open_nursery() as nursery:
+        for _ in range(20):
+            nursery.start_soon(store.add, f"{part}/batched")
+    assert store.node.last_applied - before < 20
+    await store.add(f"{part}/ttl", 3, ttl=LONG)
+    await store.put(f"{part}/deleted/key", None)
+    await store.delete_prefix(f"{part}/deleted/")
+    await store.delete_job(await store.push(part, "deleted"))
+
+    jobs = {}
+    for value, retries in {"requeued": {"attempts": 1}, "failed": {"attempts": 1}, "paused": {"backoff": LONG}}.items():
+        jobs[value] = await store.push(part, value)
+        with suppress(KeyError):
+            async with store.take(part, **retries):
+                raise KeyError(value)
+    await store.requeue_job(jobs["requeued"])
+    jobs["delayed"] = await store.push(part, "delayed", delay=LONG)
+    with suppress(LeaseLost):
+        async with store.lock(part, ttl=LONG) as lock:
+            await store.end_lock(part, lock.token)
+
+    plain, key = raw.RawStore(store), f"{part}/raw"
+    lease, revoked = await plain.grant(int(LONG)), await plain.grant(int(LONG))
+    await plain.run(raw.Write(f"{part}/revoked", b"", revoked))
+    await plain.revoke(revoked)
+    await plain.run(raw.Write(key, b"first"))
+    await plain.run(raw.Transaction([raw.Compare(key, "version", "==", 1)], [raw.Write(key, b"\xff", lease)]))
+    await plain.renew(lease)
+    await plain.announce(part, "https://a.example:2379")
+    [record] = (await plain.run(raw.Read(key))).records
+    return {"jobs": jobs, "lease": lease, "created": record.created, "modified": record.modified}
+
+
+async def fill(root, running, own):
     members = {"n1": free_address()}
     config = trio_raft.Config(
         node_id="n1", cluster_id="store", members=members, data_directory=running, limits=SMALL_FILES
     )
-    async with open_store(config) as store, trio.open_nursery() as nursery, AsyncExitStack() as held:
+    async with open_store(config, machine=own) as store, trio.open_nursery() as nursery, AsyncExitStack() as held:
         facts = {"snapshot": await write_part(store, "snapshot", held, nursery)}
         command = [sys.executable, "-P", "-m", "trio_raft", "backup", "-d", running, root / "backup"]
         await trio.run_process(command)
@@ -73,7 +115,8 @@ async def fill(root, running):
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as directory:
-        trio.run(fill, Path(directory), Path(directory, "running"))
+        own = OwnLedger() if sys.argv[1].endswith("_own.tar.xz") else None
+        trio.run(fill, Path(directory), Path(directory, "running"), own)
         with tarfile.open(sys.argv[1], "x:xz") as archive:
             for name in ("n1", "backup", "facts.json"):
                 archive.add(Path(directory, name), name, filter=without_owner)

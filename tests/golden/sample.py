@@ -81,6 +81,12 @@ class Ledger(trio_raft.StateMachine[Command, Command]):
         self.restores += 1
 
 
+class OwnLedger(Ledger):
+    """For the store's node, which refuses a machine with its own storage."""
+
+    applied_index = trio_raft.StateMachine.applied_index
+
+
 def config_of(root, node_id, **settings):
     return trio_raft.Config(
         node_id=node_id, cluster_id="sample", data_directory=root / node_id, limits=SMALL_FILES, **settings

@@ -1,4 +1,4 @@
-"""Samples of the store's format 2.  Once it is released, never make the stored ones again.
+"""Samples of the store's format 2.  Never make the stored ones again: users have data like them.
 
 python -m tests.golden.store_v2 tests/golden/store_2
 """

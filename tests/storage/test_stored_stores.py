@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from tests.golden.sample import SMALL_FILES
+from tests.golden.sample import SMALL_FILES, OwnLedger, Pay
 from tests.support.samples import ARCHIVES, unpack
 from trio_raft import Config, open_node, recovery
-from trio_raft.store import Conflict, StoreMachine, use_store
+from trio_raft.store import Conflict, StoreMachine, raw, use_store
 from trio_raft.store import _commands as v1
 from trio_raft.testing._world.network import MemoryNetwork
 
@@ -30,6 +30,8 @@ async def check_part(store, part, facts):
     for lease in facts["leases"]:
         await store.node.propose(v1.StoreReleaseV1(lease, 60.0, was_used=True))
     assert await store.get(f"{part}/leased") is None
+    if "next" in facts:  # In format 2, a waiter must answer.
+        await store.node.propose(v1.StoreRenewV1(facts["next"]))
     [holder] = await store.holders(part)
     assert (holder.value, holder.token > facts["token"]) == ("next", True)
     jobs = {}
@@ -37,6 +39,33 @@ async def check_part(store, part, facts):
         async with store.take(part) as job:
             jobs[job.id] = job.value, job.attempt
     assert jobs == dict(zip(facts["jobs"], [("taken", 2), ("second", 1), ("third", 1)], strict=True))
+
+
+async def check_format_2(store, part, facts):
+    plain, key = raw.RawStore(store), f"{part}/raw"
+    assert [each.key for each in (await store.list(part)).items] == [f"{part}/batched", key, f"{part}/ttl"]
+    assert [(await store.get(f"{part}/{name}")).value for name in ("batched", "ttl")] == [20, 3]
+    assert not await store.holders(part)
+
+    jobs = [each for queue in (part, f"{part}/failed") for each in (await store.list_jobs(queue)).items]
+    assert {each.value: each.id for each in jobs} == facts["jobs"]
+    assert {each.value: each.attempts for each in jobs} == {"requeued": 0, "paused": 1, "delayed": 0, "failed": 0}
+    async with store.take(f"{part}/failed", wait=False) as job:
+        assert (job.value, job.error) == ("failed", "KeyError: 'failed'")
+    async with store.take(part, wait=False) as job:
+        assert job.value == "requeued"
+    with pytest.raises(Conflict):
+        async with store.take(part, wait=False):
+            pass
+
+    first = raw.Record(key, b"first", facts["created"], facts["created"], 1, 0)
+    last = raw.Record(key, b"\xff", facts["created"], facts["modified"], 2, facts["lease"])
+    assert (await plain.run(raw.Read(key))).records == [last]
+    assert (await plain.changes(key, since=facts["created"], previous=True)).items == [(first, None), (last, first)]
+    assert (await plain.urls())[part] == "https://a.example:2379"
+    assert (await plain.lease_info(facts["lease"], keys=True)).keys == [key]
+    await plain.revoke(facts["lease"])
+    assert await store.get(key) is None
 
 
 @pytest.mark.parametrize("source", ["snapshot and log", "log", "backup"])
@@ -55,8 +84,15 @@ async def test_opens_whole(name, source, tmp_path):
         node_id="n1", cluster_id=cluster_id, members={"n1": "n1:7000"}, data_directory=directory, limits=SMALL_FILES
     )
     transport = MemoryNetwork().transport("n1")
+    own = OwnLedger() if name.endswith("_own") else None
     with trio.fail_after(60):
-        async with open_node(config, StoreMachine(), transport=transport) as node, use_store(node) as store:
-            assert len((await store.list()).items) == len(facts) * len(VALUES)
+        async with open_node(config, StoreMachine(own), transport=transport) as node, use_store(node) as store:
+            keys = [item.key for item in (await store.list()).items if not item.key.startswith("2/")]
+            assert len(keys) == len(facts) * len(VALUES)
             for part, known in facts.items():
                 await check_part(store, part, known)
+                if "format 2" in known:
+                    await check_format_2(store, f"2/{part}", known["format 2"])
+            if own:
+                assert [command for command, _ in own.lines] == [repr(Pay(len(part))) for part in facts]
+                assert await store.propose(Pay(1)) == Pay(1)

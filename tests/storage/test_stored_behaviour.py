@@ -1,0 +1,64 @@
+"""The store applies the entries of formats 1 and 2 as 0.4.0 does.  Otherwise the members of a mixed cluster diverge.
+
+If a test here fails, keep the recording and the numbers, and follow ``docs/formats.md``.
+"""
+
+import importlib
+import json
+import lzma
+from pathlib import Path
+
+import pytest
+
+from tests.golden.store_runs import RUNS, Player
+
+RECORDING = Path(__file__).parents[1] / "golden" / "store_2" / "runs.json.xz"
+
+LIMITS = {
+    "_commands": {
+        "KEY_BYTES": 1 << 10,
+        "VALUE_BYTES": 1 << 20,
+        "LOCK_VALUE_BYTES": 4 << 10,
+        "COMMIT_BYTES": 3 << 20,
+        "MOST_ITEMS": 1000,
+        "SHORTEST_LEASE": 5,
+        "LONGEST_TTL": 1e9,
+    },
+    "_commands_v2": {
+        "PACKED_VALUE_BYTES": (1 << 20) + 5,
+        "ERROR_BYTES": 1000,
+        "MOST_ATTEMPTS": 1_000_000,
+        "MOST_BATCHED": 128,
+        "BATCH_BYTES": 12_000,
+        "SHORTEST_NUMBERED": 2,
+    },
+    "_history": {
+        "CHANGE_BYTES": 1 << 10,
+        "HISTORY_BYTES": 64 << 20,
+        "BLOCK_BYTES": 512 << 10,
+        "REVISION_BYTES": 5 << 20,
+    },
+    "_leases": {"MOST_LEASES": 20_000, "ANSWERS_PER_SECOND": 2000, "FREE_CANCELS": 20, "LONGEST_BACKOFF": 3600},
+    "_numbered_leases": {"MOST_NUMBERED": 20_000, "OUTAGE_SECONDS": 3, "GRACE_SECONDS": 60},
+    "_operations": {"DEEPEST": 32},
+    "_records": {"NUMBERS_PER_TERM": 1_000_000},
+    "_state": {"DEFAULT_QUOTA": 512 << 20, "MOST_URLS": 256},
+    "_transactions": {"READ_BYTES": 4 << 20, "CONVERSION_FACTOR": 16},
+}
+
+
+@pytest.mark.parametrize("run", RUNS)
+def test_recorded_entries_give_the_same_outcomes_and_snapshots(run):
+    player = Player(run)
+    for number, (entry, expected) in enumerate(json.loads(lzma.decompress(RECORDING.read_bytes()))[run]):
+        command = player.codec.decode(bytes.fromhex(entry[0]))
+        assert player.codec.encode(command).hex() == entry[0], (number, command)
+        assert player.play(*entry) == expected, (number, command)
+    assert player.machine.state_version == 2
+
+
+@pytest.mark.parametrize("module", LIMITS)
+def test_limits_stay(module):
+    """They decide what an entry does, and the recording is too small to reach them."""
+    found = vars(importlib.import_module(f"trio_raft.store.{module}"))
+    assert {name: found[name] for name in LIMITS[module]} == LIMITS[module]
