@@ -11,6 +11,7 @@ import sys
 import uuid
 from pathlib import Path
 
+import attrs
 import trio
 
 import trio_raft
@@ -28,9 +29,14 @@ class ComparedLedger(Ledger):
         return list(self.lines)
 
 
+async def until(condition):
+    while not condition():  # noqa: ASYNC110
+        await trio.sleep(0.01)
+
+
 class Member:
-    def __init__(self, node):
-        self.node, self.written = node, trio.Event()
+    def __init__(self, node, nursery):
+        self.node, self.nursery, self.written = node, nursery, trio.Event()
 
     async def write(self, file):
         process = uuid.uuid4().hex
@@ -56,6 +62,25 @@ class Member:
     async def replace(self, old, new, address):
         await self.node.replace_member(old, new, address)
         return sorted(self.node.members)
+
+    async def add_learner(self, name, address):
+        await self.node.add_member(name, address, voter=False)
+
+    async def begin(self, method, *arguments):
+        """Begin a change of the members that cannot end yet.  Returns when its plan is committed."""
+        before = self.node.statistics().configuration_index
+        self.nursery.start_soon(getattr(self.node, method), *arguments)
+        await until(lambda: before < self.node.statistics().configuration_index <= self.node.commit_index)
+
+    async def wait_voters(self, names):
+        """Returns the leader, once it is one of them."""
+        node = self.node
+        await until(lambda: sorted(name for name, each in node.members.items() if each.role == "voter") == names)
+        await until(lambda: node.leader in names)
+        return await node.verify_leader()
+
+    async def wait_role(self, role):
+        await until(lambda: self.node.role == role)
 
     async def snapshot(self):
         await self.node.snapshot()
@@ -86,7 +111,7 @@ class Member:
 
 async def main(config, file):
     async with trio_raft.open_node(config, ComparedLedger()) as node, trio.open_nursery() as nursery:
-        member = Member(node)
+        member = Member(node, nursery)
         nursery.start_soon(member.write, file)
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
             name, *arguments = json.loads(line)
@@ -96,6 +121,7 @@ async def main(config, file):
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO)
-    root = Path(sys.argv[1])
+    root, settings = Path(sys.argv[1]), json.loads(sys.argv[3])
+    settings["timeouts"] = attrs.evolve(SETTINGS["timeouts"], **settings["timeouts"])
     with (root / "acknowledged").open("a") as acknowledged:
-        trio.run(main, config_of(root, sys.argv[2], **SETTINGS, **json.loads(sys.argv[3])), acknowledged)
+        trio.run(main, config_of(root, sys.argv[2], **SETTINGS | settings), acknowledged)

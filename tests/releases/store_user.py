@@ -117,6 +117,25 @@ class User:
         async with self.store.take(queue) as job:
             return [job.value, job.attempt]
 
+    async def count_under_lock(self, name, count):
+        """Take a lock so many times, in the background.  ``counted`` returns what each turn counted under it."""
+
+        async def take_turns():
+            for _ in range(count):
+                async with self.store.lock(name) as lock:
+                    item = await self.store.get(name)
+                    self.counts.append(item.value + 1 if item else 1)
+                    await trio.sleep(0.02)
+                    await self.store.put(name, self.counts[-1], holding=lock)
+            self.has_counted.set()
+
+        self.counts, self.has_counted = [], trio.Event()
+        self.nursery.start_soon(take_turns)
+
+    async def counted(self):
+        await self.has_counted.wait()
+        return self.counts
+
     async def tokens(self, name):
         return [holder.token for holder in await self.store.holders(name)]
 
@@ -153,7 +172,7 @@ class User:
         assert sorted(sums) == [*range(1, TOGETHER + 1)]
 
     async def count_batches(self):
-        """Only for the new version: the batches of commits that ``add_together`` sends."""
+        """Not for 0.3.0: the batches of commits that ``add_together`` sends."""
         from trio_raft.store import _calls
 
         with mock.patch.object(_calls, "batch_of", wraps=_calls.batch_of) as batch_of:

@@ -10,7 +10,8 @@ import pytest
 
 from tests.support.ports import held_ports
 
-OLD, LAST, NEW = "abc1bd2", "4e4a419", None
+OLD, NEW = "abc1bd2", None
+PAIRS = [pair for old in (OLD, "4e4a419", "8f1b4dd2") for pair in ((old, NEW), (NEW, old))]
 PROGRAM = [sys.executable, "-m", "tests.releases.outside"]
 
 
@@ -36,7 +37,7 @@ def call(options, members, *calls):
     return outcomes
 
 
-@pytest.mark.parametrize(("client", "server"), [(OLD, NEW), (NEW, OLD), (LAST, NEW), (NEW, LAST)])
+@pytest.mark.parametrize(("client", "server"), PAIRS)
 def test_calls(tmp_path, python_of, client, server):
     """Writes, queries and rejections, through the leader and through each follower."""
     with servers(tmp_path, python_of(server)) as members:

@@ -1,4 +1,4 @@
-"""A store of the last release gains ``--etcd`` in a rolling upgrade."""
+"""A store of 0.3.0 gains ``--etcd`` in a rolling upgrade."""
 
 import base64
 import subprocess

@@ -22,11 +22,13 @@ class Cluster:
     def __init__(self, root, python_of, ports):
         self.root, self.python_of, self.processes = root, python_of, {}
         self.addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
+        self.timeouts = {}
 
     async def start(self, name, release):
         settings = {"members": {each: self.addresses[each] for each in FOUNDERS}}
         if name not in FOUNDERS:
             settings = {"address": self.addresses[name], "join": [self.addresses["n1"]]}
+        settings["timeouts"] = self.timeouts
         command = [sys.executable, "-m", "tests.releases.member", self.root, name, json.dumps(settings)]
         options = self.python_of(release)
         self.processes[name] = await trio.lowlevel.open_process(
@@ -58,11 +60,18 @@ class Cluster:
     async def call_all(self, method):
         return [await self.call(name, method) for name in self.processes]
 
+    async def check_nothing_is_lost(self):
+        acknowledged = (self.root / "acknowledged").read_text().split("\n")[:-1]
+        first, *later = await self.call_all("commands")
+        assert len(acknowledged) > 100
+        assert [each for each in acknowledged if first.count(each) != 1] == []
+        assert [each[: len(first)] for each in later] == [first] * len(later)
+
 
 @pytest.fixture
 def ports(python_of, old):
     python_of(old)  # A skip inside Trio would arrive in an exception group.
-    with held_ports(4) as held:
+    with held_ports(5) as held:
         yield held
 
 
@@ -106,12 +115,65 @@ async def test_rolling_upgrade_loses_nothing(cluster, old):
     for name, release in [("n1", old), ("n4", old), ("n2", NEW), ("n4", NEW), ("n1", NEW)]:
         await cluster.restart(name, release)
     assert await cluster.call_all("pay") == [100] * 3
+    await cluster.check_nothing_is_lost()
 
-    acknowledged = (cluster.root / "acknowledged").read_text().split("\n")[:-1]
-    first, *later = await cluster.call_all("commands")
-    assert len(acknowledged) > 100
-    assert [each for each in acknowledged if first.count(each) != 1] == []
-    assert [each[: len(first)] for each in later] == [first] * 2
+
+@pytest.mark.parametrize("old", ["8f1b4dd2"])
+async def test_elections_finish_membership_changes_during_an_upgrade(cluster, old):
+    """A leader of each version dies in the middle of a change.  The next one needs a vote of the other version."""
+    addresses = cluster.addresses
+    cluster.timeouts = {"request_timeout": 60, "replication_stall_timeout": 60}  # The writers outlast the outages.
+    for name in FOUNDERS:
+        await cluster.start(name, NEW if name == "n1" else old)
+    await cluster.call("n1", "wait_writes")
+
+    async def add_absent_learner(name, release):
+        await cluster.start(name, release)
+        await cluster.call("n1", "add_learner", name, addresses[name])
+        await cluster.call(name, "wait_writes")
+        await cluster.kill(name)
+
+    # A promotion.  n3 misses its plan, so only the old n2 can win.
+    await cluster.call("n1", "lead")
+    await add_absent_learner("n4", NEW)
+    await cluster.kill("n3")
+    await cluster.call("n1", "begin", "add_member", "n4", addresses["n4"])
+    await cluster.kill("n1")
+    await cluster.start("n3", NEW)
+    await cluster.start("n4", NEW)
+    assert await cluster.call("n2", "wait_voters", ["n1", "n2", "n3", "n4"]) == "n2"
+    await cluster.start("n1", NEW)
+    await cluster.call_all("wait_writes")
+
+    # The old leader is replaced.  n4 misses that plan and goes back, and a new member needs its vote.
+    await add_absent_learner("n5", old)
+    await cluster.kill("n4")
+    await cluster.call("n2", "begin", "replace_member", "n2", "n5", addresses["n5"])
+    await cluster.kill("n2")
+    await cluster.start("n4", old)
+    await cluster.start("n5", old)
+    assert await cluster.call("n1", "wait_voters", ["n1", "n3", "n4", "n5"]) in ("n1", "n3")
+    await cluster.call_all("wait_writes")
+
+    # n5 misses the demotion of n3, and asks it for a vote.  So this new learner campaigns among old voters.
+    await cluster.call("n1", "lead")
+    await cluster.kill("n5")
+    await cluster.call("n1", "add_learner", "n3", addresses["n3"])
+    await cluster.call("n3", "wait_writes")
+    await cluster.kill("n4")
+    await cluster.kill("n1")
+    await cluster.start("n5", old)
+    await cluster.call("n3", "wait_role", "candidate")
+    await cluster.start("n4", old)
+    await cluster.call_all("wait_writes")
+    assert await cluster.call("n3", "wait_voters", ["n1", "n4", "n5"]) in ("n4", "n5")
+
+    await cluster.start("n1", NEW)
+    await cluster.call("n1", "wait_writes")
+    await cluster.call("n1", "lead")
+    for name in ("n4", "n5"):
+        await cluster.restart(name, NEW)
+    await cluster.check_nothing_is_lost()
 
 
 @pytest.mark.parametrize("old", ["abc1bd2"])

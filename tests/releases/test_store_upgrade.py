@@ -1,4 +1,4 @@
-"""A store goes from format 1 to format 2 while clients of both versions hold locks and work on jobs."""
+"""The members of a store are upgraded while clients of both versions hold locks and work on jobs."""
 
 import json
 import subprocess
@@ -14,8 +14,7 @@ from trio_raft.store._calls import FORMAT_1_SECONDS
 
 pytestmark = pytest.mark.processes
 
-OLD = "4e4a419"
-APPLICATIONS = {"old client": OLD, "new client": NEW}
+APPLICATIONS = ("old client", "new client")
 
 
 class StoreCluster(Cluster):
@@ -96,10 +95,20 @@ class StoreCluster(Cluster):
             assert await self.call(name, "count_batches") > 0, name
         return len(self.new_callers)
 
+    async def end_applications(self, tokens):
+        """Each has kept its lock, and each job was done once."""
+        for asker in APPLICATIONS:
+            assert {name: await self.call(asker, "tokens", name) for name in APPLICATIONS} == tokens
+        pushed = [*APPLICATIONS]
+        for name in APPLICATIONS:
+            pushed += await self.call(name, "leave")
+        for name in APPLICATIONS:
+            assert await self.call(name, "done", len(pushed)) == dict.fromkeys(pushed, 1)
+
 
 @pytest.fixture
-def ports(python_of):
-    python_of(OLD)  # A skip inside Trio would arrive in an exception group.
+def ports(python_of, old):
+    python_of(old)  # A skip inside Trio would arrive in an exception group.
     with held_ports(3) as held:
         yield held
 
@@ -115,12 +124,13 @@ async def cluster(tmp_path, python_of, ports):
                 await Cluster.kill(running, name)
 
 
-async def test_rolling_upgrade_keeps_locks_and_jobs(cluster):
+@pytest.mark.parametrize("old", ["4e4a419"])
+async def test_rolling_upgrade_keeps_locks_and_jobs(cluster, old):
     """Format 2 is refused until the last member is upgraded.  Nothing is lost or done twice, and no member stops."""
     for name in FOUNDERS:
-        await cluster.start(name, OLD)
-    for name, release in (APPLICATIONS | {f"via {name}": NEW for name in FOUNDERS}).items():
-        await cluster.start(name, release)
+        await cluster.start(name, old)
+    for name in [*APPLICATIONS, *(f"via {name}" for name in FOUNDERS)]:
+        await cluster.start(name, old if name == "old client" else NEW)
     tokens = {name: [await cluster.call(name, "begin", name)] for name in APPLICATIONS}
     for number in range(3):
         await cluster.call("old client", "push", "backlog", number)
@@ -134,7 +144,7 @@ async def test_rolling_upgrade_keeps_locks_and_jobs(cluster):
     await cluster.kill("n3")
     await cluster.check_working()
     await cluster.call("n1", "snapshot")
-    await cluster.start("n3", OLD)
+    await cluster.start("n3", old)
     await cluster.check_working()
     assert "installed snapshot" in cluster.log_of("n3").read_text()
     await cluster.check_format_2_is_refused(leader="n3")
@@ -165,17 +175,56 @@ async def test_rolling_upgrade_keeps_locks_and_jobs(cluster):
     await cluster.check_working()
     assert "installed snapshot" in cluster.log_of("n2").read_text()
 
-    for asker in APPLICATIONS:
-        assert {name: await cluster.call(asker, "tokens", name) for name in APPLICATIONS} == tokens
-    pushed = [*APPLICATIONS]
-    for name in APPLICATIONS:
-        pushed += await cluster.call(name, "leave")
-    for name in APPLICATIONS:
-        assert await cluster.call(name, "done", len(pushed)) == dict.fromkeys(pushed, 1)
+    await cluster.end_applications(tokens)
     taken = [await cluster.call(name, "take", "backlog") for name in (*APPLICATIONS, "n3")]
     assert taken == [[0, 1], [1, 1], [2, 1]]
     queues = await cluster.call("new client", "queues")
     assert (set(queues) - {"new"}, queues["delayed"]) == ({"delayed"}, delayed)
     assert await cluster.call("n3", "verify") == [list(FOUNDERS), [], []]
+    for name in list(cluster.processes):
+        await cluster.kill(name)
+
+
+@pytest.mark.parametrize("old", ["8f1b4dd2"])
+async def test_format_2_works_throughout_an_upgrade_and_back(cluster, old):
+    """Each version leads, installs the other's snapshot and shows the other's status, and the states stay equal."""
+
+    async def check_under(leader):
+        await cluster.call(leader, "lead")
+        for name in APPLICATIONS:
+            assert set((await cluster.call(name, "use_format_2")).values()) == {None}, name
+            assert await cluster.call(name, "count_batches") > 0, name
+        for name in APPLICATIONS:
+            await cluster.call(name, "count_under_lock", f"turns under {leader}", 10)
+        counts = [count for name in APPLICATIONS for count in await cluster.call(name, "counted")]
+        assert sorted(counts) == [*range(1, 21)]
+        assert await cluster.call(leader, "verify") == [list(FOUNDERS), [], []]
+
+    async def return_by_snapshot(name, release, leader):
+        await cluster.kill(name)
+        await cluster.check_working()
+        await cluster.call(leader, "snapshot")
+        await cluster.start(name, release)
+        await cluster.check_working()
+        assert "installed snapshot" in cluster.log_of(name).read_text()
+
+    for name in (*FOUNDERS, *APPLICATIONS):
+        await cluster.start(name, NEW if name == "new client" else old)
+    tokens = {name: [await cluster.call(name, "begin", name)] for name in APPLICATIONS}
+    await cluster.call("n3", "lead")
+    await return_by_snapshot("n1", NEW, leader="n3")
+    await check_under("n3")
+    await check_under("n1")
+    for release, name in ((old, "n1"), (NEW, "n3")):
+        command = [sys.executable, "-m", "trio_raft", "status", "--timeout", "30", "-d", cluster.root / name]
+        shown = await trio.run_process(command, capture_stdout=True, check=False, **cluster.python_of(release))
+        assert b"[mixed_versions]" in shown.stdout
+
+    for name in ("n2", "n3"):
+        await cluster.restart(name, NEW)
+    await cluster.call("n2", "snapshot")
+    await return_by_snapshot("n2", old, leader="n1")
+    await check_under("n2")
+    await cluster.end_applications(tokens)
     for name in list(cluster.processes):
         await cluster.kill(name)
