@@ -13,7 +13,7 @@ ifneq ($(shell $(RUN) -c 'print(open("$(READY)").read())' 2>/dev/null),$(CURDIR)
 .PHONY: $(READY)
 endif
 
-.PHONY: help demo torture test test-slow compatibility lint docs format bench bench-snapshots bench-store compare coverage clean
+.PHONY: help demo torture test test-slow soak compatibility lint docs format bench bench-snapshots bench-store compare coverage clean
 # All targets install into one environment.
 .NOTPARALLEL:
 
@@ -22,6 +22,7 @@ help:
 	@echo 'make torture          cut the power of real file systems, kill nodes, fill disks, and look for lost writes (root)'
 	@echo 'make test             run the quick tests'
 	@echo 'make test-slow        run the rest: long scenarios, simulations and real processes'
+	@echo 'make soak             run the long tests with fresh seeds, for hours; takes SEED=n, SHORT=1 and STEPS="core store"'
 	@echo 'make compatibility    compare the public interface with the releases, and run mixed clusters (needs git history)'
 	@echo 'make lint             run ruff check, ruff format --check, import-linter, mypy and pyright'
 	@echo 'make docs             build the manual in build/docs'
@@ -43,7 +44,7 @@ torture: $(WITH)-test
 	@$(RUN) -m tests.torture --minutes $(MINUTES)
 
 # Bytecode is kept, whatever the shell says: these start many processes, and each would compile the package again.
-demo torture test test-slow compatibility coverage: export PYTHONDONTWRITEBYTECODE =
+demo torture test test-slow soak compatibility coverage: export PYTHONDONTWRITEBYTECODE =
 
 # tests/conftest.py divides the tests into the two suites, and among the workers.
 PYTEST := $(RUN) -m pytest -n auto --maxprocesses 8 --dist loadgroup --no-loadscope-reorder
@@ -54,6 +55,9 @@ test: $(WITH)-test
 # The tests of the public types run mypy and pyright.
 test-slow: $(WITH)-dev $(WITH)-test-etcd
 	$(PYTEST) -m slow
+
+soak: $(WITH)-dev $(WITH)-test-etcd
+	@$(RUN) -m tests.soak $(if $(SEED),--seed $(SEED)) $(if $(SHORT),--short) $(STEPS)
 
 docs: $(WITH)-docs
 	$(RUN) -m sphinx -W --keep-going docs build/docs

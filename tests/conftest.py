@@ -20,14 +20,11 @@ import sys
 from pathlib import Path
 
 import hypothesis
+import hypothesis.internal.conjecture.providers
 import pytest
 import trio._core._run
 
 from tests.support.ports import held_ports
-
-# Property tests cover only pure code. They use the same examples in each run, so every failure can be repeated.
-hypothesis.settings.register_profile("project", derandomize=True, max_examples=100, deadline=None, database=None)
-hypothesis.settings.load_profile("project")
 
 ROOT = Path(__file__).parent.parent
 
@@ -68,8 +65,9 @@ def is_slow(path: Path) -> bool:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--schedule-seed",
-        default=None,
-        help="repeat the Trio schedules of the run that printed this seed (default: a new one)",
+        default=os.environ.get("SCHEDULE_SEED") or None,
+        help="repeat the schedules, faults and requests of the run that printed this seed "
+        "(default: $SCHEDULE_SEED, or a new one)",
     )
     parser.addoption(
         "--etcd-seeds",
@@ -109,9 +107,20 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+def configure_hypothesis(*, has_seed: bool) -> None:
+    """Property tests cover only pure code.  Their examples change only with ``--hypothesis-seed``."""
+    settings = {"derandomize": not has_seed, "max_examples": 100, "deadline": None, "database": None}
+    hypothesis.settings.register_profile("project", **settings)
+    hypothesis.settings.load_profile("project")
+    # It would also draw from the constants of all imported modules, which depend on the tests that ran before.
+    providers = hypothesis.internal.conjecture.providers
+    providers._get_local_constants = lambda: providers._local_constants
+
+
 def pytest_configure(config: pytest.Config) -> None:
     if config.option.schedule_seed is None:
         config.option.schedule_seed = secrets.token_hex(4)
+    configure_hypothesis(has_seed=config.getoption("--hypothesis-seed", None) is not None)
     # A shell lets its background jobs ignore Ctrl-C, and Python then raises no KeyboardInterrupt. Some tests press it.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -162,7 +171,8 @@ def pytest_xdist_auto_num_workers():
 
 
 def pytest_report_header(config: pytest.Config) -> str:
-    return f"schedules: --schedule-seed={config.option.schedule_seed}"
+    hash_seed = os.environ.get("PYTHONHASHSEED", "random")
+    return f"seeds: --schedule-seed={config.option.schedule_seed} PYTHONHASHSEED={hash_seed}"
 
 
 @pytest.fixture
@@ -174,8 +184,9 @@ def held_address():
 
 @pytest.fixture(autouse=True)
 def repeatable_schedule(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Seed the order in which Trio runs this test's tasks."""
+    """Seed the order in which Trio runs this test's tasks, and the functions of ``random``."""
     seed = f"{request.config.option.schedule_seed}:{request.node.nodeid}"
     # Both are private, and both are needed: the switch makes Trio sort the ready tasks before it shuffles them.
     monkeypatch.setattr(trio._core._run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)
     monkeypatch.setattr(trio._core._run, "_r", random.Random(seed))
+    random.seed(seed)

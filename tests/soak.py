@@ -1,0 +1,185 @@
+"""Run the long tests with fresh seeds, and print the command that repeats each failure: python -m tests.soak
+
+One number decides all seeds of a run.  The exit status is 0 if every step passed, 130 after Ctrl-C, and otherwise 1.
+"""
+
+import argparse
+import json
+import os
+import re
+import secrets
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import attrs
+
+ROOT = Path(__file__).parent.parent
+SEEDS = range(1, 1 << 32)
+"""Those that PYTHONHASHSEED takes, without the one of ``.ci/run``."""
+
+STEP_SECONDS, STOP_SECONDS = 4 * 3600, 30
+
+
+@attrs.frozen
+class Program:
+    """A step.  Its words are the arguments of ``python -m``."""
+
+    words: str
+
+    def command(self, scratch):
+        return shlex.split(self.words)
+
+    def repeats(self, output, scratch):
+        """For each failure, the arguments that repeat only it.  Without any, the whole step is to be repeated."""
+        return []
+
+
+class CoreSwarm(Program):
+    def repeats(self, output, scratch):
+        return [shlex.split(each) for each in re.findall(r"^repeat with: python -m (.*)$", output, re.MULTILINE)]
+
+
+class StoreSwarm(Program):
+    def repeats(self, output, scratch):
+        seeds = map(int, re.findall(r"^seed (\d+) failed:$", output, re.MULTILINE))
+        return [[self.words.split()[0], "--seeds", f"{seed}:{seed + 1}"] for seed in seeds]
+
+
+@attrs.frozen
+class Tests(Program):
+    """The words select the tests.  A single test is repeated with only the options."""
+
+    options: str
+
+    def command(self, scratch):
+        cache = ["-o", f"cache_dir={scratch}"] if scratch else []
+        return ["pytest", *shlex.split(f"{self.words} {self.options}"), *cache]
+
+    def repeats(self, output, scratch):
+        file = scratch / "v" / "cache" / "lastfailed"
+        failed = json.loads(file.read_text()) if file.exists() else []
+        return [["pytest", test, *shlex.split(self.options)] for test in failed]
+
+
+def steps_of(seed, *, short):
+    def size(long, shortened):
+        return shortened if short else long
+
+    def tests(selection, options=""):
+        return Tests(selection, f"{seeds} {options}")
+
+    def long_test(selection, options):
+        return tests(selection, f"{options} -s -o faulthandler_timeout=0")
+
+    seeds = f"--schedule-seed={seed} --hypothesis-seed={seed}"
+    swarm = f"--seeds {500 * seed}:{500 * seed + size(500, 2)} --processes {size(os.cpu_count(), 1)}"
+    workers = "-n auto --maxprocesses 8 --dist loadgroup --no-loadscope-reorder"
+    outage = f"--outage-seconds {size(60, 15)}"
+    return {
+        "core": CoreSwarm(f"trio_raft.testing run {swarm}"),
+        "store": StoreSwarm(f"tests.store.simulated {swarm}"),
+        "applications": StoreSwarm(f"tests.store.applications {swarm}"),
+        "test": tests(size(f"-m 'not slow' {workers}", "tests/tasks/test_codec.py")),
+        "test-slow": tests(size(f"-m slow {workers}", "tests/scenarios/test_election.py")),
+        "differential": long_test("tests/etcd/test_differential.py", f"--etcd-seeds {size(100, 1)}"),
+        "store-faults": long_test("tests/processes/test_store_torture.py", f"--store-faults {size(50, 2)}"),
+        "web-servers": long_test("tests/processes/test_web_servers.py -k quorum", outage),
+        "fastapi": long_test("tests/processes/test_fastapi_faults.py", outage),
+        "queues": long_test(
+            "tests/processes/test_queue_deploys.py", size("--queue-jobs 10000 --downstream-seconds 30", "")
+        ),
+    }
+
+
+def run(command, seed, log):
+    """Returns the exit status, or None if the time ran out."""
+    variables = os.environ | {"PYTHONHASHSEED": str(seed), "PYTHONUNBUFFERED": "1"}
+    streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+    process = subprocess.Popen(command, cwd=ROOT, env=variables, start_new_session=True, **streams)
+    try:
+        return process.wait(STEP_SECONDS)
+    except subprocess.TimeoutExpired:
+        return None
+    finally:
+        # The servers of a step that has crashed or hangs must not disturb the next.
+        with suppress(ProcessLookupError, subprocess.TimeoutExpired):
+            os.killpg(process.pid, signal.SIGINT)
+            process.wait(STOP_SECONDS)
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def run_step(name, step, seed, logs):
+    """Returns the commands that repeat its failures."""
+    began, path = time.monotonic(), logs / f"{name}.log"
+    say(f"== {name}: {shell_line(step.command(None), seed)}")
+    with tempfile.TemporaryDirectory() as scratch, path.open("wb") as log:
+        status = run([sys.executable, "-m", *step.command(Path(scratch))], seed, log)
+        repeats = step.repeats(path.read_text(encoding="utf-8", errors="replace"), Path(scratch))
+    outcome = {0: "passed", None: "TIMED OUT"}.get(status, "FAILED")
+    say(f"== {name} {outcome} after {time.monotonic() - began:.0f} s; its output is in {path}")
+    if status == 0:
+        return []
+    if status != 1 or not repeats:  # It did not come to its end, or names no failure.
+        repeats.append(step.command(None))
+    return [*dict.fromkeys(shell_line(each, seed) for each in repeats)]
+
+
+def soak(steps, seed, logs):
+    """Returns the exit status."""
+    logs.mkdir(parents=True, exist_ok=True)
+    failures, status = [], 0
+    try:
+        for name, step in steps.items():
+            failures += run_step(name, step, seed, logs)
+    except KeyboardInterrupt:
+        say("Interrupted.")
+        status = 130
+    say("To repeat each failure:" if failures else "No failures.")
+    for line in failures:
+        say(f"    {line}")
+    return status or int(bool(failures))
+
+
+def shell_line(words, seed):
+    return f"PYTHONHASHSEED={seed} {shlex.join([sys.executable, '-m', *words])}"
+
+
+def say(line):
+    print(line, flush=True)  # noqa: T201
+
+
+def main(arguments=None):
+    names = [*steps_of(0, short=False)]
+    parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__.partition(":")[0])
+    parser.add_argument("steps", nargs="*", metavar="STEP", help=f"default: all of {', '.join(names)}")
+    parser.add_argument("--seed", type=int, default=secrets.choice(SEEDS), help="default: a fresh one")
+    parser.add_argument("--short", action="store_true", help="run only a little of each step")
+    options = parser.parse_args(arguments)
+    if options.seed not in SEEDS:
+        parser.error(f"the seed must be from {SEEDS[0]} to {SEEDS[-1]}")
+    if unknown := [name for name in options.steps if name not in names]:
+        parser.error(f"unknown step {', '.join(unknown)}. Known: {', '.join(names)}")
+
+    again = ["make", "soak", f"SEED={options.seed}", *["SHORT=1"] * options.short]
+    again += [f"STEPS={' '.join(options.steps)}"] if options.steps else []
+    say(whole_run := f"To repeat the whole run: {shlex.join(again)}")
+    steps = steps_of(options.seed, short=options.short)
+    chosen = {name: steps[name] for name in options.steps or names}
+    status = soak(chosen, options.seed, ROOT / "build" / "soak" / str(options.seed))
+    say(whole_run)
+    return status
+
+
+if __name__ == "__main__":
+    # Its steps have sessions of their own, so this process must stop them.  A shell may have told it to ignore Ctrl-C.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
+    sys.exit(main())
