@@ -347,7 +347,8 @@ def test_round_trip_dataclass(value: Book) -> None:
     codec = CommandCodec[Book](Book)
     back = codec.decode(codec.encode(value))
     assert dataclasses.replace(back, begins=value.begins) == value
-    assert back.begins.astimezone(datetime.UTC) == value.begins.astimezone(datetime.UTC)
+    epoch = datetime.datetime.fromtimestamp(0, datetime.UTC)  # astimezone overflows in the years 1 and 9999.
+    assert back.begins - epoch == value.begins - epoch
     assert back.begins.utcoffset() == value.begins.utcoffset()
 
 
