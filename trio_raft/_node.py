@@ -325,13 +325,15 @@ class Node(Generic[MachineT_co]):
         ``lifetime``: the cluster forgets a session that is not used for this many seconds of log time.  A later command
         opens a new session automatically, but a command whose outcome stays unknown that long raises an error.
 
-        ``urgent``: its commands, such as renewals of leases, overtake those that wait under backpressure.
+        ``urgent``: its commands, such as renewals of leases, overtake those that wait under backpressure, here
+        and at the leader.  Urgent commands keep their order among themselves.
 
         Cancelled: no effect.
         """
         pause = self._server.config.timeouts.retry_backoff
+        submit_now = self._server.proposals.submit_if_possible
         session = Session[CommandT, ResultT](
-            self._server.proposals.submit_if_possible,
+            partial(submit_now, urgent=True) if urgent else submit_now,
             partial(submit, self._server, urgent=urgent),
             self._encoder.if_quick,
             self._clock,

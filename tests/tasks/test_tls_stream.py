@@ -1,6 +1,7 @@
 """The stream of the TLS transport keeps the promises of Trio's streams, over real sockets on the loopback interface."""
 
 import os
+import select
 import socket
 import ssl
 from contextlib import suppress
@@ -13,7 +14,7 @@ from trio.testing import wait_all_tasks_blocked
 from tests.support.tls import Authority
 from tests.tasks.streams import close_while_receiving, ended, receive_all
 from trio_raft._transport.credentials import TLSSocket
-from trio_raft._transport.tls import RECORD_BYTES, TLSStream, wait_for_turn
+from trio_raft._transport.tls import RECORD_BYTES, RECORDS_PER_TURN, TLSStream, wait_for_turn
 
 MORE_THAN_A_BUFFER_HOLDS = 16 << 20
 
@@ -63,6 +64,25 @@ async def test_send_fills_the_buffer_and_waits(tmp_path: Path, part: int) -> Non
         await wait_all_tasks_blocked()
         assert await receive_all(far, len(data)) == data
     await ended(near, far)
+
+
+@pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="only Linux tells that a peer has closed a connection")
+async def test_one_receive_takes_all_records_that_have_arrived(tmp_path: Path) -> None:
+    """Small frames do not each take a turn of the loop, and the end of the connection loses none of them (A3)."""
+    near, far = await two_ends(tmp_path)
+    for _ in range(RECORDS_PER_TURN + 10):
+        assert near.send_nowait(b"ab") == 2
+    await near.aclose()
+    await wait_until_closed_by_peer(far)
+    assert [len(await far.receive_some()) for _ in range(3)] == [2 * RECORDS_PER_TURN, 20, 0]
+    await far.aclose()
+
+
+async def wait_until_closed_by_peer(stream: TLSStream) -> None:
+    """The end arrives after all data."""
+    poll = select.poll()
+    poll.register(stream.socket, select.POLLRDHUP)
+    assert await trio.to_thread.run_sync(poll.poll, 10_000)
 
 
 async def test_other_data_after_half_a_send(tmp_path: Path) -> None:

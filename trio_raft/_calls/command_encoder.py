@@ -29,6 +29,9 @@ QUICK_STEPS = 10_000
 QUICK_BYTES = 32 << 10
 """A larger command may take long to decode."""
 
+_SHORTEST_PAUSE = 0.001
+"""Seconds.  No sleep is shorter."""
+
 NoteBlocked = Callable[[str, float], object]
 """``Server.note_blocked``."""
 
@@ -52,16 +55,23 @@ class Turns:
         async with self._lock:
             # The last caller has just submitted its command, and ``check`` has decoded it.
             await self._rest()
-            self.begin()
-            began = self._clock.stopwatch()
-            try:
-                result = function(argument)
-            finally:
-                seconds = self._clock.stopwatch() - began
-                self._pause = min(seconds / 2, self._timeouts.heartbeat_interval)
-                self.report(seconds)
-            await self._rest()
-            return result
+            return await self._run_now(function, argument)
+
+    async def run_light(self, function: Callable[[Any], T], argument: object) -> T:
+        """``run`` for a call that should be quick.  It takes no turn while calls are, so its caller must yield."""
+        return await (self.run if self._pause > _SHORTEST_PAUSE else self._run_now)(function, argument)
+
+    async def _run_now(self, function: Callable[[Any], T], argument: object) -> T:
+        self.begin()
+        began = self._clock.stopwatch()
+        try:
+            result = function(argument)
+        finally:
+            seconds = self._clock.stopwatch() - began
+            self._pause = min(seconds / 2, self._timeouts.heartbeat_interval)
+            self.report(seconds)
+        await self._rest()
+        return result
 
     async def wait(self, seconds: float) -> None:
         """Take a turn for a slow call that was made already, and took so long."""
@@ -76,7 +86,7 @@ class Turns:
             self._note_blocked("conversion of a large command", seconds)
 
     async def _rest(self) -> None:
-        if self._pause > 0.001:  # No sleep is shorter.
+        if self._pause > _SHORTEST_PAUSE:
             # If another slow call takes up the pause, this sleeps once more.
             ends = self._clock.now() + self._pause
             await sleep_until_due(self._clock, lambda: ends, interval=self._timeouts.heartbeat_interval)

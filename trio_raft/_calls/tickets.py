@@ -8,7 +8,8 @@ command would cost several times as much.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import Any, Generic, TypeVar
 
 import attrs
@@ -143,6 +144,7 @@ class WaitingCommand:
     """Why the command was not appended, although there was room."""
     read_round: int = 0
     """The first round of heartbeats that the leader sends after the command arrived."""
+    is_urgent: bool = False
     was_refused: bool = False
     """Has ``check`` refused it, in a state that may be stale?"""
 
@@ -153,10 +155,37 @@ class WaitingCommand:
             trio.lowlevel.reschedule(self.task)
 
 
+class WaitingCommands:
+    """The commands that wait for room: the urgent ones first, and each kind in arrival order (X5)."""
+
+    def __init__(self) -> None:
+        self._urgent = OrderedDict[WaitingCommand, None]()
+        self._others = OrderedDict[WaitingCommand, None]()
+
+    def __len__(self) -> int:
+        return len(self._urgent) + len(self._others)
+
+    def __iter__(self) -> Iterator[WaitingCommand]:
+        return chain(self._urgent, self._others)
+
+    @property
+    def first(self) -> WaitingCommand:
+        """The next command to get room.  The queue must not be empty."""
+        return next(iter(self._urgent or self._others))
+
+    def add(self, command: WaitingCommand) -> None:
+        """Queue a command behind all of its kind."""
+        (self._urgent if command.is_urgent else self._others)[command] = None
+
+    def discard(self, command: WaitingCommand) -> None:
+        """Remove a command, if it is in the queue."""
+        (self._urgent if command.is_urgent else self._others).pop(command, None)
+
+
 # Protected: otherwise a task may be registered here that does not wait, and waking it crashes Trio.
 @trio.lowlevel.enable_ki_protection
 async def wait_for_room(
-    waiting: OrderedDict[WaitingCommand, None],
+    waiting: WaitingCommands,
     data: bytes,
     kind: EntryKind,
     read_round: int = 0,
@@ -167,13 +196,11 @@ async def wait_for_room(
 
     Raises what ``Proposals.submit_if_possible`` raises.  Cancelled: the command is not in the log, and never will be.
     """
-    command = WaitingCommand(data, kind, trio.lowlevel.current_task(), read_round=read_round)
-    waiting[command] = None
-    if urgent:
-        waiting.move_to_end(command, last=False)
+    command = WaitingCommand(data, kind, trio.lowlevel.current_task(), read_round=read_round, is_urgent=urgent)
+    waiting.add(command)
 
     def give_up(_: object) -> trio.lowlevel.Abort:
-        waiting.pop(command, None)
+        waiting.discard(command)
         command.task = None  # If the leadership has just ended, it is no longer in the queue.
         return trio.lowlevel.Abort.SUCCEEDED
 
@@ -196,7 +223,7 @@ class EndedCalls:
         self.failed = 0
         """Tickets so far."""
 
-    def add(self, tickets: Collection[Ticket[Any]], error: Exception, waiting: Collection[WaitingCommand] = ()) -> None:
+    def add(self, tickets: Collection[Ticket[Any]], error: Exception, waiting: Iterable[WaitingCommand] = ()) -> None:
         """The tickets fail with this error, and the commands that wait for room are not appended.
 
         Most leaderships end with few callers: these are told at once.

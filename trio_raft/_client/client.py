@@ -95,7 +95,8 @@ class Client(Generic[MachineT_co]):
         The command is applied exactly once, also if a member fails and it must be sent again (``Node.session``).
         With a ``key``, this also holds for other calls with the same key, in any process: see ``CommandKey``.
 
-        An ``urgent`` command, such as the renewal of a lease, overtakes this client's calls that are not sent yet.
+        An ``urgent`` command, such as the renewal of a lease, overtakes this client's calls that are not sent yet,
+        and commands that wait under backpressure in the cluster.  Urgent commands keep their order among themselves.
 
         If the command was sent before an outage began, this waits for its outcome until ``timeouts.outcome_timeout``,
         by default an hour.

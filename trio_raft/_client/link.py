@@ -1,7 +1,8 @@
 """A client's connection to one member, and the calls that wait there.
 
 The calls of one turn of the event loop leave in one frame.  A member of an earlier version gets a frame for each.
-Beyond the limits of calls under way, they stay queued here, in their order (X5), the urgent ones first.
+Beyond the limits of calls under way, they stay queued here, in their order (X5).  Urgent calls leave first, and
+have twice the limits, so they never wait for the replies to other calls.
 
 A member gets calls only while it says that it has a leader.  A call that stays in the client is certainly not applied,
 whatever becomes of that member, and can go to another one at once.
@@ -105,6 +106,7 @@ class Link:
         self._decoders = decoders
         reads_batches = channel.peer_features & Feature.CLIENT_BATCHES
         self._batch_bytes = min(CLIENT_BATCH_BYTES, channel.max_frame_body) if reads_batches else 0
+        self._reads_urgent = bool(channel.peer_features & Feature.URGENT_CALLS)
         self._served_at = served_at
         self._unsent: deque[Call] = deque()
         self._urgent: deque[Call] = deque()
@@ -218,19 +220,24 @@ class Link:
         if cancelled := tuple(self._cancelled[: min(MAX_CLIENT_BATCH, self._batch_bytes // BATCH_ITEM_BYTES)]):
             del self._cancelled[: len(cancelled)]
             return encode_frame(ClientCalls(first, cancelled=cancelled), request_id=0)
-        if not (queue := self._urgent or self._unsent) or not (calls := self._next_calls(queue)):
+        calls = self._next_calls(self._urgent, 2) if self._urgent else []
+        urgent = bool(calls) and self._reads_urgent
+        # The urgent calls may all have been cancelled.
+        if not calls and self._unsent and not self._urgent:
+            calls = self._next_calls(self._unsent, 1)
+        if not calls:
             return b""
         self._lone_calls = self._lone_calls + 1 if len(self._sent) == 1 else 0
         if len(calls[0].data) + BATCH_ITEM_BYTES > self._batch_bytes:
-            return encode_frame(ClientCall(BATCHED_ASKS[calls[0].asks], calls[0].data), request_id=first)
-        batch = ClientCalls(first, bytes([call.asks for call in calls]), (), [call.data for call in calls])
+            return encode_frame(ClientCall(BATCHED_ASKS[calls[0].asks], calls[0].data, urgent), request_id=first)
+        batch = ClientCalls(first, bytes([call.asks for call in calls]), (), [call.data for call in calls], urgent)
         return encode_frame(batch, request_id=0)
 
-    def _next_calls(self, unsent: deque[Call]) -> list[Call]:
-        """Number as many calls as fit into a batch, or else one; within the limits of calls under way."""
+    def _next_calls(self, unsent: deque[Call], factor: int) -> list[Call]:
+        """Number as many calls as fit into a batch, or else one; within ``factor`` times the limits."""
         calls: list[Call] = []
-        room, limit = self._batch_bytes, self._channel.max_frame_body
-        most = min(MAX_CLIENT_BATCH, MOST_CLIENT_CALLS - len(self._sent))
+        room, limit = self._batch_bytes, factor * self._channel.max_frame_body
+        most = min(MAX_CLIENT_BATCH, factor * MOST_CLIENT_CALLS - len(self._sent))
         if not self._sent:
             self._answered_at = self._clock.now()
         while unsent and len(calls) < most:
@@ -246,8 +253,7 @@ class Link:
             call.number = self._last_number = self._last_number + 1
             self._sent[call.number] = unsent.popleft()
             calls.append(call)
-        # All urgent calls may have been cancelled.
-        return calls if calls or unsent or not self._unsent else self._next_calls(self._unsent)
+        return calls
 
     # ------------------------------------------------------------------------------------ receiving
 

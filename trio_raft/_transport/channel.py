@@ -51,6 +51,10 @@ ReplyT = TypeVar("ReplyT", bound=Message)
 FRAMES_PER_TURN = 16
 """Frames that one connection may decode before other tasks run, however many have arrived (A3)."""
 
+CALL_FRAMES_PER_TURN = 256
+"""The same for a connection that carries calls.  Calls that begin one by one each have a frame of their own, and a busy
+process must still take all that arrive during one turn."""
+
 REST_BYTES = 256 << 10
 """Bytes to ask for while a frame is incomplete; the default of a socket is too small for large frames."""
 
@@ -193,6 +197,8 @@ class Channel:
         self._arriving: Arriving | None = None
         """Counts the memory of incomplete frames; None on the dialling side, which receives only small replies."""
         self._shook_hands = False
+        self._frames_per_turn = 1
+        """Nothing that follows the first message is looked at before the handshake is done."""
         self._may_hold_more = False
         """Has the decoder perhaps more complete frames, which were left for the next turn?"""
         self._received: deque[Frame] = deque()
@@ -300,7 +306,7 @@ class Channel:
         return self._received.popleft()
 
     async def receive_batch(self) -> list[Frame]:
-        """Return the frames that have arrived, at most ``FRAMES_PER_TURN``; wait without a deadline for the first.
+        """Return the frames that have arrived, up to the bound for one turn; wait without a deadline for the first.
 
         If this returns frames again and again, other tasks run between the calls.
 
@@ -381,6 +387,8 @@ class Channel:
         self._arriving = arriving
         self._answers_unknown = answers_unknown
         self._shook_hands = True
+        carries_calls = purpose in (Purpose.CLIENT, Purpose.FORWARD)
+        self._frames_per_turn = CALL_FRAMES_PER_TURN if carries_calls else FRAMES_PER_TURN
 
     @property
     def is_receiving(self) -> bool:
@@ -396,8 +404,7 @@ class Channel:
         frames: list[Frame] = []
         unknown: list[UnknownFrame] = []
         next_frame = self._decoder.next_frame
-        # Nothing that follows the first message is looked at before the handshake is done.
-        left = FRAMES_PER_TURN if self._shook_hands else 1
+        left = self._frames_per_turn
         try:
             while left and (frame := next_frame()) is not None:
                 left -= 1

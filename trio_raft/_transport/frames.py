@@ -20,6 +20,7 @@ its own.  It is sent only to a peer that has announced ``Feature.COMPACT_HEADERS
 A compact header never changes.  A message that needs another field must use the map.
 
 ClientCalls and ClientReplies are as frequent.  They have no header; the body is a msgpack array of their fields.
+The last field of ClientCalls, ``urgent``, is left out unless it is true.
 
 Evolution: unknown keys of a header are ignored, and missing keys take the field's default.  A frame of an unknown type
 is no error; it is answered by ``Unsupported``.  The version counts this framing.  Hello and HelloReply keep version 1
@@ -452,6 +453,8 @@ def _check_kinds(request: ForwardedCommands) -> None:
     kinds = request.kinds
     if len(kinds) != len(request.commands):
         raise ValueError(f"it has {len(kinds)} kinds for {len(request.commands)} commands")
+    if len(request.urgent) > len(kinds):
+        raise ValueError(f"it marks command {len(request.urgent)} of {len(kinds)} as urgent")
     if kinds.count(EntryKind.COMMAND) < len(kinds):
         for kind, command in zip(kinds, request.commands, strict=True):
             shortest = {EntryKind.COMMAND: 0, EntryKind.SESSION_COMMAND: COMMAND_ID_BYTES}.get(EntryKind(kind))
@@ -568,18 +571,20 @@ def _unpack_success(parts: _Parts, _: object) -> AppendEntriesReply:
 
 
 def _pack_calls(request: ClientCalls) -> bytes:
-    return msgpack.packb((request.first, request.asks, request.cancelled, request.data))
+    fields = request.first, request.asks, request.cancelled, request.data
+    return msgpack.packb((*fields, True) if request.urgent else fields)
 
 
 def _unpack_calls(parts: _Parts, _: object) -> ClientCalls:
-    first, asks, cancelled, data = _fields_in_body(parts, MAX_CLIENT_BATCH)
-    if (type(first), type(asks), type(cancelled), type(data)) != (int, bytes, tuple, tuple):
+    fields = _fields_in_body(parts, MAX_CLIENT_BATCH)
+    first, asks, cancelled, data, urgent = fields if len(fields) != 4 else (*fields, False)
+    if (type(first), type(asks), type(cancelled), type(data), type(urgent)) != (int, bytes, tuple, tuple, bool):
         raise ValueError("it has a field of another type")
     if not 0 < first < 1 << 63 or {*map(type, cancelled)} - {int} or {*map(type, data)} - {bytes}:
         raise ValueError("it has a wrong number, or data that is not bytes")
     if len(asks) != len(data) or (asks and max(asks) >= len(BATCHED_ASKS)):
         raise ValueError(f"it has {len(data)} calls, which do not each ask for a command or a query")
-    return ClientCalls(first, asks, cancelled, data)
+    return ClientCalls(first, asks, cancelled, data, urgent)
 
 
 def _pack_replies(reply: ClientReplies) -> bytes:

@@ -79,7 +79,7 @@ from trio_raft._types.messages import CLIENT, Feature, Hello, HelloReply, Incarn
 LOWEST_VERSION = 1
 """The oldest protocol version that this server knows; the newest is ``PROTOCOL_VERSION``."""
 
-FEATURES = int(Feature.LOG_TIME | Feature.COMPACT_HEADERS | Feature.EXACT_VALUES | Feature.CLIENT_BATCHES)
+FEATURES = int(sum(Feature))
 """What this version can read."""
 
 _KINDS = tuple(sorted(int(kind) for kind in ENTRY_KINDS))

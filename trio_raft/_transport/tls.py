@@ -21,12 +21,23 @@ import trio
 from trio_raft._runtime.forks import close_socket_in_children
 from trio_raft._transport.credentials import CurrentCredentials, TLSSocket
 from trio_raft._transport.identity import certificate_names
-from trio_raft._transport.tcp import TCPListener, TCPStream, TCPTransport, dial_tcp, listen_tcp
+from trio_raft._transport.tcp import (
+    BULK_RECEIVE_BYTES,
+    RECEIVE_BYTES,
+    TCPListener,
+    TCPStream,
+    TCPTransport,
+    dial_tcp,
+    listen_tcp,
+)
 from trio_raft.abc import Transport
 
 RECORD_BYTES = 16 << 10
 """The largest piece that is encrypted and decrypted as a whole (RFC 8446, 5.1).  OpenSSL gets no larger one at once:
 until the socket has taken all of it, a slow link would show no progress (R15)."""
+
+RECORDS_PER_TURN = 256
+"""Records that one receive decrypts, at most (A3).  Each small frame arrives in a record of its own."""
 
 TLS_BEGINS = b"\x16"
 """The first byte of each TLS connection (RFC 8446, 5.1)."""
@@ -76,6 +87,8 @@ class TLSStream(TCPStream):
         """Has OpenSSL sent all of ``_begun``, so that it only remains to be reported?"""
         self._has_received = False
         """Until something has arrived, the peer may still refuse this server's certificate by ending the connection."""
+        self._read_error: OSError | None = None
+        """What followed the data that the last receive returned."""
 
     async def shake_hands(self) -> None:
         """Do the handshake, if it is not done.  Cancelled: the next call continues it."""
@@ -198,15 +211,13 @@ class TLSStream(TCPStream):
         wanted = max_bytes or self._receive_bytes
         while True:
             self._check_open()
-            if tls.pending():
+            if tls.pending() or self._read_error is not None:
                 # Decrypted already: the socket may have nothing more.
                 await trio.lowlevel.checkpoint()
             else:
                 await trio.lowlevel.wait_readable(tls)
             try:
-                data = tls.read(min(wanted, RECORD_BYTES))
-                if len(data) == RECORD_BYTES:
-                    data = self._read_on(tls, data, wanted)
+                data = self._read_arrived(tls, wanted)
             except ssl.SSLWantReadError:
                 continue
             # SSLWantWriteError, too: the peer asks for new keys, which no member does, and does not read.  Another task
@@ -216,15 +227,22 @@ class TLSStream(TCPStream):
                     return b""
                 raise self._failed(error) from error
             self._has_received = True
+            self._receive_bytes = BULK_RECEIVE_BYTES if len(data) == wanted else RECEIVE_BYTES
             return data
 
-    def _read_on(self, tls: ssl.SSLSocket, first: bytes, wanted: int) -> bytes:
-        """After a full record, more is on its way: read what has arrived, too."""
-        records, size = [first], len(first)
-        while len(records[-1]) == RECORD_BYTES and size < wanted:
+    def _read_arrived(self, tls: ssl.SSLSocket, wanted: int) -> bytes:
+        """Read all records that have arrived.  With one in each turn of its loop, a busy process would fall behind."""
+        if self._read_error is not None:
+            raise self._read_error
+        records = [tls.read(min(wanted, RECORD_BYTES))]
+        size = len(records[0])
+        while records[-1] and size < wanted and len(records) < RECORDS_PER_TURN:
             try:
                 records.append(tls.read(min(wanted - size, RECORD_BYTES)))
             except ssl.SSLWantReadError:
+                break
+            except OSError as error:
+                self._read_error = error
                 break
             size += len(records[-1])
         return b"".join(records)

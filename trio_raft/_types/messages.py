@@ -119,6 +119,9 @@ class Feature(enum.IntFlag):
     CLIENT_BATCHES = 8
     """ClientCalls and ClientReplies, and so queries that wait."""
 
+    URGENT_CALLS = 16
+    """The field ``urgent`` of ClientCalls."""
+
 
 # ---------------------------------------------------------------------------------------------- handshake
 
@@ -491,6 +494,8 @@ class ForwardedCommands:
     """The kind of log entry of each command: a byte for each."""
     commands: tuple[bytes, ...] | list[bytes] = attrs.field(factory=tuple)
     """Encoded commands.  They are the body of the frame, not part of the header."""
+    urgent: bytes = b""
+    """A byte for each command, up to the last urgent one: 1 if it gets room in the log before those that wait."""
 
 
 @attrs.frozen
@@ -552,6 +557,8 @@ class ClientCall:
     asks: ClientAsks
     data: bytes = b""
     """It is the body of the frame, not part of the header."""
+    urgent: bool = False
+    """Does the command get room in the log before those that wait?"""
 
 
 @attrs.frozen
@@ -587,6 +594,8 @@ class ClientCalls:
     """Numbers of queries for which the reply was WAITS.  They need no other."""
     data: tuple[bytes, ...] | list[bytes] = attrs.field(factory=tuple)
     """As in ClientCall, for each call."""
+    urgent: bool = False
+    """As in ClientCall, for all calls.  Only to a member that has announced ``Feature.URGENT_CALLS``."""
 
 
 DONE, FAILED, WAITS = range(3)

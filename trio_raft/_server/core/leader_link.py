@@ -28,7 +28,7 @@ import attrs
 import trio
 
 from trio_raft._calls.leader_calls import LeaderCall, ReadIndex, Result, decode_outcome, encode_call
-from trio_raft._calls.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommand, wait_for_room
+from trio_raft._calls.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommands, wait_for_room
 from trio_raft._errors import LeadershipLost, NotLeader, OutcomeUnknown, ProtocolError
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._server.core.features import MemberFeatures
@@ -62,6 +62,7 @@ class ForwardedTicket(Ticket[Any]):
     """Bytes of its record in the log."""
     number: int = 0
     """Its place among the commands of its link."""
+    is_urgent: bool = False
 
 
 @protected_from_ctrl_c
@@ -94,8 +95,7 @@ class LeaderLink:
         """The commands that the leader has appended, and this server has not applied yet."""
         self.pending_bytes = 0
         """Size of all commands that have no outcome yet."""
-        self.waiting: OrderedDict[WaitingCommand, None] = OrderedDict()
-        """Commands that wait for room; the first to come is the first to go (X5)."""
+        self.waiting = WaitingCommands()
         self.work_lot = trio.lowlevel.ParkingLot()
         """Where the sending task waits while there is nothing to send."""
         self.returned: list[ForwardedTicket] = []
@@ -132,9 +132,9 @@ class LeaderLink:
 
     # ------------------------------------------------------------------------------------ commands
 
-    def submit_if_possible(self, data: bytes, kind: EntryKind) -> Ticket[Any] | None:
+    def submit_if_possible(self, data: bytes, kind: EntryKind, urgent: bool = False) -> Ticket[Any] | None:
         """Pass on an encoded command.  None if there is no room."""
-        return None if self.waiting or not self._has_room() else self._submit(data, kind)
+        return None if self.waiting or not self._has_room() else self._submit(data, kind, urgent)
 
     async def wait_for_room(self, data: bytes, kind: EntryKind, *, urgent: bool = False) -> Ticket[Any] | None:
         """As ``Leadership.wait_for_room``."""
@@ -145,9 +145,9 @@ class LeaderLink:
         for _ in range(min(len(self.waiting), ADMITTED_AT_ONCE)):
             if not self._has_room():
                 return
-            command, _ = self.waiting.popitem(last=False)
+            self.waiting.discard(command := self.waiting.first)
             try:
-                command.admit(self._submit(command.data, command.kind))
+                command.admit(self._submit(command.data, command.kind, command.is_urgent))
             except ValueError as error:
                 command.admit(None, error)
 
@@ -158,7 +158,7 @@ class LeaderLink:
             and len(self._unanswered) < MOST_UNANSWERED
         )
 
-    def _submit(self, data: bytes, kind: EntryKind) -> Ticket[Any]:
+    def _submit(self, data: bytes, kind: EntryKind, urgent: bool) -> Ticket[Any]:
         if self._check is not None:
             self._check(self.leader, data, kind)
         if self._features is not None:
@@ -168,7 +168,7 @@ class LeaderLink:
         if size > self._max_frame_body:
             raise too_large_for(self.leader, size, self._max_frame_body)
         self._last_number += 1
-        ticket = ForwardedTicket(*_NOWHERE, data=data, kind=kind, size=size, number=self._last_number)
+        ticket = ForwardedTicket(*_NOWHERE, data=data, kind=kind, size=size, number=self._last_number, is_urgent=urgent)
         self._unanswered[self._last_number] = ticket
         self._unsent.append(ticket)
         self._unanswered_bytes += size
@@ -340,7 +340,8 @@ class LeaderLink:
                 break
             tickets.append(self._unsent.popleft())
         kinds = bytes([ticket.kind for ticket in tickets])
-        return ForwardedCommands(first, kinds, [ticket.data for ticket in tickets])
+        urgent = bytes([ticket.is_urgent for ticket in tickets]).rstrip(b"\0")
+        return ForwardedCommands(first, kinds, [ticket.data for ticket in tickets], urgent)
 
     def ask_whether_alive(self) -> None:
         """Send a request without commands, which the leader answers at once."""
@@ -429,7 +430,7 @@ class LeaderLinks:
             link.retire()
             self.take_back(link)
             # Their callers look for the next leader.
-            waiting, link.waiting = link.waiting, OrderedDict()
+            waiting, link.waiting = link.waiting, WaitingCommands()
             self._ended_calls.add((), OutcomeUnknown(""), waiting)
 
     def end(self, link: LeaderLink, reason: str) -> None:

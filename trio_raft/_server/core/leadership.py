@@ -8,7 +8,6 @@ The tasks are elsewhere: ``leader.py`` starts them, those in ``replication/`` se
 each.
 """
 
-from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol
@@ -16,7 +15,7 @@ from typing import Any, Protocol
 import attrs
 import trio
 
-from trio_raft._calls.tickets import Ticket, WaitingCommand, wait_for_room
+from trio_raft._calls.tickets import Ticket, WaitingCommand, WaitingCommands, wait_for_room
 from trio_raft._errors import LeadershipLost
 from trio_raft._rules.progress import NEVER
 from trio_raft._rules.reads import ReadRounds
@@ -134,9 +133,8 @@ class Leadership:
     """Where heartbeat tasks wait between two heartbeats.  A read wakes them."""
     read_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where reads wait for a round of heartbeats, and until their index is applied."""
-    waiting: OrderedDict[WaitingCommand, None] = attrs.field(factory=OrderedDict[WaitingCommand, None])
-    """Commands that wait while ``most_pending_bytes`` is reached, for the log time, or until a refusal is confirmed.
-    The first to come is the first to go (X5)."""
+    waiting: WaitingCommands = attrs.field(factory=WaitingCommands)
+    """Commands that wait while ``most_pending_bytes`` is reached, for the log time, or until a refusal is confirmed."""
     queued_bytes: int = 0
     """Size of those from ``queue_with_ticket``."""
     transfer: Transfer | None = None
@@ -194,7 +192,7 @@ class Leadership:
         command = _TicketedCommand(
             data, EntryKind.COMMAND, None, read_round=self.reads.next_unsent, promised=ticket, leadership=self
         )
-        self.waiting[command] = None
+        self.waiting.add(command)
         self.queued_bytes += record_size(len(data))
         return ticket
 

@@ -102,11 +102,14 @@ class Proposals:
             return server.leadership.queue_with_ticket(data)
         raise trio.WouldBlock
 
-    def submit_if_possible(self, data: bytes, kind: EntryKind = _COMMAND, in_turn: bool = False) -> Ticket[Any] | None:
+    def submit_if_possible(
+        self, data: bytes, kind: EntryKind = _COMMAND, in_turn: bool = False, urgent: bool = False
+    ) -> Ticket[Any] | None:
         """``submit_nowait``, but returns None if there is no leader, or if the command must wait.
 
         For a command in a session, ``kind`` is SESSION_COMMAND, and the data comes from ``in_session``.
         ``in_turn``: the command need not wait for those of this server that return from the last leader (T3).
+        ``urgent``: if the command is forwarded, and must wait at the leader, it gets room there before the others.
 
         Raises only StorageFull, SessionExpired if not all members know sessions, ValueError if one could not take the
         entry, and whatever the machine's ``check`` raises.
@@ -126,7 +129,7 @@ class Proposals:
             raise StorageFull(server.journal.full.path, server.journal.full.needed)
         if leadership is not None:
             return self._submit(leadership, data, kind)
-        return link.submit_if_possible(data, kind) if link is not None else None
+        return link.submit_if_possible(data, kind, urgent) if link is not None else None
 
     def _has_no_room(self, leadership: Leadership) -> bool:
         """Must new commands wait?  If they are checked, also until everything is applied that was inherited."""
@@ -222,7 +225,7 @@ class Proposals:
         for _ in range(min(len(leadership.waiting), ADMITTED_AT_ONCE)):
             if self._has_no_room(leadership) or server.journal.full is not None:
                 return
-            command, ticket, refusal = next(iter(leadership.waiting)), None, None
+            command, ticket, refusal = leadership.waiting.first, None, None
             if command.was_refused and not self._may_refuse(leadership, command):
                 return
             try:
@@ -232,7 +235,7 @@ class Proposals:
             except Exception as error:
                 # Its caller has to know, and not the task that happens to make room.
                 refusal = error
-            del leadership.waiting[command]
+            leadership.waiting.discard(command)
             command.admit(ticket, refusal)
             seconds = stopwatch() - began if are_timed and not self._check_was_slow else 0
             if seconds > server.config.timeouts.loop_blocked_threshold:

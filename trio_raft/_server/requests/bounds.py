@@ -1,21 +1,48 @@
-"""The bound on the values of large commands and queries that other processes send (K1).
+"""Bounds on the work that other processes cause: in one turn of the event loop (A3), and for one large value (K1).
 
 A sender checks its commands too (``command_encoder.py``), but by its own settings, and earlier versions check nothing.
 
 House rule: what has more than ``QUICK_BYTES`` is weighed before it is decoded, and waits for its turn to do either.
-Fewer bytes cannot hold too many values.
+Fewer bytes cannot hold too many values.  Few values in up to ``LIGHT_BYTES`` need no turn while they prove quick.
 """
 
 from functools import partial
 from typing import Any
 
+import trio
+
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.command_encoder import MOST_STEPS, Turns
+from trio_raft._calls.command_encoder import MOST_STEPS, QUICK_BYTES, QUICK_STEPS, Turns
 from trio_raft._server.core.server import Server
+from trio_raft._transport.frames import MAX_CLIENT_BATCH
 from trio_raft._values.plain import Exhausted
 
 SLICE_SECONDS = 0.02
-"""Other tasks run after the smaller commands of one frame have taken this long."""
+"""Other tasks run after the smaller calls of one connection have taken this long."""
+
+LIGHT_BYTES = 8 * QUICK_BYTES
+"""So many bytes are weighed quickly, whatever they hold."""
+
+
+class Share:
+    """What one connection gets of one turn of the event loop: a full batch of calls, or ``SLICE_SECONDS``.
+
+    It counts calls and not frames, so a client whose calls begin one by one gets as much as one that sends batches.
+    """
+
+    def __init__(self, server: Server) -> None:
+        self._stopwatch = server.environment.clock.stopwatch
+        self._calls, self._ends = 0, self._stopwatch() + SLICE_SECONDS
+
+    def spend(self, calls: int = 1) -> bool:
+        """Count calls that were taken.  Returns whether the share is used up."""
+        self._calls += calls
+        return self._calls >= MAX_CLIENT_BATCH or self._stopwatch() > self._ends
+
+    async def renew(self) -> None:
+        """Let other tasks run, and begin the share of the next turn."""
+        await trio.lowlevel.checkpoint()
+        self._calls, self._ends = 0, self._stopwatch() + SLICE_SECONDS
 
 
 class Bounds:
@@ -29,16 +56,21 @@ class Bounds:
 
     async def check_command(self, codec: CommandCodec[Any], data: bytes) -> None:
         """Refuse a command that this member's own ``propose`` would refuse for its values."""
-        await self._check("command", codec, data, self._most_steps)
+        if not _is_light(codec, data):
+            await self._check("command", codec, data, self._most_steps)
 
     async def decode_command(self, codec: CommandCodec[Any], data: bytes) -> Any:
         """The command, if it is within the bound."""
-        await self.check_command(codec, data)
-        return await self._turns.run(codec.decode, data)
+        return await self._decode("command", codec, data, self._most_steps)
 
     async def decode_query(self, codec: CommandCodec[Any], data: bytes) -> Any:
         """The query.  It may have twice the values of a command, which is decoded again when it is applied."""
-        await self._check("query", codec, data, 2 * self._most_steps)
+        return await self._decode("query", codec, data, 2 * self._most_steps)
+
+    async def _decode(self, subject: str, codec: CommandCodec[Any], data: bytes, steps: int) -> Any:
+        if _is_light(codec, data):
+            return await self._turns.run_light(codec.decode, data)
+        await self._check(subject, codec, data, steps)
         return await self._turns.run(codec.decode, data)
 
     async def _check(self, subject: str, codec: CommandCodec[Any], data: bytes, steps: int) -> None:
@@ -49,3 +81,14 @@ class Bounds:
                 f"the {subject} has too many values for {self._node_id}: decoding it would delay heartbeats. Split it, "
                 f"send the data as bytes, or raise timeouts.heartbeat_timeout on the members"
             ) from None
+
+
+def _is_light(codec: CommandCodec[Any], data: bytes) -> bool:
+    """Has it as few values as a small command?  A busy member has only a few turns in each second to give."""
+    if len(data) > LIGHT_BYTES:
+        return False
+    try:
+        codec.weigh(data, steps=QUICK_STEPS, most_keys=QUICK_STEPS)
+    except (Exhausted, ValueError):
+        return False
+    return True

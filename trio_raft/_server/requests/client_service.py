@@ -7,6 +7,7 @@ A connection has a few tasks, however many calls it carries::
 
     receive    submits commands at once, and queues queries
     commands   waits for the oldest command, and replies to all that have an outcome
+    urgent     does the same for urgent commands, whose replies must not wait for those of others
     queries    gets one read index for all that are queued, and answers them
     woken      answers waiting queries again after their topic was notified
     watch      ends the connection of a client that is gone
@@ -47,7 +48,7 @@ from trio_raft._runtime.environment import sleep_until_due
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import why_no_leader
 from trio_raft._server.core.waiters import Waiter
-from trio_raft._server.requests.bounds import SLICE_SECONDS, Bounds
+from trio_raft._server.requests.bounds import Bounds, Share
 from trio_raft._server.requests.forwarding import submit, wait_until_current
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.frames import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, MAX_CLIENT_BATCH, Frame, encode_frame
@@ -108,39 +109,43 @@ class ClientService:
         connection = _Connection(self._server, channel)
         queries = _Queries(self._server, self._codecs, connection, self._read, self._bounds)
         async with trio.open_nursery() as nursery:
-            commands = _Commands(self._server, self._codecs, connection, self._bounds, nursery)
-            for task in (commands.run, queries.answer_new, queries.answer_woken, connection.watch):
+            make = partial(_Commands, self._server, self._codecs, connection, self._bounds, nursery)
+            commands = usual, urgent = make(urgent=False), make(urgent=True)
+            for task in (usual.run, urgent.run, queries.answer_new, queries.answer_woken, connection.watch):
                 nursery.start_soon(task)
             try:
                 while True:
-                    for position, frame in enumerate(await connection.receive()):
-                        if position:
-                            await trio.lowlevel.checkpoint()  # Each may have a thousand calls (A3).
-                        await _take(frame, connection, commands, queries)
+                    frames, share = await connection.receive(), Share(self._server)
+                    for frame in frames:
+                        if share.spend(await _take(frame, connection, commands, queries, share)):
+                            await share.renew()
             finally:
-                commands.abandon()
-                queries.abandon()
+                for calls in (usual, urgent, queries):
+                    calls.abandon()
 
 
-async def _take(frame: Frame, connection: "_Connection", commands: "_Commands", queries: "_Queries") -> None:
+async def _take(
+    frame: Frame, connection: "_Connection", commands: Sequence["_Commands"], queries: "_Queries", share: Share
+) -> int:
+    """Begin the calls of one frame, and return their number.  ``commands``: the usual and the urgent ones."""
     message = frame.message
     if type(message) is ClientCalls:
         connection.count(len(message.data), size := sum(map(len, message.data)))
-        ends = connection.stopwatch() + SLICE_SECONDS if size > QUICK_BYTES else None
         for number, (asks, data) in enumerate(zip(message.asks, message.data, strict=True), message.first):
-            (commands.take if BATCHED_ASKS[asks] is _COMMAND else queries.take)(number, data)
-            if ends is not None and connection.stopwatch() > ends:
-                await trio.lowlevel.checkpoint()
-                ends = connection.stopwatch() + SLICE_SECONDS
+            (commands[message.urgent].take if BATCHED_ASKS[asks] is _COMMAND else queries.take)(number, data)
+            if size > QUICK_BYTES and share.spend(0):
+                await share.renew()
         for number in message.cancelled:
             queries.cancel(number)
-    elif type(message) is not ClientCall:
+        return len(message.data) + len(message.cancelled)
+    if type(message) is not ClientCall:
         raise ProtocolError(connection.peer, f"it sent {type(message).__name__} as a call")
-    elif message.asks is ClientAsks.MEMBERS:
+    if message.asks is ClientAsks.MEMBERS:
         await connection.tell_members(frame.request_id)
     else:
         connection.count(1, len(message.data))
-        (commands.take if message.asks is _COMMAND else queries.take)(frame.request_id, message.data)
+        (commands[message.urgent].take if message.asks is _COMMAND else queries.take)(frame.request_id, message.data)
+    return 1
 
 
 class _Connection:
@@ -150,7 +155,6 @@ class _Connection:
         self._server = server
         self._channel = channel
         self._clock = server.environment.clock
-        self.stopwatch = self._clock.stopwatch
         self.peer = channel.peer
         self.reads_batches = bool(channel.peer_features & Feature.CLIENT_BATCHES)
         self.reads_exact = bool(channel.peer_features & Feature.EXACT_VALUES)
@@ -237,12 +241,20 @@ class _Connection:
 
 
 class _Commands:
-    """The commands of one client.  Each belongs to a session."""
+    """The usual or the urgent commands of one client.  Each belongs to a session."""
 
     def __init__(
-        self, server: Server, codecs: CallCodecs, connection: _Connection, bounds: Bounds, nursery: trio.Nursery
+        self,
+        server: Server,
+        codecs: CallCodecs,
+        connection: _Connection,
+        bounds: Bounds,
+        nursery: trio.Nursery,
+        *,
+        urgent: bool,
     ) -> None:
         self._server = server
+        self._urgent = urgent
         self._codec, self._results = codecs.commands, codecs.results
         self._connection = connection
         self._bounds = bounds
@@ -251,7 +263,9 @@ class _Commands:
         """Number, size, whether it has a result, and ticket; in the order of the log."""
         self._quick_bytes = math.inf if self._codec.is_identity else COMMAND_ID_BYTES + QUICK_BYTES
         self._in_line: dict[bytes, deque[tuple[int, bytes]]] = {}
-        """By session: the number and data of the commands behind a large one.  Urgent ones have their own session."""
+        """By session: the number and data of the commands behind a large one."""
+        self._later: deque[tuple[int, int, bool, bytes]] = deque()
+        """Commands that must wait, until their tasks begin.  Tasks begin in any order, so each takes the first."""
         self._idle: trio.lowlevel.Task | None = None
         """The task ``run``, while there is no ticket for it to wait for."""
 
@@ -267,15 +281,15 @@ class _Commands:
 
     async def _take_in_line(self, session: bytes) -> None:
         """A large command is decoded in its turn.  Its caller may have given up, and written again behind it."""
-        line, stopwatch = self._in_line[session], self._connection.stopwatch
-        ends = stopwatch() + SLICE_SECONDS
+        line, share = self._in_line[session], Share(self._server)
         while line:
             number, data = line.popleft()
             if len(data) > self._quick_bytes and (refusal := await self._refusal_of_large(data)):
                 self._add(number, len(data), True, _failed(refusal))
-            elif not self._submit(number, data) or stopwatch() > ends:
-                await trio.lowlevel.checkpoint()  # So the tasks of commands that must wait begin in order.
-                ends = stopwatch() + SLICE_SECONDS
+            else:
+                self._submit(number, data)
+            if share.spend():
+                await share.renew()
         del self._in_line[session]
 
     async def _refusal_of_large(self, data: bytes) -> Exception | None:
@@ -287,8 +301,7 @@ class _Commands:
             return error
         return None
 
-    def _submit(self, number: int, data: bytes) -> bool:
-        """False if it must wait for a leader or for the log."""
+    def _submit(self, number: int, data: bytes) -> None:
         size, has_result = len(data), False
         try:
             # What opens or closes a session has none.
@@ -303,14 +316,15 @@ class _Commands:
                     self._codec.decode(command)  # Raises ValueError for what ``apply`` could not handle.
                 except ValueError as error:
                     self._refuse_undecodable(data, error)
-            ticket = self._server.proposals.submit_if_possible(data, _KIND)
+            proposals = self._server.proposals
+            ticket = None if self._later else proposals.submit_if_possible(data, _KIND, False, self._urgent)
         except Exception as error:
             ticket = _failed(error)
         if ticket is None:
-            self._nursery.start_soon(self._submit_later, number, size, has_result, data)
+            self._later.append((number, size, has_result, data))
+            self._nursery.start_soon(self._submit_later)
         else:
             self._add(number, size, has_result, ticket)
-        return ticket is not None
 
     def _refuse_undecodable(self, data: bytes, error: ValueError) -> None:
         """Raise unless it is a copy of an applied command, which no server decodes (C1)."""
@@ -336,9 +350,10 @@ class _Commands:
             raise ValueError(f"the command has {len(command)} bytes, more than limits.max_command_bytes")
         return command
 
-    async def _submit_later(self, number: int, size: int, has_result: bool, data: bytes) -> None:
+    async def _submit_later(self) -> None:
+        number, size, has_result, data = self._later.popleft()
         try:
-            ticket = await submit(self._server, data, _KIND)
+            ticket = await submit(self._server, data, _KIND, urgent=self._urgent)
         except Exception as error:
             ticket = _failed(error)
         self._add(number, size, has_result, ticket)

@@ -146,9 +146,9 @@ async def _submit(server: Server, data: bytes, kind: EntryKind, *, urgent: bool)
             raise ProposalDropped("the leadership ended while the command waited")
 
 
-async def _offer(server: Server, data: bytes, kind: EntryKind, *, urgent: bool = False) -> Ticket[Any] | None:
+async def _offer(server: Server, data: bytes, kind: EntryKind, *, urgent: bool) -> Ticket[Any] | None:
     """Give a command to the present leader, when it has room.  None if its leadership ends first."""
-    ticket = server.proposals.submit_if_possible(data, kind, in_turn=True)
+    ticket = server.proposals.submit_if_possible(data, kind, in_turn=True, urgent=urgent)
     leader = server.leadership or server.links.current
     return await leader.wait_for_room(data, kind, urgent=urgent) if ticket is None and leader is not None else ticket
 
@@ -339,7 +339,7 @@ async def _submit_one_again(server: Server, ticket: ForwardedTicket, nursery: tr
     try:
         if ticket.is_abandoned:
             raise OutcomeUnknown("its caller had given up")
-        again = await _offer(server, ticket.data, ticket.kind)
+        again = await _offer(server, ticket.data, ticket.kind, urgent=ticket.is_urgent)
         if again is None or server.closed:
             return
         nursery.start_soon(_pass_on, again, ticket)

@@ -1,8 +1,8 @@
 """The leader's side of forwarding: it carries out the calls that members pass on (``forwarding.py``).
 
-Commands go into the log, or into the queue of those that wait for room, in the order in which they arrive: there is no
-difference to the leader's own callers (X5).  The reply is sent once a command is in the log, and before anybody else
-has the entry.
+Commands go into the log, or into the queue of those that wait for room, in the order in which they arrive, except that
+urgent ones get room first: there is no difference to the leader's own callers (X5).  The reply is sent once a command
+is in the log, and before anybody else has the entry.
 
 House rule: a call that was passed on once is never passed on again (C3).  If this server does not lead, it says so, and
 the other one finds the next leader.
@@ -11,6 +11,7 @@ the other one finds the next leader.
 import math
 from collections import deque
 from collections.abc import Callable
+from itertools import count
 from typing import Any
 
 import attrs
@@ -42,7 +43,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.elections.transfer import transfer_leadership
 from trio_raft._server.membership.reconfiguration import add_member, change_members, remove_member, replace_member
 from trio_raft._server.reads.read_index import confirm_own_entry, confirm_read_index
-from trio_raft._server.requests.bounds import SLICE_SECONDS, Bounds
+from trio_raft._server.requests.bounds import Bounds, Share
 from trio_raft._transport.channel import Channel
 from trio_raft._transport.frames import MAX_FORWARDED_COMMANDS, MAX_HEADER_BYTES, encode_frame
 from trio_raft._types.entry import COMMAND_ID_BYTES, EntryKind
@@ -124,10 +125,11 @@ async def serve_calls(server: Server, channel: Channel) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(service.send_replies, name=f"call replies[{channel.peer}]")
             while server.state.configuration.names(channel.peer, channel.peer_incarnation):
-                for frame in await channel.receive_batch():
+                frames, share = await channel.receive_batch(), Share(server)
+                for frame in frames:
                     match frame.message:
                         case ForwardedCommands():
-                            await service.take(frame.message)
+                            await service.take(frame.message, share)
                         case ForwardedCall():
                             service.call(nursery, frame.request_id, frame.message.call)
                         case _:
@@ -185,7 +187,7 @@ class _Service:
 
     # ------------------------------------------------------------------------------------ commands
 
-    async def take(self, request: ForwardedCommands) -> None:
+    async def take(self, request: ForwardedCommands, share: Share) -> None:
         """Append these commands, or let them wait for room.  Raises ProtocolError."""
         if len(self._waiting) + len(request.commands) > MOST_UNANSWERED + MAX_FORWARDED_COMMANDS:
             raise ProtocolError(self._channel.peer, f"it has more than {MOST_UNANSWERED} unanswered commands")
@@ -196,17 +198,18 @@ class _Service:
         else:
             self._runs.append(_Run(request.first, 0, self._server.state.current_term, LogIndex(0)))
             self._send_due()
-            await trio.lowlevel.checkpoint()
-        commands = deque(enumerate(zip(request.kinds, request.commands, strict=True), request.first))
+            if share.spend():
+                await share.renew()
+        urgent = request.urgent.ljust(len(request.kinds), b"\0")
+        commands = deque(zip(count(request.first), request.kinds, request.commands, urgent, strict=False))
         while commands:
-            number, (kind, data) = commands[0]
+            number, kind, data, _ = commands[0]
             if len(data) > self._quick_bytes and (refusal := await self._refusal(data, _KINDS[kind])):
                 commands.popleft()
                 self._note(number, None, refusal)
                 self._send_due()
-            else:
-                self._append_some(commands)
-            await trio.lowlevel.checkpoint()
+            elif self._append_some(commands, share):
+                await share.renew()
 
     async def _refusal(self, data: bytes, kind: EntryKind) -> ValueError | None:
         """The member that has forwarded a large command may have other settings, or a version without this bound."""
@@ -218,23 +221,27 @@ class _Service:
         return None
 
     @trio.lowlevel.enable_ki_protection
-    def _append_some(self, commands: deque[tuple[int, tuple[int, bytes]]]) -> None:
-        """Take the first commands, up to the next large one.  The machine's ``check`` may make each take long."""
+    def _append_some(self, commands: deque[tuple[int, int, bytes, int]], share: Share) -> bool:
+        """Take the first commands, up to the next large one.  Returns whether the share is used up.
+
+        The machine's ``check`` may make each command take long.
+        """
         leadership = self._leadership if self._server.leadership is self._leadership else None
-        stopwatch = self._server.environment.clock.stopwatch
-        ends = stopwatch() + SLICE_SECONDS
         last: Ticket[Any] | None = None
         while True:
-            number, (kind, data) = commands.popleft()
-            last = self._append(leadership, number, data, _KINDS[kind]) or last
-            if not commands or len(commands[0][1][1]) > self._quick_bytes or stopwatch() > ends:
+            number, kind, data, urgent = commands.popleft()
+            last = self._append(leadership, number, data, _KINDS[kind], urgent != 0) or last
+            if (is_used_up := share.spend()) or not commands or len(commands[0][2]) > self._quick_bytes:
                 break
         if last is not None and leadership is not None:
             leadership.note_awaited(self._channel.peer, last.index)
         # At once: the journal is about to send the entries to the member.
         self._send_due()
+        return is_used_up
 
-    def _append(self, leadership: Leadership | None, number: int, data: bytes, kind: EntryKind) -> Ticket[Any] | None:
+    def _append(
+        self, leadership: Leadership | None, number: int, data: bytes, kind: EntryKind, urgent: bool
+    ) -> Ticket[Any] | None:
         if leadership is None:
             self._note(number, None)
             return None
@@ -252,9 +259,9 @@ class _Service:
             return None
         if ticket is None:
             waiting = _ForwardedCommand(data, kind, None, number=number, note_admitted=self._note_admitted)
-            waiting.read_round = leadership.reads.next_unsent
+            waiting.read_round, waiting.is_urgent = leadership.reads.next_unsent, urgent
             self._waiting[number] = waiting
-            leadership.waiting[waiting] = None
+            leadership.waiting.add(waiting)
         else:
             self._note(number, ticket)
         return ticket
@@ -293,7 +300,7 @@ class _Service:
         """The connection has ended.  Its commands that still wait for room are not appended any more."""
         for command in self._waiting.values():
             if self._leadership is not None:
-                self._leadership.waiting.pop(command, None)
+                self._leadership.waiting.discard(command)
         self._waiting.clear()
 
     # ------------------------------------------------------------------------------------ other calls
