@@ -1,5 +1,5 @@
-"""Checks that the right thing happens in time: calls end (X6), released locks are free (X7), holders stay (X8),
-and dead waiters cost seconds and no attempt.
+"""Checks that the right thing happens in time: calls end (X6), released locks are free (X7), holders stay (X8), a
+block begins with its whole lease (X10), and dead waiters cost seconds and no attempt.
 
 Among random faults, almost any delay has an excuse.  So these scenes follow them, each with one fault.  The seed draws
 the fault, its moment, and the calls.  The programs are a client and a store on each member.
@@ -58,6 +58,7 @@ class Scenes:
         faults = "cut off from peers", self.random.choice(["cut off", "kill", "crash", "pause"])
         scenes = partial(self.election, faults[0]), self.outage, self.backlog, partial(self.election, faults[1])
         await (*scenes, self.dead_waiters)[self.seed % (len(scenes) + 1)]()
+        await self.handover()
         await self.closing()
 
     # ------------------------------------------------------------------------------------ scenes
@@ -202,6 +203,34 @@ class Scenes:
             self.problems.setdefault("dead waiters", f"the living waiter got no {late[0]} in time; delays: {delays}")
         if attempts not in ([], [1]) or failed != ["deadly/failed"]:
             self.problems.setdefault("attempts", f"behind dead waiters, attempt {attempts}; failed queues: {failed}")
+
+    async def handover(self) -> None:
+        """A client is cut off in the step in which its block begins.  The block lasts as long as any other."""
+        ttl, times = self.random.choice([TTL, 7, 10, 10]), list[float]()
+
+        async def hold() -> None:
+            with suppress(LeaseLost):
+                async with stores[APP].lock("handed over", ttl=ttl):
+                    self.cluster.partition([APP])
+                    times.append(trio.current_time())
+                    try:
+                        await trio.sleep_forever()
+                    finally:
+                        times.append(trio.current_time())
+
+        member = self.random.choice(self.cluster.ids)
+        async with self.programs(APP, member) as (stores, nursery):
+            async with stores[member].lock("handed over"):
+                nursery.start_soon(hold)
+                await trio.sleep(self.random.choice([0.2, self.random.uniform(0.2, ttl / 3)]))
+            async with stores[member].lock("handed over"):
+                has_ended = len(times) == 2
+            self.cluster.heal()
+        self.counts["scene: handover"] += 1
+        if not has_ended:
+            self.problems.setdefault("exclusion", f"{member} got a lock while {APP} still ran under it")
+        elif (lasted := times[1] - times[0]) < 0.9 * ttl - 0.5 - ttl / 3:
+            self.problems.setdefault("whole lease", f"a lock of ttl {ttl} was lost {lasted:.2f} s after its handover")
 
     async def closing(self) -> None:
         """A store is closed while other tasks wait in it.  They leave their lines."""

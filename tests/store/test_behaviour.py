@@ -335,16 +335,14 @@ async def test_a_timeout_leaves_the_line(store, style, name):
 
 @pytest.fixture
 def lose_leases(monkeypatch):
-    """Each lease is released behind its holder's back, and renewed at once."""
+    """Each lease is released behind its holder's back, just before its first renewal."""
     confirm = _holding._Keeper._confirm
 
     async def confirm_and_release(keeper, command):
         if isinstance(command, v1.StoreRenewV1):
             await trio.to_thread.run_sync(may_lose.wait, PATIENCE, abandon_on_cancel=True)
             await keeper._calls.propose(v1.StoreReleaseV1(command.lease, 5.0, was_used=True))
-        result = await confirm(keeper, command)
-        keeper.confirmed_at -= keeper._lease.ttl / 3
-        return result
+        return await confirm(keeper, command)
 
     may_lose = threading.Event()
     monkeypatch.setattr(_holding._Keeper, "_confirm", confirm_and_release)

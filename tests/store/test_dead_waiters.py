@@ -99,8 +99,6 @@ async def test_a_waiter_with_a_long_ttl_keeps_what_it_has_accepted(raft_cluster,
 @pytest.mark.parametrize("waited", [0.1, 1.9, 2.5])
 @pytest.mark.parametrize("ttl", [5, 10, 60])
 async def test_a_holder_that_is_cut_off_at_its_grant_stops_before_the_next_begins(raft_cluster, ttl, waited):
-    """With a short ttl it enters before it has answered."""
-
     async def hold():
         with pytest.raises(LeaseLost):
             async with store.lock("lock", ttl=ttl) as lock:

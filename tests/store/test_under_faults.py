@@ -15,7 +15,7 @@ from tests.store.simulated import run_seed, simulate
 from tests.store.workload import ENDED
 from trio_raft._client.link import Link
 from trio_raft._client.members import Members
-from trio_raft.store import StoreMachine, _commands
+from trio_raft.store import Lock, StoreMachine, _commands
 from trio_raft.store._history import History
 from trio_raft.store._holding import RELEASE_SECONDS, Holding, _Keeper
 from trio_raft.store._leases import Leases
@@ -28,14 +28,14 @@ from trio_raft.testing._mutants import MUTANTS
 
 def test_promises_hold_under_faults() -> None:
     """No seed breaks a promise, and together they reach the situations in which one could break
-    (X6, X7, X8).
+    (X6, X7, X8, X10).
     """
     counts = sum(map(run_seed, range(6)), Counter())
     wanted = {"swap: Conflict", "fenced: LeaseLost", "finish: LeaseLost", "lease lost", "jobs delivered again"}
     wanted |= {"applied without an answer", "resumed", "fault: client dies", "fault: crash many"}
     wanted |= {"scene: one election", "scene: backlog", "write in an outage: NoLeader"}
     wanted |= {"scene: dead waiters", "jobs delayed", "jobs failed", "no job due", "requeue: done", "delete: done"}
-    wanted |= {"end lock: done", "counted", "prefix deleted"}
+    wanted |= {"scene: handover", "end lock: done", "counted", "prefix deleted"}
     assert wanted - set(counts) == set()
 
 
@@ -203,6 +203,19 @@ def queue_renewals_behind_writes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Link, "call", lambda self, asks, data, urgent: call(self, asks, data, False))
 
 
+def enter_before_the_answer(patch: pytest.MonkeyPatch) -> None:
+    answer = _Keeper._answer
+
+    async def later(self):
+        if self._is_granted and isinstance(self._lease, Lock):
+            self._renewing.deadline = self.confirmed_at + 0.9 * _commands.SHORTEST_LEASE - 0.5
+            self._pause.deadline = self._renew_at = trio.current_time() + 0.05
+        else:
+            await answer(self)
+
+    patch.setattr(_Keeper, "_answer", later)
+
+
 def stay_with_member_without_leader(patch: pytest.MonkeyPatch) -> None:
     async def ask_nobody(*_):
         await trio.sleep_forever()
@@ -242,6 +255,7 @@ LIKELY_SEEDS = {
         (close_without_withdrawing, "released"),
         (queue_renewals_behind_writes, "lease kept"),
         (stay_with_member_without_leader, "lease kept"),
+        (enter_before_the_answer, "whole lease"),
     ],
 )
 def test_deliberate_fault_is_caught(

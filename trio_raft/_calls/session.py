@@ -1,7 +1,8 @@
 """A client session: commands that are applied exactly once, however often they are sent (dissertation 6.3).
 
 ``Session`` numbers its commands and repeats them.  The cluster recognises the copies by their numbers
-(``_calls/session_table.py``).
+(``_calls/session_table.py``).  It also refuses a copy whose number the session has acknowledged.  So a command that its
+caller gave up is never applied after a command that began when all earlier ones had ended.
 
 House rule: after an error that says that a command was not appended, it may be sent under another number or in another
 session.  After any other, it is only repeated under its own.  So is a command with a key (``_calls/command_key.py``).
@@ -135,6 +136,8 @@ class Session(Generic[CommandT, ResultT]):
         """The numbers of the commands whose callers wait."""
         self._acknowledged_through = 0
         """The outcomes of all commands up to this number are no longer needed."""
+        self._last_failed = 0
+        """The highest number of a command that ended without a result.  It is acknowledged as soon as possible."""
         self._is_full = False
         """Do commands wait because too many are in flight?"""
         self._room_lot = trio.lowlevel.ParkingLot()
@@ -195,9 +198,12 @@ class Session(Generic[CommandT, ResultT]):
                     pass  # ``_repeat`` gets the same error from the ticket.
             with self._in_time(began, ticket) as call:
                 return await self._repeat(call, session, number, data)
+        except BaseException:
+            self._last_failed = max(self._last_failed, number)
+            raise
         finally:
             self._in_flight.remove(number)
-            if self._is_full or not number % ACKNOWLEDGED_AT_ONCE:
+            if self._is_full or self._last_failed > self._acknowledged_through or not number % ACKNOWLEDGED_AT_ONCE:
                 self._acknowledge()
 
     async def new_key(self, *, lifetime: int = SESSION_LIFETIME) -> CommandKey:

@@ -10,8 +10,8 @@ have both functions for asyncio and for plain Python.
 The store uses only public names of ``trio_raft``, so it is also a model for your own state machine.  Reading order:
 ``_commands``, ``_commands_v2`` and ``_batches`` (the formats and their limits); ``_machine``, ``_listing`` and
 ``_figures`` (effects); ``_state`` with ``_keys``, ``_history``, ``_leases`` and ``_jobs`` (the replicated state); then
-``_store`` with ``_calls``, ``_batcher``, ``_holding``, ``_blocks``, ``_watch``, ``_values``, ``_typed`` and
-``_opening`` (the caller's side); last ``_background`` with ``_mirror``, ``_singleton``, ``_holder`` and ``_worker``
+``_store`` with ``_calls``, ``_batcher``, ``_writes``, ``_holding``, ``_blocks``, ``_watch``, ``_values``, ``_typed``
+and ``_opening`` (the caller's side); last ``_background`` with ``_mirror``, ``_singleton``, ``_holder`` and ``_worker``
 (what is built from those calls).
 ``raw`` is a second view of the keys, in etcd's terms, with ``_operations``, ``_transactions``, ``_raw_answers``,
 ``_numbered_leases`` and ``_records``.

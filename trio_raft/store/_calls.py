@@ -1,6 +1,7 @@
 """How a store reaches its cluster: in the format that the cluster knows, and in batches where it can.
 
-House rule: no write or release overtakes a cancelled write, which its task may have made just before.
+House rules: no write overtakes a cancelled write, which its task may have made just before.  The command that ends a
+block overtakes no write at all (``after_writes``).
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -11,12 +12,12 @@ import attrs
 import trio
 
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
-from trio_raft.store import _commands as v1
 from trio_raft.store import _commands_v2 as v2
 from trio_raft.store._batcher import Batcher
 from trio_raft.store._batches import batch_of, outcomes_in, pack_commit
 from trio_raft.store._errors import InvalidArgument, LeaseLost
 from trio_raft.store._operations import Transaction, pack_operation
+from trio_raft.store._writes import Writes
 
 RETRY_SECONDS = 0.1
 
@@ -46,6 +47,9 @@ class Calls:
     _format_1_until: float | None = attrs.field(default=None, init=False)
     _finishing: set[trio.CancelScope] = attrs.field(factory=set[trio.CancelScope], init=False)
     _lost_leases: set[str] = attrs.field(factory=set[str], init=False)
+    _writes: Writes = attrs.field(factory=Writes, init=False)
+    _fenced: int = attrs.field(default=0, init=False)
+    """How many of the writes in doubt can no longer be applied."""
     _commits: Batcher = attrs.field(init=False)
     _gets: Batcher = attrs.field(init=False)
     _reads: Batcher = attrs.field(init=False)
@@ -58,19 +62,36 @@ class Calls:
         self._reads = Batcher(self.nursery, _only_operation, self._read_together, get, if_interrupted=None)
 
     def propose(self, command: v2.Command, *, urgent: bool = False) -> Awaitable[Any]:
-        """``urgent`` is for leases: it overtakes the other writes."""
-        if self._has_format_2 and command.__class__ is v2.StoreCommitV2 and not urgent:
-            send: Send = self._commits.call
-        elif isinstance(command, v1.Request | v1.StoreRenewV1 | v2.StoreKeepAliveV2):
-            # A holder must keep its lease in any case.
-            send = partial(self._send, self._propose_urgent)
+        """``urgent`` is for leases: it overtakes the writes."""
+        if urgent:
+            send: Send = partial(self._send, self._propose_urgent)
+        elif self._has_format_2 and command.__class__ is v2.StoreCommitV2:
+            send = self._commits.call
         else:
-            send = partial(self._send, partial(self._in_order, self._propose_urgent if urgent else self._propose))
-        if not (lease := getattr(command, "finish", "")):
-            return send(command)
-        if lease in self._lost_leases:
-            raise LeaseLost("the lease is from before the cluster was restored")
-        return self._until_restore(send, command)
+            send = partial(self._send, partial(self._in_order, self._propose))
+        if lease := getattr(command, "finish", ""):
+            if lease in self._lost_leases:
+                raise LeaseLost("the lease is from before the cluster was restored")
+            send = partial(self._until_restore, send)
+        return send(command) if urgent else self._writes.run(send, command)
+
+    async def after_writes(self) -> Send:
+        """Wait until the writes under way have ended.  Returns how to send a command that none of them can follow.
+
+        A write that was cancelled may still be on its way, at any member.  Then the command takes the session of the
+        writes, which tells the cluster to refuse the numbers that it has given up (``_calls/session.py``).
+        """
+        await self._writes.wait()
+        if (in_doubt := self._writes.in_doubt) == self._fenced:
+            return partial(self.propose, urgent=True)
+        await self._writes.wait()  # A session gives up a number only when all lower ones have ended.
+
+        async def fence(command: v2.Command) -> Any:
+            result = await self.propose(command)
+            self._fenced = max(self._fenced, in_doubt)
+            return result
+
+        return fence
 
     def refuse_to_finish(self, leases: set[str]) -> None:
         """A commit names only the lease of its job.  In a restored cluster, it could finish a job that nobody did."""
@@ -97,7 +118,7 @@ class Calls:
 
     def propose_as_is(self, command: object) -> Awaitable[Any]:
         """For the program's own machine, whose calls have no format 1."""
-        return self._in_order(self._propose, command)
+        return self._writes.run(partial(self._in_order, self._propose), command)
 
     def query_as_is(self, query: object) -> Awaitable[Any]:
         return self._query(query)

@@ -2,6 +2,9 @@
 
 The holder has its own deadline, counted from when it *sent* the last command that the store confirmed.  That is always
 before the store ends the lease (``docs/leases.md``).  So it needs no message to stop in time.
+
+House rules: a block begins only with its whole lease, confirmed after the grant and not due for renewal yet.  The lease
+is released only after the store's earlier writes, and is renewed until then.
 """
 
 import math
@@ -11,6 +14,7 @@ import threading
 import traceback
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import trio
@@ -18,7 +22,7 @@ import trio
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected, lease_clock
 from trio_raft.store import _commands as v1
 from trio_raft.store import _commands_v2 as v2
-from trio_raft.store._calls import RETRY_SECONDS, Calls
+from trio_raft.store._calls import RETRY_SECONDS, Calls, Send
 from trio_raft.store._errors import Conflict, LeaseLost
 from trio_raft.store._leases import log_failure, logger
 
@@ -35,9 +39,8 @@ RELEASE_SECONDS = 1.0
 CLOSE_SECONDS = 2.0
 """Closing a store waits for its blocks and releases until none has ended for this long."""
 
-QUICK_TTL, QUICK_AGE, QUICK_ANSWER = 10.0, v1.SHORTEST_LEASE / 3, 0.05
-"""Seconds.  A lock of at most this ttl, and renewed at most so long ago, is entered as soon as it is granted, and
-answers the store so much later.  That halves the time of a handover.  Until then it has the shortest lease."""
+MOST_REFRESHES = 3
+"""Renewals before a block, if each takes so long that the next is due.  In so slow a cluster, more are of no use."""
 
 WATCH_AFTER, MOST_WATCHED = 1.0, 1000
 """After so many seconds a holder waits for the end of its lease, to learn at once if an operator ends it.  In a store
@@ -228,7 +231,7 @@ class _Keeper:
         self._renewing, self._pause = trio.CancelScope(), trio.CancelScope()
         self._acknowledged: trio.Event | None = None
         self._renew_at = math.inf
-        self._may_exist, self._is_granted = True, False
+        self._may_exist, self._is_granted, self._has_begun = True, False, False
         self.confirmed_at = -math.inf
         """When the last command was sent that the store has confirmed."""
         self.block = trio.CancelScope()
@@ -251,20 +254,18 @@ class _Keeper:
                 grant = await self._calls.query(v1.StoreGrantV1(self._lease.lease_id))
                 self._is_granted = bool(grant)
                 await self._answer()
+            for _ in range(MOST_REFRESHES):
+                if trio.current_time() >= self._renew_at:
+                    await self._answer()
             self._lease.check()
+            self._has_begun = True
             return grant
         return None
 
     async def _answer(self) -> None:
-        """The store has asked whether this waiter lives (``_leases.py``)."""
-        now, lease = trio.current_time(), self._lease
-        is_quick = isinstance(lease, Lock) and lease.ttl <= QUICK_TTL and now < self.confirmed_at + QUICK_AGE
-        if self._is_granted and is_quick:
-            self._renewing.deadline = self.confirmed_at + _safe_seconds(v1.SHORTEST_LEASE)
-            self._pause.deadline = self._renew_at = now + QUICK_ANSWER
-        else:
-            await self._confirm_by(now + self._calls.patience, self._renewal)
-            self._pause.cancel()
+        """Renew before the block.  The store shortens the lease of a waiter until it shows life (``_leases.py``)."""
+        await self._confirm_by(trio.current_time() + self._calls.patience, self._renewal)
+        self._pause.cancel()
 
     async def _confirm_by(self, deadline: float, command: v2.Command) -> Any:
         """``_confirm`` before the block.  Its outcome need not be awaited for long, because a release undoes it."""
@@ -301,7 +302,7 @@ class _Keeper:
                         except LeaseLost:
                             raise
                         except RaftError:
-                            self._renew_at = trio.current_time() + RETRY_SECONDS
+                            await trio.sleep(RETRY_SECONDS)
         finally:
             self.stop()
 
@@ -323,7 +324,8 @@ class _Keeper:
 
         async def run(done: trio.Event) -> None:
             try:
-                await self._calls.propose(v1.StoreCommitV1([], {}, "", job.lease_id), urgent=True)
+                send = await self._calls.after_writes()
+                await send(v1.StoreCommitV1([], {}, "", job.lease_id))
                 job.is_finished = True
             except Exception as error:
                 errors.append(error)
@@ -347,7 +349,7 @@ class _Keeper:
 
     async def release(self, outcome: int, error: str) -> None:
         """Begin the release, and wait a moment for it, also when cancelled."""
-        self.stop()
+        self._lease.lost.set()
         if not self._may_exist or self._calls.nursery.cancel_scope.cancel_called:
             self._forget()
             return
@@ -359,13 +361,18 @@ class _Keeper:
 
     async def _release(self, command: v2.StoreReleaseV2, waiting: trio.CancelScope) -> None:
         try:
-            # After that the lease has expired, even if a renewal was still under way.
+            send: Send = partial(self._calls.propose, urgent=True)
+            if self._has_begun and not _is_finished(self._lease):
+                send = await self._calls.after_writes()
+            else:
+                self.stop()  # No writes are due before a next holder's.
+            # After that the lease expires by itself.
             with trio.move_on_after(self._lease.ttl + self._calls.patience), suppress(trio.ClosedResourceError):
                 if self._acknowledged is not None and not self._acknowledged.is_set():
                     await self._acknowledged.wait()
                 while True:
                     with suppress(RaftError):
-                        if await self._calls.propose(command, urgent=True):
+                        if await send(command):
                             self._log_failure(command.error)
                         return
                     await trio.sleep(RETRY_SECONDS)
@@ -380,5 +387,6 @@ class _Keeper:
             log_failure(job.id, self._request.queue, job.attempt, error)
 
     def _forget(self) -> None:
+        self.stop()
         del self._holding.keepers[self]
         self._holding.ended_lot.unpark_all()

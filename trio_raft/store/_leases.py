@@ -159,7 +159,7 @@ class Leases:
         if lease.renewed is None or lease.asked_in == self.term:
             return
         lease.asked_in = self.term
-        # A lock's holder relies on the shortest lease until its answer is confirmed (``_holding.py``).
+        # A client of 0.4.0 may enter a lock before it has answered, and relies on the shortest lease.
         earliest = lease.renewed + SHORTEST_LEASE * (lease.kind == LOCK)
         self._move_end(lease, min(max(self.time + seconds, earliest), lease.renewed + lease.ttl))
         self._notify(lease.id)

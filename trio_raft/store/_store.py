@@ -198,8 +198,8 @@ class Store(Generic[OwnT_co]):
         dies.
 
         If the lease cannot be renewed in time, the block is cancelled, and raises LeaseLost.  However the block ends,
-        the lease is released.  Leaving waits a second at most for that, also when cancelled; then the release goes on
-        while the store is open.
+        the lease is released, after the writes that this store began earlier.  Leaving waits a second at most for that,
+        also when cancelled; then the release goes on while the store is open.
         """
         return AsyncBlocks(partial(self._lease, ttl), trio.lowlevel.current_task)
 
