@@ -1,6 +1,7 @@
 """What was done and what it cost: the order of the faults, and the table at the end. Nothing here waits or writes."""
 
 import random
+from collections import Counter
 from collections.abc import Mapping
 
 import attrs
@@ -44,6 +45,8 @@ class Tally:
     """The control run, in which all disks forgot what they had reported as synced."""
     skipped: dict[str, str] = attrs.field(factory=dict)
     """Each fault that is not possible on this machine, with the reason."""
+    counts: Counter[str] = attrs.field(factory=Counter)
+    """What else the load has done, such as batches. It begins with 0 for each thing that must happen."""
 
     def add(self, fault: str, row: Row) -> None:
         """Count one more result for this kind of fault."""
@@ -66,8 +69,13 @@ class Tally:
         """Did the control run lose writes, as it must? Otherwise the other rows prove nothing."""
         return self.control.lost > 0
 
+    def never_happened(self) -> list[str]:
+        """What the load should have done, and did not. Then the run proves too little."""
+        counts = {"acknowledged writes": self.total().acknowledged, **self.counts}
+        return [what for what, count in counts.items() if not count]
+
     def table(self) -> str:
-        """The results as a Markdown table with aligned columns, and the reason for each fault that was skipped."""
+        """The results as a Markdown table with aligned columns, the counts, and the reason for each skipped fault."""
         lines = [HEADINGS, *(self._cells(fault, row) for fault, row in self.rows.items())]
         lines += [self._cells("all together", self.total()), self._cells(CONTROL_RUN, self.control)]
         widths = [max(len(line[column]) for line in lines) for column in range(len(HEADINGS))]
@@ -77,13 +85,15 @@ class Tally:
             f"skipped: {', '.join(fault for fault, its in self.skipped.items() if its == reason)}: {reason}"
             for reason in dict.fromkeys(self.skipped.values())
         ]
-        return "\n".join([shown[0], rule, *shown[1:], *reasons])
+        counts = [", ".join(f"{what}: {count:,}" for what, count in self.counts.items())] if self.counts else []
+        return "\n".join([shown[0], rule, *shown[1:], *counts, *reasons])
 
     def summary(self) -> dict[str, object]:
         """The results for JSON."""
         return {
             "faults": {fault: attrs.asdict(row) for fault, row in self.rows.items()},
             "total": attrs.asdict(self.total()),
+            "counts": dict(self.counts),
             "control": attrs.asdict(self.control),
             "control_detected": self.control_detected,
             "skipped": self.skipped,

@@ -1,38 +1,20 @@
 """One trial: a new cluster on new file systems, load, faults one after the other, and a comparison after each."""
 
 import random
+from collections import Counter
 from collections.abc import Callable, Iterable
-from functools import partial
 from pathlib import Path
 
 import attrs
 import trio
 
 from cluster_demo.child import Condition
-from cluster_demo.cluster import Cluster, Feed
-from cluster_demo.script import verify
-from cluster_demo.writes import Outcome, Writes
+from cluster_demo.cluster import Feed
 from tests.torture.faults import Fault, Machines
 from tests.torture.file_systems import file_systems
 from tests.torture.injection import CannotTrace
+from tests.torture.subject import NODES, Subject
 from tests.torture.tally import Row
-
-NODES = ("n1", "n2", "n3")
-
-WRITES_PER_SECOND = 400.0
-
-WRITERS = 16
-
-TIMEOUT_SECONDS = 60.0
-"""The timeout of every wait for the cluster."""
-
-NODE_OPTIONS = (
-    "--heartbeat-timeout=0.5",
-    # Small, so that log files begin and end all the time, and snapshots are taken.
-    "--segment-bytes=131072",
-    "--snapshot-threshold=1500",
-    "--trailing=500",
-)
 
 EVENTS = "events.log"
 """The file in the trial's directory that says what happened. Beside it are the logs of the nodes."""
@@ -46,6 +28,8 @@ class Consequence:
     """What the comparison after a fault found."""
 
     row: Row
+    counts: Counter[str] = attrs.field(factory=Counter)
+    """What the load has done since the last comparison."""
     problem: str = ""
     """Which promise was broken, with examples; empty if none."""
     skipped: str = ""
@@ -53,6 +37,7 @@ class Consequence:
 
 
 async def run_trial(
+    kind: type[Subject],
     directory: Path,
     faults: Iterable[tuple[str, Fault]],
     chance: random.Random,
@@ -73,57 +58,45 @@ async def run_trial(
     with file_systems(directory, names) as disks, (directory / EVENTS).open("w", buffering=1) as events:
         feed = Feed(show=lambda line: print(f"{line.at:8.2f} s  {line.text}", file=events))
         async with trio.open_nursery() as children:
-            cluster = Cluster(
-                children,
-                feed,
-                directory,
-                size=len(NODES),
-                node_options=list(NODE_OPTIONS),
-                timeout_seconds=TIMEOUT_SECONDS,
-            )
-            machines = Machines(cluster, disks, chance)
-            writes = Writes(cluster, writers=WRITERS)
-            await cluster.start()
-            await cluster.leader_in_time("first election")
-            for name, fault in faults:
-                feed.say(f"▸ {name}")
-                consequence = await suffer(fault, machines, writes)
-                report(name, consequence)
-                if problem := consequence.problem:
-                    break
+            subject = kind(children, feed, directory)
+            machines = Machines(subject.cluster, disks, chance)
+            await subject.cluster.start()
+            await subject.cluster.leader_in_time("first election")
+            async with subject.in_use():
+                for name, fault in faults:
+                    feed.say(f"▸ {name}")
+                    consequence = await suffer(fault, machines, subject)
+                    report(name, consequence)
+                    if (problem := consequence.problem) or subject.is_used_up():
+                        break
+            problem = problem or "; ".join(await subject.last_problems())
             children.cancel_scope.cancel()
     return problem
 
 
-async def suffer(fault: Fault, machines: Machines, writes: Writes) -> Consequence:
+async def suffer(fault: Fault, machines: Machines, subject: Subject) -> Consequence:
     """Write, let the fault happen meanwhile, and compare all nodes with the acknowledged writes."""
-    acknowledged_before = writes.ledger.count(Outcome.ACKNOWLEDGED)
     crashes_before = count_crashes(machines)
     skipped = ""
-    async with trio.open_nursery() as load:
-        load.start_soon(partial(writes.write_steadily, per_second=WRITES_PER_SECOND))
+    async with subject.under_load():
         await trio.sleep(machines.chance.uniform(MIN_SECONDS_BEFORE, MAX_SECONDS_BEFORE))
         try:
             await fault.happen(machines)
         except CannotTrace as error:
             skipped = str(error)
         await trio.sleep(SECONDS_AFTER)
-        writes.finish()
     if skipped:
         return Consequence(Row(), skipped=skipped)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(kill_contradicted, machines)
-        verdict = await verify(machines.cluster, writes)
+        found = await subject.compare()
         nursery.cancel_scope.cancel()
-    acknowledged = writes.ledger.count(Outcome.ACKNOWLEDGED) - acknowledged_before
-    problems = list(verdict.examples)
-    if not verdict.identical:
-        problems.append("the nodes have different contents")
-    if verdict.not_compared:
-        problems.append(f"{', '.join(verdict.not_compared)} did not run at the end")
+    problems = list(found.problems)
+    if stopped := [node.name for node in machines.cluster.stopped()]:
+        problems.append(f"{', '.join(stopped)} did not run at the end")
     if count_crashes(machines) - crashes_before != fault.ends_nodes:
         problems.append(f"a node ended by itself; {EVENTS} says which one")
-    return Consequence(Row(times=1, acknowledged=acknowledged, lost=verdict.lost), problem="; ".join(problems))
+    return Consequence(Row(1, found.acknowledged, found.lost), found.counts, problem="; ".join(problems))
 
 
 async def kill_contradicted(machines: Machines) -> None:

@@ -1,0 +1,92 @@
+"""The load on the store: that of ``tests.store.workload``, with bursts of writes and with locks held through faults."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from tests.processes.store_user import OnTrio
+from tests.store.workload import LOCKS, TTL
+from trio_raft import StorageFull
+from trio_raft.store import Add, Delete, LeaseLost, Put
+
+PACE = 0.25
+"""Average seconds between two steps of each task."""
+
+BURST = 6
+"""So many writes begin in one turn of the event loop, so that the store sends them as one batch."""
+
+BURST_KEYS, BURST_TOTAL = "burst/", "bursts"
+"""Each write of a burst puts a key with this prefix, and adds 1 to this counter."""
+
+PADDING = Delete("absent/" + "x" * 500)
+"""It makes a write larger in the log, and changes nothing. So the log needs a new file while a disk is full."""
+
+CHECK_SECONDS = 0.05
+"""A holder calls ``check`` this often."""
+
+SECONDS_AFTER_OUTAGE = 1.0
+"""A holder keeps its lock so long after an outage. A cluster that forgot the lease would grant the lock meanwhile."""
+
+
+class Client(OnTrio):
+    """A user outside the cluster. It outlives all faults."""
+
+    kept_lock = "mutex"
+
+    def steps(self) -> list[Callable[[], Awaitable[None]]]:
+        return [*super().steps(), self.burst, self.keep_lock]
+
+    async def work(self) -> None:
+        """Repeat all steps until this is cancelled."""
+
+        async def repeat(step: Callable[[], Awaitable[None]]) -> None:
+            while True:
+                with suppress(StorageFull):
+                    await self.repeat(step, lambda: False)
+
+        async with trio.open_nursery() as nursery:
+            for step in self.steps():
+                nursery.start_soon(repeat, step)
+
+    async def burst(self) -> None:
+        async def write(key: str) -> None:
+            value = self.new_id()
+            changes = [Put(key, value), Add(BURST_TOTAL), PADDING]
+            with suppress(StorageFull):
+                await self.call(value, "burst", key, partial(self.store.commit, changes))
+
+        async with trio.open_nursery() as nursery:
+            for number in range(BURST):
+                nursery.start_soon(write, f"{BURST_KEYS}{number}")
+
+    async def keep_lock(self) -> None:
+        """Note each ``check`` that passes. In an outage, keep the lock until the outage or the lease has ended."""
+        name, asked, ttl = self.kept_lock, self.now(), self.random.choice(self.lock_ttls)
+        with suppress(LeaseLost):
+            async with self.store.lock(name, ttl=ttl, limit=LOCKS[name]) as lock:
+                until = self.now() + self.random.uniform(0, 2 * self.pace)
+                while True:
+                    # The time is read first: the check then covers it, even if the process is paused in between.
+                    time = self.now()
+                    lock.check()
+                    self.note("held", time=time, lock=name, token=lock.token, asked=asked)
+                    if self.store.why_not_connected:
+                        until = time + SECONDS_AFTER_OUTAGE
+                    if time >= until:
+                        return
+                    await self.sleep(CHECK_SECONDS)
+
+
+class Member(Client):
+    """A user in the process of a member. It dies with each power cut, and leaves its locks and jobs behind.
+
+    It keeps away from the clients' lock, which would otherwise belong to a dead holder most of the time.
+    """
+
+    kept_lock = "pair"
+    lock_ttls = (TTL,)
+
+    def steps(self) -> list[Callable[[], Awaitable[None]]]:
+        return [self.burst, self.keep_lock, self.take_job]
