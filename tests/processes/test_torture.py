@@ -11,21 +11,41 @@ from tests.torture.tally import CONTROL_RUN
 
 pytestmark = pytest.mark.processes
 
+TORTURE = ROOT / "tests" / "torture" / "__main__.py"
+
 
 async def test_interrupted_run(tmp_path: Path) -> None:
     """The control run loses writes and the faults lose none. SIGTERM then ends everything, and leaves no file and no
     process.
     """
-    options = ("--minutes=60", "--json", f"--directory={tmp_path}")
-    async with start_program(ROOT / "tests" / "torture" / "__main__.py", *options) as program:
+    options = ("--minutes=60", "--only=nodes", "--json", f"--directory={tmp_path}")
+    async with start_program(TORTURE, *options) as program:
         await program.wait_until(lambda output: output.count("acknowledged") > 2)
         program.process.send_signal(signal.SIGTERM)
         await program.wait_until(lambda output: '"status"' in output and output.endswith("\n"))
         assert await program.process.wait() == 130
-    found = json.loads(program.output.splitlines()[-1])
-    assert found["error"] == "interrupted"
+    result = json.loads(program.output.splitlines()[-1])
+    assert result["error"] == "interrupted"
+    found = result["nodes"]
     assert found["total"]["lost"] == 0
     assert found["total"]["acknowledged"] > 0
+    assert found["control_detected"] is (CONTROL_RUN not in found["skipped"])
+    assert list(tmp_path.iterdir()) == []
+    await wait_until_no_process_names(tmp_path)
+
+
+async def test_short_run_of_the_store(tmp_path: Path) -> None:
+    """The control run loses writes. Then the store keeps all its promises, with batches, handovers and jobs."""
+    options = ("--minutes=0.1", "--only=store", "--json", f"--directory={tmp_path}")
+    async with start_program(TORTURE, *options) as program:
+        await program.wait_until(lambda output: output.count("acknowledged") > 1)
+        await program.wait_until(lambda output: '"status"' in output and output.endswith("\n"))
+        status = await program.process.wait()
+    result = json.loads(program.output.splitlines()[-1])
+    assert (status, result["error"]) == (0, "")
+    found = result["store"]
+    assert found["total"]["lost"] == 0
+    assert all(found["counts"][what] > 0 for what in ("batches", "lock handovers", "jobs finished", "snapshots"))
     assert found["control_detected"] is (CONTROL_RUN not in found["skipped"])
     assert list(tmp_path.iterdir()) == []
     await wait_until_no_process_names(tmp_path)

@@ -173,7 +173,7 @@ async def run_trials(kind: type[Subject], seconds: float, directory: Path, tally
 
     chance, end = random.Random(), trio.current_time() + seconds
     for number in itertools.count(1):
-        if trio.current_time() >= end:
+        if number > 1 and trio.current_time() >= end:
             break
         trial = directory / f"trial-{number}"
         faults = faults_until(end, tally, chance)
@@ -184,9 +184,12 @@ async def run_trials(kind: type[Subject], seconds: float, directory: Path, tally
 
 
 def faults_until(end: float, tally: Tally, chance: random.Random) -> Iterator[tuple[str, Fault]]:
-    """The faults of one trial in random order, until the time is up, without those that are skipped."""
+    """The faults of one trial in random order, until the time is up, without those that are skipped.
+
+    A run that is too short to have done everything once goes on, at most to the end of this trial.
+    """
     for name in shuffled({name: fault.times for name, fault in FAULTS.items()}, chance):
-        if trio.current_time() >= end:
+        if trio.current_time() >= end and not tally.never_happened():
             return
         if name not in tally.skipped:
             yield name, FAULTS[name]

@@ -4,6 +4,7 @@ The load goes on during the comparisons, so that locks and jobs are held from on
 """
 
 import json
+import logging
 import os
 import random
 import sys
@@ -32,7 +33,7 @@ CLIENTS = ("client-1", "client-2")
 MOST_CHANGES = 25_000
 """A trial ends after so many changes of keys. The checks read them all, and the store keeps only about 60,000."""
 
-NOTES = "notes.json"
+NOTES = "notes.jsonl"
 """The file in the trial's directory that has the users' notes, one in each line."""
 
 
@@ -97,6 +98,7 @@ class StoreCluster(Subject):
 
     @asynccontextmanager
     async def in_use(self) -> AsyncIterator[None]:
+        logging.getLogger().addHandler(log := logging.FileHandler(self._directory / "clients.log"))
         try:
             async with trio.open_nursery() as nursery:
                 for name in CLIENTS:
@@ -104,6 +106,8 @@ class StoreCluster(Subject):
                 yield
                 nursery.cancel_scope.cancel()
         finally:
+            logging.getLogger().removeHandler(log)
+            log.close()
             self._save_notes()
 
     async def compare(self) -> Comparison:

@@ -3,6 +3,7 @@
 import os
 import random
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -49,6 +50,16 @@ def test_table_names_what_was_skipped() -> None:
 def test_control_run_must_lose_writes(control: Row, detected: bool) -> None:
     """Without a loss in the control run, the other rows prove nothing."""
     assert Tally(control=control).control_detected is detected
+
+
+def test_load_must_have_done_everything() -> None:
+    """A run without writes, or without one of the counted things, proves too little. The table shows the counts."""
+    tally = Tally(counts=Counter({"batches": 0, "lock handovers": 0}))
+    assert tally.never_happened() == ["acknowledged writes", "batches", "lock handovers"]
+    tally.add("power cut", Row(times=1, acknowledged=9000))
+    tally.counts.update({"batches": 1200})
+    assert tally.never_happened() == ["lock handovers"]
+    assert tally.table().splitlines()[-1] == "batches: 1,200, lock handovers: 0"
 
 
 def test_missing_things_are_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
