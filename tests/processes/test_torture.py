@@ -38,8 +38,8 @@ async def test_short_run_of_the_store(tmp_path: Path) -> None:
     """The control run loses writes. Then the store keeps all its promises, with batches, handovers and jobs."""
     options = ("--minutes=0.1", "--only=store", "--json", f"--directory={tmp_path}")
     async with start_program(TORTURE, *options) as program:
-        await program.wait_until(lambda output: output.count("acknowledged") > 1)
-        await program.wait_until(lambda output: '"status"' in output and output.endswith("\n"))
+        while '"status"' not in program.output:
+            await program.wait_until(lambda output, old=program.output: output != old and output.endswith("\n"))
         status = await program.process.wait()
     result = json.loads(program.output.splitlines()[-1])
     assert (status, result["error"]) == (0, "")

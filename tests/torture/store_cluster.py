@@ -23,8 +23,7 @@ from cluster_demo.processes import Message, open_child
 from tests.processes.programs import POLL_SECONDS, ROOT
 from tests.store.workload import Note, finish_run
 from tests.torture import store_verdict
-from tests.torture.store_load import PACE, Client
-from tests.torture.store_verdict import FIRST_REVISION
+from tests.torture.store_load import FIRST_REVISION, PACE, Client
 from tests.torture.subject import NODES, TIMEOUT_SECONDS, Comparison, Subject
 from trio_raft.store import connect_store
 

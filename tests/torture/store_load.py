@@ -11,6 +11,9 @@ from tests.store.workload import LOCKS, TTL
 from trio_raft import StorageFull
 from trio_raft.store import Add, Delete, LeaseLost, Put
 
+FIRST_REVISION = f"{0:016x}-{0:016x}"
+"""Of an empty store."""
+
 PACE = 0.25
 """Average seconds between two steps of each task."""
 

@@ -26,8 +26,7 @@ from cluster_demo.node import report_events, report_status, small_limits
 from cluster_demo.processes import Channel, Message
 from tests.processes.store_user import print_note
 from tests.store.workload import changes_of
-from tests.torture.store_load import PACE, Member
-from tests.torture.store_verdict import FIRST_REVISION
+from tests.torture.store_load import FIRST_REVISION, PACE, Member
 from trio_raft.store import Store, open_store, use_store
 from trio_raft.store._batches import commits_in
 from trio_raft.store._commands_v2 import StoreBatchV2
@@ -40,8 +39,6 @@ TIMEOUTS = trio_raft.Timeouts(heartbeat_timeout=0.5, election_timeout=0.5, leade
 SNAPSHOTS = trio_raft.Snapshots(threshold_entries=300, trailing_entries=50)
 LIMITS = attrs.evolve(small_limits(segment_bytes=256 << 10), max_frame_body=128 << 10)
 """A frame has room for the longest answers, which have a thousand jobs or changes."""
-
-NOTES_PER_PART = 500
 
 
 class Parent(Channel):
@@ -93,18 +90,19 @@ class Served:
         await self._parent.send({"id": request["id"], **reply})
 
     async def _dump(self, request_id: int) -> None:
-        """A member answers each of these reads from its own state."""
+        """A member answers each of these reads from its own state. The history ends where the keys were read."""
         page = await self._store.list()
         items = {item.key: item.value for item in page.items}
-        notes = [{"what": "final", "first": FIRST_REVISION, "revision": page.revision, "items": items}]
+        final = {"what": "final", "first": FIRST_REVISION, "revision": page.revision, "items": items}
+        await self._parent.send({"id": request_id, "part": [final]})
         watch, revision = self._store.watch(after=FIRST_REVISION), FIRST_REVISION
         while revision < page.revision:
-            batch = await anext(watch)
-            notes.append({"what": "history", "revision": (revision := batch.revision), "changes": changes_of(batch)})
-            if len(notes) == NOTES_PER_PART:
-                await self._parent.send({"id": request_id, "part": notes})
-                notes = []
-        await self._parent.send({"id": request_id, "part": notes})
+            # Iterating would take a turn of the busy event loop for each revision.
+            batches, _ = await watch._poll(wait=True)
+            batches = [batch for batch in batches if batch.revision <= page.revision]
+            notes = [{"what": "history", "revision": each.revision, "changes": changes_of(each)} for each in batches]
+            await self._parent.send({"id": request_id, "part": notes})
+            revision = batches[-1].revision
 
 
 async def serve(config: trio_raft.Config) -> None:

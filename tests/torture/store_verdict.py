@@ -11,9 +11,6 @@ from tests.store.promises import BrokenPromise, _Run, check_promises
 from tests.store.workload import LOCKS, Note
 from tests.torture.store_load import BURST_KEYS, BURST_TOTAL
 
-FIRST_REVISION = f"{0:016x}-{0:016x}"
-"""Of an empty store."""
-
 WRITES = ("put", "swap", "burst", "fenced", "push", "finish")
 """The kinds of calls that write a unique value, by which the history shows whether the store has them."""
 

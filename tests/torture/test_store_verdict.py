@@ -4,8 +4,8 @@ from itertools import count
 
 import pytest
 
-from tests.torture.store_load import BURST_KEYS, BURST_TOTAL
-from tests.torture.store_verdict import FIRST_REVISION, check_end, compare, count_handovers
+from tests.torture.store_load import BURST_KEYS, BURST_TOTAL, FIRST_REVISION
+from tests.torture.store_verdict import check_end, compare, count_handovers
 
 
 class Story:
