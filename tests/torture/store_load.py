@@ -9,7 +9,7 @@ import trio
 from tests.processes.store_user import OnTrio
 from tests.store.workload import LOCKS, TTL
 from trio_raft import StorageFull
-from trio_raft.store import Add, Delete, LeaseLost, Put
+from trio_raft.store import Add, Delete, LeaseLost, Lock, Put
 
 FIRST_REVISION = f"{0:016x}-{0:016x}"
 """Of an empty store."""
@@ -30,16 +30,16 @@ CHECK_SECONDS = 0.05
 """A holder calls ``check`` this often."""
 
 SECONDS_AFTER_OUTAGE = 1.0
-"""A holder keeps its lock so long after an outage. A cluster that forgot the lease would grant the lock meanwhile."""
+"""A holder stays up to so long after a slow write. A cluster that forgot its lease would grant the lock meanwhile."""
 
 
 class Client(OnTrio):
     """A user outside the cluster. It outlives all faults."""
 
-    kept_lock = "mutex"
+    lock_name = "mutex"
 
     def steps(self) -> list[Callable[[], Awaitable[None]]]:
-        return [*super().steps(), self.burst, self.keep_lock]
+        return [*super().steps(), self.burst]
 
     async def work(self) -> None:
         """Repeat all steps until this is cancelled."""
@@ -64,22 +64,37 @@ class Client(OnTrio):
             for number in range(BURST):
                 nursery.start_soon(write, f"{BURST_KEYS}{number}")
 
-    async def keep_lock(self) -> None:
-        """Note each ``check`` that passes. In an outage, keep the lock until the outage or the lease has ended."""
-        name, asked, ttl = self.kept_lock, self.now(), self.random.choice(self.lock_ttls)
+    async def use_lock(self) -> None:
+        """Unlike the inherited step, this holder goes on calling ``check`` while its write waits for the cluster."""
+        name, asked, ttl, lock = self.lock_name, self.now(), self.random.choice(self.lock_ttls), None
+
+        async def write() -> None:
+            key, value = f"fenced/{name}", self.new_id()
+            put = partial(self.store.put, key, value, holding=lock)
+            with suppress(StorageFull):
+                await self.call(value, "fenced", key, put, token=lock.token)
+
         with suppress(LeaseLost):
-            async with self.store.lock(name, ttl=ttl, limit=LOCKS[name]) as lock:
-                until = self.now() + self.random.uniform(0, 2 * self.pace)
-                while True:
-                    # The time is read first: the check then covers it, even if the process is paused in between.
-                    time = self.now()
-                    lock.check()
-                    self.note("held", time=time, lock=name, token=lock.token, asked=asked)
-                    if self.store.why_not_connected:
-                        until = time + SECONDS_AFTER_OUTAGE
-                    if time >= until:
-                        return
-                    await self.sleep(CHECK_SECONDS)
+            async with self.store.lock(name, ttl=ttl, limit=LOCKS[name]) as lock, trio.open_nursery() as nursery:
+                nursery.start_soon(self._note_checks, name, lock, asked)
+                for _ in range(self.random.choice([1, 2, 3])):
+                    await self.rest()
+                    began = self.now()
+                    await write()
+                    await self.sleep(min(self.now() - began, SECONDS_AFTER_OUTAGE))
+                nursery.cancel_scope.cancel()
+        if lock is not None and self.random.random() < 0.3:
+            await self.rest()
+            await write()  # As a holder that was paused, and does not know that its time is over.
+
+    async def _note_checks(self, name: str, lock: Lock, asked: float) -> None:
+        with suppress(LeaseLost):
+            while True:
+                # The time is read first: the check then covers it, even if the process is paused in between.
+                time = self.now()
+                lock.check()
+                self.note("held", time=time, lock=name, token=lock.token, asked=asked)
+                await self.sleep(CHECK_SECONDS)
 
 
 class Member(Client):
@@ -88,8 +103,8 @@ class Member(Client):
     It keeps away from the clients' lock, which would otherwise belong to a dead holder most of the time.
     """
 
-    kept_lock = "pair"
+    lock_name = "pair"
     lock_ttls = (TTL,)
 
     def steps(self) -> list[Callable[[], Awaitable[None]]]:
-        return [self.burst, self.keep_lock, self.take_job]
+        return [self.burst, self.use_lock, self.take_job]
