@@ -64,7 +64,10 @@ class Tests(Program):
     def repeats(self, output, scratch):
         file = scratch / "v" / "cache" / "lastfailed"
         failed = json.loads(file.read_text()) if file.exists() else []
-        return [["pytest", test, *shlex.split(self.options)] for test in failed]
+        # The options are those of tests/conftest.py, which pytest does not load for an example alone.
+        return [
+            ["pytest", test, *([] if test.startswith("examples/") else shlex.split(self.options))] for test in failed
+        ]
 
 
 def steps_of(seed, *, short):
@@ -99,7 +102,7 @@ def steps_of(seed, *, short):
 
 def run(command, seed, log):
     """Returns the exit status, or None if the time ran out."""
-    variables = os.environ | {"PYTHONHASHSEED": str(seed), "PYTHONUNBUFFERED": "1"}
+    variables = os.environ | {"PYTHONHASHSEED": str(seed)}
     streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
     process = subprocess.Popen(command, cwd=ROOT, env=variables, start_new_session=True, **streams)
     try:
@@ -182,4 +185,6 @@ if __name__ == "__main__":
     # Its steps have sessions of their own, so this process must stop them.  A shell may have told it to ignore Ctrl-C.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
     sys.exit(main())
