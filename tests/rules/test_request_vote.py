@@ -168,6 +168,20 @@ def test_decide_stale_log_gets_no_vote_but_its_term_is_adopted() -> None:
     )
 
 
+@pytest.mark.parametrize("pre_vote", [False, True])
+def test_decide_tells_a_refusal_by_log(pre_vote: bool) -> None:
+    """Only a refusal because of the log may wake a learner, not one because of a leader or the term (E7)."""
+    state = follower(log_of(1, 4, 4), term=5)
+
+    def by_log(term: int, last: tuple[int, int], *, sticky: bool = False) -> bool:
+        return request_vote.decide(state, ask(term, last, pre_vote=pre_vote), sticky=sticky, ready=True).by_log
+
+    assert by_log(6, (2, 4))
+    assert not by_log(6, (3, 4))
+    assert not by_log(4, (2, 4))
+    assert not by_log(6, (2, 4), sticky=True)
+
+
 @pytest.mark.parametrize(("voted_for", "granted"), [(None, True), (N2, True), (N3, False)])
 def test_decide_one_vote_per_term(voted_for: ServerId | None, granted: bool) -> None:
     """A voter that has voted in this term grants only the same candidate a vote again (E1)."""

@@ -141,7 +141,7 @@ def test_enter_leader_not_with_a_vote_for_another() -> None:
 
 @pytest.mark.parametrize("learners", [(), (N1,)])
 def test_enter_candidate_only_as_a_voter(learners: tuple[ServerId, ...]) -> None:
-    """Only a voter of its own latest configuration may become a candidate (E7)."""
+    """A server that is no voter, and has refused no candidate, may not become a candidate (E7)."""
     state = follower(log_of(1), term=TERM, configuration=Configuration((N2, N3), learners))
     assert not state.may_campaign
     for term in (TERM, TERM + 1):
@@ -150,6 +150,33 @@ def test_enter_candidate_only_as_a_voter(learners: tuple[ServerId, ...]) -> None
     state.configuration = THREE
     state.enter(Term(TERM), Role.CANDIDATE)
     assert state.may_campaign
+
+
+@pytest.mark.parametrize(("commit_index", "may_campaign"), [(0, True), (1, True), (2, False)])
+def test_may_campaign_until_its_removal_is_committed(commit_index: int, may_campaign: bool) -> None:
+    """A voter of the previous configuration campaigns, whether or not the commit index has reached that one (E7)."""
+    state = follower(log_of(1, 1), term=TERM, configuration=Configuration((N2, N3)))
+    state.append_configuration(Configuration((N1, N2, N3), index=LogIndex(1)))
+    state.append_configuration(Configuration((N2, N3), index=LogIndex(2)))
+    state.raise_commit(LogIndex(commit_index))
+    assert state.may_campaign == may_campaign
+
+
+@pytest.mark.parametrize(
+    ("configuration", "may_campaign"),
+    [
+        (Configuration((N2, N3), (N1,)), True),
+        (Configuration((N2, N3)), False),
+        (Configuration((N1, N2, N3), incarnations={N1: Incarnation("its lost directory")}), False),
+    ],
+)
+def test_may_campaign_after_a_refusal(configuration: Configuration, may_campaign: bool) -> None:
+    """A refusal lets a member campaign until it hears a leader, but no server that its log does not name (E7, M6)."""
+    state = follower(log_of(1), term=TERM, configuration=configuration)
+    state.record_refusal()
+    assert state.may_campaign == may_campaign
+    state.follow(N2)
+    assert not state.may_campaign
 
 
 def test_record_vote_once_per_term() -> None:

@@ -167,6 +167,18 @@ async def test_committed_configuration_behind_a_newer_one(autojump_clock: object
         assert (server.committed_configuration.index, server.state.configuration.index) == (1, 2)
 
 
+async def test_removal_that_is_not_committed(autojump_clock: object, make_store: MakeStore) -> None:
+    """A server is not removed when it learns that the configuration before its removal is committed (M6)."""
+    save(make_store, SaveBootstrap({member: incarnation(member) for member in THREE}, done=True))
+    async with running(make_store, MemorySnapshotStore()) as server:
+        append(server, [with_members(1, N1, N2), with_members(2, N2)], term=1, by=N2)
+        removed = []
+        for committed in (1, 2):
+            server.answer_append(AppendEntries(Term(1), N2, LogIndex(2), Term(1), LogIndex(committed)))
+            removed.append(server.standing.bootstrap.removed)
+        assert removed == [False, True]
+
+
 async def test_unreadable_configuration_at_the_start(autojump_clock: object, make_store: MakeStore) -> None:
     """A configuration entry that cannot be understood makes the start fail with LogCorrupt, not the node later."""
     kind = EntryKind.CONFIGURATION

@@ -191,6 +191,7 @@ class PeerService:
                 server.membership_lot.unpark_all()
             return channel
         except HandshakeRefused as error:
+            server.addresses.may_lack_host |= error.code == "certificate"
             server.events.publish_refusal(PeerRefused(error.peer, error.code, error.reason), host=host)
         except (ChannelBroken, OtherProtocol):
             # A health check, for example.

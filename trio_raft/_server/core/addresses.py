@@ -30,7 +30,9 @@ class AddressBook:
         self._announced: dict[ServerId, str] = {}
         """What each server said about itself when it last connected; empty if that may have been an impostor."""
         self.told: Mapping[ServerId, str] = {}
-        """What a member last said about all members, when this server asked to join."""
+        """What the members last said about all members, when this server asked to join."""
+        self.may_lack_host = False
+        """Has this server refused a certificate since then?  It may name the host of a member that the log lacks."""
         for addresses in sources:
             self.learn_all(addresses)
 

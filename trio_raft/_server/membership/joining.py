@@ -64,6 +64,9 @@ async def keep_membership(server: Server) -> None:
             if not (knows_addresses or (server.is_sticky() and _knows_leader(server))):
                 # Without them it could ask nobody for a vote.
                 await _ask_leader(server)
+            elif server.addresses.may_lack_host and not hears_if_removed:
+                # It may have refused the only server that can win, whose admission it has missed (E7).
+                await _ask_leader(server)
             is_settled = knows_addresses and _reaches_voters(server)
             with clock.move_on_after(math.inf if is_settled else timeouts.heartbeat_timeout):
                 await server.membership_lot.park()
@@ -135,6 +138,8 @@ async def _ask_leader(server: Server, *, waited: float = 0.0) -> str:
     asked: set[str] = set()
     problems: dict[str, str] = {}
     leaders: set[ServerId] = set()
+    told: dict[ServerId, str] = {}
+    server.addresses.may_lack_host = False
     while waiting:
         address = waiting.pop(0)
         if address in asked or same_address(address, server.config.own_address):
@@ -149,7 +154,8 @@ async def _ask_leader(server: Server, *, waited: float = 0.0) -> str:
                 server.addresses.note_found(ServerId(error.peer), address)
             continue
         if reply.members:  # A member in its first start knows none.
-            server.addresses.learn_told(reply.members)
+            told = {**told, **reply.members}  # The last one to answer may be behind.
+            server.addresses.learn_told(told)
         if reply.leader == answered_by:
             if not reply.problem:
                 _adopt(server, reply)
