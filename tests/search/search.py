@@ -1,0 +1,66 @@
+"""The search itself, and the bounds within which it runs."""
+
+import gc
+from collections import deque
+
+from tests.search.memo import forget_all
+from tests.search.properties import check
+from tests.search.steps import Bounds, first_cluster, steps
+
+QUICK = {
+    "elections": Bounds(voters=3, learners=0, terms=3, entries=2, commands=1, restarts=1),
+    "two-voters": Bounds(voters=2, learners=0, terms=3, entries=5, changes=2, restarts=2, wipes=1),
+    "one-voter": Bounds(voters=1, learners=1, terms=3, entries=5, changes=3, restarts=1, wipes=1),
+    "whole-change": Bounds(voters=2, learners=1, terms=2, entries=4, changes=1, restarts=1),
+    "readmission": Bounds(voters=3, learners=0, terms=2, entries=3, restarts=1, wipes=1),
+    "fourth-voter": Bounds(voters=3, learners=1, terms=2, entries=2, changes=1),
+    "four-voters": Bounds(voters=4, learners=0, terms=2, entries=2, wipes=1),
+}
+"""The slow tests run these."""
+
+LONG = {
+    "fourth-voter-long": Bounds(voters=3, learners=1, terms=2, entries=3, changes=1),
+    "wipe-and-change": Bounds(voters=3, learners=0, terms=3, entries=3, changes=1, wipes=1),
+    "two-changes": Bounds(voters=2, learners=1, terms=3, entries=4, changes=2),
+    "two-learners": Bounds(voters=2, learners=2, terms=2, entries=3, changes=1, wipes=1),
+    "every-fault": Bounds(voters=3, learners=1, terms=2, entries=2, changes=1, restarts=1, wipes=1),
+}
+"""``python -m tests.search`` runs these."""
+
+
+class Counterexample(AssertionError):
+    """An execution that breaks a property, or in which a rule raises an error."""
+
+
+def search(bounds):
+    """Check every cluster within the bounds, and return how many there are.  Raises Counterexample."""
+    first = first_cluster(bounds)
+    reached_from = {first: None}
+    unexplored = deque([first])
+    gc.disable()  # The search makes no cycles, and the collector would walk all its clusters again and again.
+    try:
+        while unexplored:
+            cluster = unexplored.popleft()
+            try:
+                check(cluster)
+                successors = [successor for _, successor in steps(cluster)]
+            except Exception as error:
+                raise Counterexample(_story(error, cluster, reached_from)) from error
+            for successor in successors:
+                if successor not in reached_from:
+                    reached_from[successor] = cluster
+                    unexplored.append(successor)
+        return len(reached_from)
+    finally:
+        gc.enable()
+        forget_all()
+
+
+def _story(error, last, reached_from):
+    """The problem, the steps that lead to it, and the servers at the end."""
+    happened, cluster = [], last
+    while (before := reached_from[cluster]) is not None:
+        happened.append(next(what for what, successor in steps(before) if successor == cluster))
+        cluster = before
+    numbered = [f"{number:4}. {what}" for number, what in enumerate(reversed(happened), start=1)]
+    return "\n".join([str(error), *numbered, *map(str, last.servers)])
