@@ -1,6 +1,7 @@
 """The final check of a run: repair all faults, then show that the cluster works and has lost nothing.
 
-1. Repair the links, disks and clocks; continue paused members; start members that are down.
+1. Repair the links, disks and clocks, and continue paused members.  If members are down, check that the others serve
+   without them (``_progress_check``).  Then start them.
 2. Wait until all members follow one leader and have applied its whole log, all membership changes have ended, and the
    removed servers have stopped.
 3. Check that a write and a read succeed.
@@ -35,6 +36,7 @@ from trio_raft.testing._checks.majorities import voter_sets
 from trio_raft.testing._checks.run_checker import flip_explains
 from trio_raft.testing._checks.state_comparison import DEFINE_EQUALITY, Replay, defines_equality, state_difference
 from trio_raft.testing._cluster import POLL_SECONDS, Cluster
+from trio_raft.testing._progress_check import check_progress
 from trio_raft.testing._world.disk import SimDisk
 from trio_raft.testing._world.errors import InvariantViolation, SimulationFailed
 from trio_raft.testing._world.member import WIPED, Member
@@ -67,6 +69,7 @@ AnyMember = Member[Any]
 
 async def repair_and_check(cluster: AnyCluster) -> None:
     """Repair the cluster and check that it works.  Raises SimulationFailed."""
+    await check_progress(cluster)
     cluster.repair()
     refused = [member.id for member in cluster.members.values() if _refuses(member)]
     for node_id in cluster.ids:

@@ -59,7 +59,8 @@ class ClusterSettings:
     happens would run forever, because virtual time always moves on."""
 
     heals: bool = True
-    """At the end of the block, repair all faults, start all members, and check that the cluster works."""
+    """At the end of the block, undo all faults and check that the cluster works: first without the members that are
+    down, if the others are a majority, and then with all."""
 
     repeat: str = ""
     """The command that repeats this run; errors show it."""
