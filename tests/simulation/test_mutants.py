@@ -7,6 +7,7 @@ import attrs
 import pytest
 
 from trio_raft._server.core.server import Server
+from trio_raft.testing import _progress_check
 from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._swarm import plan
 from trio_raft.testing._swarm.mutation_testing import FOCUSED
@@ -175,6 +176,16 @@ def test_mutant_is_caught_in_a_long_outage(name):
     control = run_seed(caught.seed, overrides=overrides)
     assert control.violation == ""
     assert control.counts["overlapping writes that ended with NoLeader"]
+
+
+def test_mutant_is_caught_by_strikes_at_events(monkeypatch):
+    """Random strikes lead to a deadlock that only the return of a dead server would end (E7)."""
+    monkeypatch.setattr(_progress_check, "PROGRESS_SECONDS", 0.0)  # Thirty elections are enough.
+    name = "silent-learner"
+    reports = (run_seed(seed, mutant=name, overrides=FOCUSED[name]) for seed in range(2 * ENOUGH))
+    caught = next(report for report in reports if not report.ok)
+    assert caught.check == _progress_check.LIVING_MAJORITY
+    assert run_seed(caught.seed, overrides=FOCUSED[name]).violation == ""
 
 
 def test_mutant_is_gone_afterwards() -> None:

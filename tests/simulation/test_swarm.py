@@ -89,7 +89,7 @@ def test_faults_each_has_its_strike() -> None:
 def test_fault_alone(fault: str) -> None:
     """A small cluster survives each kind of fault alone."""
     overrides = Overrides(seconds=3.0, size=max(3, LEAST_SIZE.get(fault, 1)), faults=(fault,), damaged_disks=1)
-    if fault in (*SNAPSHOT_FAULTS, "wiped founders"):
+    if fault in (*SNAPSHOT_FAULTS, "wiped founders", "at install"):
         overrides = attrs.evolve(overrides, seconds=6.0, snapshots=True)
     if fault == "transfer cut":
         # This fault needs a transfer of a snapshot, which needs a member that fell behind.

@@ -407,13 +407,13 @@ class Cluster(Generic[MachineT_co]):
             if member.disk_damage == WIPED and is_named and member.id in voters:
                 member.disk_damage = ""
 
-    def can_lose(self, victim: str) -> bool:
-        """Whether a majority of intact disks would be left if this server lost its disk now.
+    def can_lose(self, victim: str, *others: str) -> bool:
+        """Whether a majority of intact disks would be left if these servers lost their disks now.
 
         This must hold for the newest committed configuration and for all later ones, since each may win.
         """
         self.note_returned()
-        intact = {member.id for member in self.members.values() if not member.disk_damage and member.id != victim}
+        intact = {member.id for member in self.members.values() if not member.disk_damage} - {victim, *others}
         configurations = [self.configuration, *self.invariants.later_configurations()]
         return all(
             2 * len(intact.intersection(voters)) > len(voters)

@@ -2,5 +2,5 @@
 
 ``fault_plan`` lists the kinds of faults.  ``nemesis`` starts them at random times.  ``nodes``, ``links``, ``disks``,
 ``snapshots``, ``transfers``, ``members``, ``founders``, ``clocks``, ``machines``, ``strangers`` and ``clients`` hold
-one function for each kind.
+one function for each kind.  ``strikes`` has the faults that wait for an event of the protocol.
 """

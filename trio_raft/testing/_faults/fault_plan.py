@@ -74,6 +74,13 @@ FAULTS: Final = (
     "demote voter",
     "missed readmission",
     "wiped founders",
+    "at configuration",
+    "at configuration commit",
+    "at election",
+    "at vote",
+    "at install",
+    "lost commit index",
+    "dead minority",
 )
 """Every kind of fault, with its name on the command line."""
 
@@ -101,11 +108,21 @@ WEIGHTS: Final = {
     "client link": 4,
     "replace member": 2,
     "change members": 2,
+    "at configuration": 7,
 }
 """How much more often than others these faults are chosen, because more can follow from them."""
 
 IN_TURNS: Final = ("wandering dates", "pause all", "firewall", "lagging leader", "kill at expiry")
 """Short faults for runs with locks.  Among all others they would be too rare, so they take turns beside them."""
+
+STRIKES: Final = (
+    *("at configuration", "at configuration commit", "at election", "at vote", "at install"),
+    "lost commit index",
+)
+"""Faults that strike at an event of the protocol, or at a start.  They follow one another beside all others, too."""
+
+AT_THE_END: Final = "dead minority"
+"""The fault that comes once, when all others end."""
 
 DISK_LOSSES: Final = ("bit flip", "wiped disk", "snapshot flip", "restored disk", "missed readmission")
 """Faults that damage a disk.  After them, the member may refuse to take part until others have repaired it, or for the
@@ -123,7 +140,7 @@ class FaultPlan:
     fault_pause: float
     """Average time between two faults, in virtual seconds."""
     most_faults: int
-    """How many faults may be active at the same time, beside one of ``IN_TURNS``."""
+    """How many faults may be active at the same time, beside one of ``IN_TURNS`` and one of ``STRIKES``."""
     damaged_disks: int
     """How many members may lose their disk for good, or have it damaged."""
 

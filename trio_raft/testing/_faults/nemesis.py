@@ -7,12 +7,14 @@ faults may cut the same link; it works again when the last of them ends.
 
 A fault must be possible on real machines, and Raft must promise to survive it.
 
-House rule: every fault undoes itself, at the latest when ``stop`` is called.
+House rule: every fault undoes itself, at the latest when ``stop`` is called.  Only the servers in ``dead`` stay
+down, for the final check.
 """
 
 import itertools
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, TypeVar
 
 import attrs
@@ -23,7 +25,7 @@ from trio_raft._rules.state import Role
 from trio_raft._server.core.server import Server
 from trio_raft.testing._checks.majorities import voter_sets
 from trio_raft.testing._cluster import Cluster
-from trio_raft.testing._faults.fault_plan import IN_TURNS, WEIGHTS, FaultPlan
+from trio_raft.testing._faults.fault_plan import AT_THE_END, IN_TURNS, STRIKES, WEIGHTS, FaultPlan
 from trio_raft.testing._world.determinism import Latency, divide
 from trio_raft.testing._world.member import WIPED, Member
 
@@ -36,7 +38,7 @@ LEADER_SHARE = 0.5
 """How often the leader is chosen when any member would do."""
 
 LEADER_SECONDS = 3.0
-"""How long a fault of ``IN_TURNS`` waits for a leader that can serve."""
+"""How long a fault of ``IN_TURNS`` or ``STRIKES`` waits for a leader that can serve."""
 
 POLL_SECONDS = 0.02
 """Virtual seconds between two looks at the members."""
@@ -84,6 +86,8 @@ class Nemesis:
         self.random = divide(self.plan.seed, "nemesis")
         self.injected: dict[str, int] = {}
         """Kind of fault → how often it was injected."""
+        self.dead: list[str] = []
+        """Servers that are down, and that stay down when the faults end."""
         self._reserved: dict[str, None] = {}
         self._cuts: dict[tuple[str, str], int] = {}
         """Link → number of active faults that cut it."""
@@ -93,22 +97,32 @@ class Nemesis:
     async def run(self) -> None:
         """Inject faults until ``stop`` is called.  Returns when the last fault has undone itself."""
         plan = self.plan
-        faults = [fault for fault in plan.faults if fault not in IN_TURNS]
+        faults = [fault for fault in plan.faults if fault not in (*IN_TURNS, *STRIKES, AT_THE_END)]
         async with trio.open_nursery() as nursery:
             if in_turns := [fault for fault in plan.faults if fault in IN_TURNS]:
-                nursery.start_soon(self._take_turns, in_turns)
+                nursery.start_soon(self._take_turns, self._cycle(in_turns))
+            if strikes := [fault for fault in plan.faults if fault in STRIKES]:
+                nursery.start_soon(self._take_turns, iter(partial(self._draw_fault, strikes), None))
             while faults:
                 await self.wait(self.random.expovariate(1 / plan.fault_pause))
                 if self._stopped.is_set():
-                    return
+                    break
                 if self._active < plan.most_faults:
                     # Count it here and not in the task, so that two faults cannot take the last free place together.
                     self._active += 1
-                    [fault] = self.random.choices(faults, [WEIGHTS.get(fault, 1) for fault in faults])
-                    nursery.start_soon(self._strike, fault)
+                    nursery.start_soon(self._strike, self._draw_fault(faults))
+            if AT_THE_END in plan.faults:
+                await self._stopped.wait()
+                await self._functions[AT_THE_END](self)
 
-    async def _take_turns(self, faults: list[str]) -> None:
-        for fault in itertools.cycle(self.sample(faults)):
+    def _draw_fault(self, faults: list[str]) -> str:
+        return self.random.choices(faults, [WEIGHTS.get(fault, 1) for fault in faults])[0]
+
+    def _cycle(self, faults: list[str]) -> Iterator[str]:
+        yield from itertools.cycle(self.sample(faults))
+
+    async def _take_turns(self, faults: Iterator[str]) -> None:
+        for fault in faults:
             await self.wait_until(lambda: self.cluster.leader() is not None, within=LEADER_SECONDS)
             await self.wait(self.random.random())
             if self.stopped:
@@ -237,12 +251,18 @@ class Nemesis:
 
     async def cut_links(self, links: Iterable[tuple[str, str]], seconds: float) -> None:
         """Cut these links for so many seconds."""
+        with self.cutting(links):
+            await self.wait(seconds)
+
+    @contextmanager
+    def cutting(self, links: Iterable[tuple[str, str]]) -> Iterator[None]:
+        """Cut these links during the block."""
         cut = list(links)
         for link in cut:
             self._cuts[link] = self._cuts.get(link, 0) + 1
             self.cluster.network.cut(*link)
         try:
-            await self.wait(seconds)
+            yield
         finally:
             for link in cut:
                 self._cuts[link] -= 1

@@ -10,13 +10,13 @@ from collections.abc import Mapping
 
 import attrs
 
-from trio_raft.testing._faults.fault_plan import DISK_LOSSES, FAULTS, WEIGHTS
+from trio_raft.testing._faults.fault_plan import AT_THE_END, DISK_LOSSES, FAULTS, STRIKES, WEIGHTS
 from trio_raft.testing._faults.links import LINK_FAULTS
 from trio_raft.testing._swarm.plan import NO_SNAPSHOTS, Overrides, Plan, draw_plan
 
 NEED_SNAPSHOTS = (
     *("overtaken", "snapshot crash", "slow snapshots", "slow restore", "snapshot error", "transfer cut"),
-    "snapshot flip",
+    *("snapshot flip", "at install"),
 )
 """Faults that have no effect without snapshots."""
 
@@ -39,6 +39,7 @@ LEAST_SIZE: Mapping[str, int] = {
     "reused address": 3,
     "demote voter": 3,
     "wiped founders": 2,
+    **dict.fromkeys(("at election", "at vote", "at install", AT_THE_END), 3),
     **dict.fromkeys(DISK_LOSSES, 3),
 }
 """How many members a cluster needs for each kind of fault; default: 1."""
@@ -48,6 +49,9 @@ LARGE_CLUSTER = 5
 
 TYPICAL_SECONDS = 2.5
 """Average duration of a fault, in virtual seconds."""
+
+STRIKE_SECONDS = 10.0
+"""Average time from one strike at an event to the next, with the waits for events that do not come."""
 
 ENOUGH_EXPECTED = 20.0
 """A fault that was expected so often and never injected is reported."""
@@ -65,6 +69,16 @@ def obstacle(fault: str, plan: Plan) -> str:
     if fault == "client link" and plan.outside is None:
         return "there are no outside clients"
     return ""
+
+
+def _estimate(fault: str, plan: Plan) -> float:
+    """How often this run injects a fault that is possible in it."""
+    if fault == AT_THE_END:
+        return 1.0
+    rivals = [other for other in plan.faults if (other in STRIKES) == (fault in STRIKES) and other != AT_THE_END]
+    rate = 1 / STRIKE_SECONDS if fault in STRIKES else min(1 / plan.fault_pause, plan.most_faults / TYPICAL_SECONDS)
+    expected = plan.seconds * rate * WEIGHTS.get(fault, 1) / sum(WEIGHTS.get(other, 1) for other in rivals)
+    return min(expected, plan.damaged_disks) if fault in DISK_LOSSES else expected
 
 
 def warnings(overrides: Overrides, seed: int) -> list[str]:
@@ -116,15 +130,10 @@ class FaultCoverage:
         except ValueError:
             # This seed was refused, and ran no faults.
             return
-        weights = {fault: WEIGHTS.get(fault, 1) for fault in plan.faults}
-        rate = min(1 / plan.fault_pause, plan.most_faults / TYPICAL_SECONDS)
-        for fault, weight in weights.items():
+        for fault in plan.faults:
             self.drawn[fault] = self.drawn.get(fault, 0) + 1
             if not obstacle(fault, plan):
-                expected = plan.seconds * rate * weight / sum(weights.values())
-                self.expected[fault] = self.expected.get(fault, 0.0) + (
-                    min(expected, plan.damaged_disks) if fault in DISK_LOSSES else expected
-                )
+                self.expected[fault] = self.expected.get(fault, 0.0) + _estimate(fault, plan)
 
     def lines(self, injected: Mapping[str, int]) -> list[str]:
         """Lines for the summary about the faults that were never injected."""

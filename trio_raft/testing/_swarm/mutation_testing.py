@@ -33,6 +33,8 @@ FOCUSED: Mapping[str, Overrides] = {
     "torn-tail-left": Overrides(size=3, seconds=10.0, faults=("crash", "crash many")),
     "no-answer-counts-as-gone": _only("lost connections", "pause", "clog"),
     "pre-vote-ignores-stickiness": _only("one way", "bridge"),
+    "silent-learner": _only("at configuration", "at election"),
+    "eager-learner": _only("add learner", "isolate"),
     "restoring-server-campaigns": _only("slow restore", "crash many"),
     "previous-unchecked": _only("isolate leader"),
     "stamps-later-term": _only("isolate leader", "pause"),

@@ -13,7 +13,7 @@ from typing import Final
 import attrs
 
 from trio_raft._settings.config import Limits, Snapshots, Timeouts
-from trio_raft.testing._faults.fault_plan import FAULTS, IN_TURNS, FaultPlan
+from trio_raft.testing._faults.fault_plan import AT_THE_END, FAULTS, IN_TURNS, STRIKES, FaultPlan
 from trio_raft.testing._swarm.lock_machines import LockMachine
 from trio_raft.testing._swarm.outside import CALLERS
 from trio_raft.testing._swarm.workload import Workload
@@ -41,6 +41,20 @@ LATER_CHANGES: Final = ("removal after crash", "reused address", "demote voter",
 """More changes for these runs.  They are drawn last, so that the others stay the same."""
 
 MEMBERSHIP_SHARE = 0.4
+
+STRIKES_SHARE = 0.35
+"""Share of the seeds with ``STRIKES``.  They are drawn last, so that the rest of a plan stays the same."""
+
+ONLY_STRIKES_SHARE = 0.3
+"""In these, the share of the seeds without other faults, which often interrupt a row of strikes."""
+
+DEAD_MINORITY_SHARE = 0.6
+"""Share of the seeds with faults that end with the death of a minority."""
+
+COMMON: Final = tuple(
+    fault for fault in FAULTS if fault not in (*MEMBERSHIP, *LATER_CHANGES, *IN_TURNS, *STRIKES, AT_THE_END)
+)
+"""The faults that any run may have."""
 
 LOCKS_SHARE = 0.5
 """Share of the seeds with a ``LockStore`` and its ``Programs``, except those of ``UNDISTURBED``."""
@@ -174,6 +188,8 @@ def draw_plan(seed: int, overrides: Overrides = Overrides()) -> Plan:
         plan = _draw_locks(plan)
     if overrides.profile == "swarm" and (overrides.faults is None or "client link" in overrides.faults):
         plan = _draw_outside(plan)
+    if overrides.profile == "swarm" and plan.faults:
+        plan = _draw_strikes(plan)
     size = plan.settings.size if overrides.size is None else overrides.size
     snapshots = plan.settings.snapshots
     if overrides.snapshots is not None:
@@ -205,8 +221,7 @@ def _draw_freely(seed: int) -> Plan:
     draws = {**dict.fromkeys(LATER, later), **{fault: divide(seed, "fault", fault) for fault in NEWEST}}
     size = random.choices((1, 3, 4, 5, 7), weights=(1, 10, 2, 4, 1))[0]
     calm = random.random() < 0.05
-    others = [fault for fault in FAULTS if fault not in MEMBERSHIP + LATER_CHANGES + IN_TURNS]
-    faults = () if calm else tuple(fault for fault in others if draws.get(fault, random).random() < 0.5)
+    faults = () if calm else tuple(fault for fault in COMMON if draws.get(fault, random).random() < 0.5)
     alone = (later.choice(UNDISTURBED),) if faults and size > 1 and later.random() < UNDISTURBED_SHARE else ()
     damaged_disks = max(random.randrange((size - 1) // 2 + 1), int(alone == ("restored disk",)))
     timeouts = _draw_timeouts(random)
@@ -275,6 +290,14 @@ def _draw_outside(plan: Plan) -> Plan:
     )
 
 
+def _draw_strikes(plan: Plan) -> Plan:
+    random, faults = divide(plan.seed, "strikes"), plan.faults
+    ending = (AT_THE_END,) if random.random() < DEAD_MINORITY_SHARE else ()
+    if len(faults) > 1 and random.random() < STRIKES_SHARE:
+        faults = STRIKES if random.random() < ONLY_STRIKES_SHARE else faults + STRIKES
+    return attrs.evolve(plan, faults=faults + ending)
+
+
 def _draw_lifetime(seed: int) -> int:
     """In half of the runs all clients have sessions; in half of these, they expire now and then."""
     return divide(seed, "sessions").choice((0, 0, 0, 0, 1, 3, 3600, 3600))
@@ -300,7 +323,7 @@ def _plan_for_measuring(seed: int, *, idle: bool) -> Plan:
             heals=False,
         ),
         workload=Workload(clients=0 if idle else 5, pause=0.25, read_share=0.0),
-        faults=() if idle else tuple(fault for fault in FAULTS if fault not in MEMBERSHIP + LATER_CHANGES + IN_TURNS),
+        faults=() if idle else COMMON,
         fault_pause=1.5,
         most_faults=2,
         damaged_disks=1,

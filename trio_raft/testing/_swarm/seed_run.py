@@ -1,8 +1,9 @@
 """One random run, from its seed to its report.
 
-1. Draw the plan, start the cluster, and run clients and faults for the planned time.  Some runs then have
-   a long outage.
-2. Repair everything, and run the final check of the cluster.
+1. Draw the plan, start the cluster, and run clients and faults for the planned time.  Many runs end with a
+   minority dead.
+2. Check that the others serve without the dead.  Some runs then have a long outage.  Repair everything, and run
+   the final check of the cluster.
 3. Check that each waiting query has got the answer that is due.
 4. Read every key once more, and check that the whole history is linearizable.
 
@@ -32,11 +33,13 @@ from trio_raft.testing._faults.nemesis import Nemesis
 from trio_raft.testing._faults.nodes import NODE_FAULTS
 from trio_raft.testing._faults.snapshots import SNAPSHOT_FAULTS
 from trio_raft.testing._faults.strangers import STRANGER_FAULTS
+from trio_raft.testing._faults.strikes import STRIKE_FAULTS
 from trio_raft.testing._faults.transfers import TRANSFER_FAULTS
 from trio_raft.testing._final_check import repair_and_check, required_members
 from trio_raft.testing._linearizability.history import History
 from trio_raft.testing._linearizability.models import Model
 from trio_raft.testing._linearizability.search import check_linearizable
+from trio_raft.testing._progress_check import check_progress, dead_voters
 from trio_raft.testing._running_cluster import running_cluster
 from trio_raft.testing._swarm.counters import Counter
 from trio_raft.testing._swarm.leader_jobs import JobLog, JobRunner
@@ -62,6 +65,7 @@ FAULT_FUNCTIONS = (
     | CLOCK_FAULTS
     | MACHINE_FAULTS
     | CLIENT_FAULTS
+    | STRIKE_FAULTS
 )
 """Kind of fault → the function that injects it."""
 
@@ -228,6 +232,7 @@ class _Run:
                 self.counter.add(f"fault: {fault}", times)
             self.trace.note("sim", "stops all faults")
             nemesis.use_typical_latencies()
+            await self._ask_the_living(cluster, nemesis.dead)
             await outside.after_faults()
             await repair_and_check(cluster)
             cluster.invariants.finish()
@@ -238,6 +243,15 @@ class _Run:
         self._check_history(cluster.history, plan.workload.model, LINEARIZABLE)
         for each in programs:
             self._check_history(each.history, RegisterModel(), REFUSALS_LINEARIZABLE)
+
+    async def _ask_the_living(self, cluster: Cluster[Any], dead: list[str]) -> None:
+        """Ask for progress before the long outage, whose new elections could end a deadlock.  Then start the dead."""
+        lacks_voters = bool(dead_voters(cluster))
+        has_served = await check_progress(cluster)
+        if lacks_voters:
+            self.counter.add(f"ends with dead voters: {'the others served' if has_served else 'no progress was owed'}")
+        if dead:
+            await cluster.start(*dead)
 
     def _make_local_reader(self, cluster: Cluster[Any], member: str) -> LocalReader:
         return LocalReader(

@@ -22,7 +22,8 @@ from trio_raft._server.core.server import Server
 from trio_raft._settings.config import Config
 from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
-from trio_raft.abc import StateMachine, Transport
+from trio_raft._types.entry import LogIndex, LogPosition
+from trio_raft.abc import Recovered, StateMachine, StoreIdentity, Transport
 from trio_raft.testing._world.determinism import divide
 from trio_raft.testing._world.disk import PowerCut, SimDisk
 from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorkers
@@ -100,6 +101,8 @@ class Member(Generic[MachineT]):
     """Whether it is no member from the beginning, but asks to join the cluster."""
     address: str = attrs.field(default="", kw_only=True)
     """Where it listens from its next start on; empty: at its id, port 1."""
+    drops_commit_index: bool = attrs.field(default=False, kw_only=True)
+    """Whether its log store forgets the saved commit index, from its next start on."""
     paused: bool = False
     changed: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Wakes clients that wait for a paused member."""
@@ -130,7 +133,7 @@ class Member(Generic[MachineT]):
     def store(self, disk: SimDisk | None = None) -> FileLogStore:
         """The log store on this member's disk, or on a copy of the disk; not opened yet."""
         limits = self.settings.limits
-        return FileLogStore(
+        return (_StoreWithoutCommitIndex if self.drops_commit_index else FileLogStore)(
             DIRECTORY,
             segment_bytes=limits.segment_bytes,
             longest_batch=limits.largest_journal_batch,
@@ -153,6 +156,14 @@ class Member(Generic[MachineT]):
         while self.paused and self.life is life:
             await self.changed.park()
         return self.life is life
+
+
+class _StoreWithoutCommitIndex(FileLogStore):
+    """A log store that drops the commit index, as ``SaveVote`` allows."""
+
+    def open(self, identity: StoreIdentity, *, memory_bytes: int, snapshot: LogPosition | None = None) -> Recovered:
+        recovered = super().open(identity, memory_bytes=memory_bytes, snapshot=snapshot)
+        return attrs.evolve(recovered, commit_index=LogIndex(0))
 
 
 class LifeObserver(Protocol[MachineT]):
