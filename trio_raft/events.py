@@ -37,6 +37,7 @@ __all__ = [
     "DiskFull",
     "DiskHasRoom",
     "DiskRecovered",
+    "DiskSlow",
     "DiskStalled",
     "Event",
     "JobNotEnded",
@@ -630,6 +631,21 @@ class LogWayChosen(Event, subsystem="storage"):
 
     def __str__(self) -> str:
         return "writes its log in a thread"
+
+
+@attrs.frozen
+class DiskSlow(Event, subsystem="storage", level=logging.WARNING):
+    """Writes of the log keep taking a tenth of ``disk_stall_timeout`` or more.  Repeated once a minute."""
+
+    seconds: float
+    """The mean duration of the recent slow writes."""
+    hands_over: bool
+    """Does this server lead, and now ask a faster one to take over?"""
+
+    def __str__(self) -> str:
+        text = f"the disk of the log is slow: a write takes {self.seconds:.2f} s"
+        text += ", so a faster server is asked to lead" if self.hands_over else ""
+        return f"{text}; check the disk, its I/O limits and what else uses it"
 
 
 @attrs.frozen

@@ -201,3 +201,15 @@ def test_become_probe_after_a_snapshot_failed() -> None:
     assert (follower.next_index, follower.match_index, follower.mode) == (5, 2, Mode.PROBE)
     assert follower.snapshot_index == 0
     assert follower.window_open(requests=1, size=1)
+
+
+def test_pipeline_without_a_probe_falls_back_to_its_first_index() -> None:
+    """Nothing is known to match yet, and a probe from ``match_index + 1`` would send the whole log."""
+    progress = Progress(next_index=LogIndex(8))
+    progress.skip_probe()
+    progress.become_pipeline()
+    progress.sent(InFlight(1, LogIndex(7), LogIndex(9), 100, 0.0), leader_commit=LogIndex(7))
+    progress.become_probe()
+    assert (progress.mode, progress.match_index, progress.next_index) == (Mode.PROBE, 0, 8)
+    with pytest.raises(AssertionError, match="no pipeline before a probe"):
+        progress.become_pipeline()

@@ -45,6 +45,9 @@ class Owner:
     def write_ended(self) -> None:
         pass
 
+    def note_slow_write(self) -> None:
+        pass
+
     def note_durable(self) -> None:
         self.on_durable()
 

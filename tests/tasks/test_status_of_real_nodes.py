@@ -1,13 +1,15 @@
 """What ``Node.status`` says about files and certificates."""
 
+import time
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
+import trio
 
 import trio_raft
 import trio_raft.testing
 from tests.support.ports import held_ports
-from tests.support.status import Total, until_status
+from tests.support.status import Total, problems, until_status
 from tests.support.tls import Authority
 from trio_raft._storage.files import OsFiles
 from trio_raft._transport import credentials
@@ -24,7 +26,7 @@ def free(monkeypatch):
 
 
 @asynccontextmanager
-async def two_nodes(directory, authority=None, days=(-1, 90), machine=Total):
+async def two_nodes(directory, authority=None, days=(-1, 90), machine=Total, **timeouts):
     with held_ports(2) as ports:
         members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, start=1)}
         async with AsyncExitStack() as stack:
@@ -37,7 +39,7 @@ async def two_nodes(directory, authority=None, days=(-1, 90), machine=Total):
                     data_directory=directory / name,
                     tls=authority and authority.issue(name, days=days),
                     limits=trio_raft.testing.SIMULATION_LIMITS,
-                    timeouts=trio_raft.Timeouts(loop_blocked_threshold=60),
+                    timeouts=trio_raft.Timeouts(loop_blocked_threshold=60, **timeouts),
                 )
                 nodes.append(await stack.enter_async_context(trio_raft.open_node(config, machine())))
             yield nodes
@@ -94,3 +96,34 @@ async def test_figures_and_digests_of_a_machine_in_a_real_thread(tmp_path):
         await node.propose(5)
         await until_status(node, "degraded", ("full", ""))
         assert (await node.verify()).diverged == ()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("free")
+async def test_slow_disk_is_told_from_a_busy_event_loop(tmp_path, monkeypatch):
+    """A write whose end the event loop notices late was not slow."""
+
+    async def block_the_loop():
+        while True:
+            time.sleep(0.11)  # noqa: ASYNC251  # the point of the test
+            await trio.lowlevel.checkpoint()
+
+    async def write_for(seconds):
+        with trio.move_on_after(seconds):
+            while True:
+                node.submit_nowait(1)
+                await trio.sleep(0.05)
+
+    async with two_nodes(tmp_path, disk_stall_timeout=1, heartbeat_timeout=3, election_timeout=3) as nodes:
+        await nodes[0].wait_leader()
+        (node,) = [each for each in nodes if each.role == "leader"]
+        # A disk that is fast whatever else runs on this machine.
+        monkeypatch.setattr(OsFiles, "write_durably", lambda *_, **__: None)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(block_the_loop)
+            await write_for(3.5)
+            nursery.cancel_scope.cancel()
+        assert problems(await node.status()) == set()
+        monkeypatch.setattr(OsFiles, "write_durably", lambda *_, **__: time.sleep(0.11))
+        await write_for(3.5)
+        await until_status(node, "degraded", ("disk_slow", "n1"), ("disk_slow", "n2"))

@@ -23,7 +23,7 @@ the guess::
 
 PROBE finds the index up to which the two logs agree.  PIPELINE sends entries without waiting for replies.  A pipeline
 never repairs a log: after any problem the leader drops it together with its connection, and probes again from
-``match_index + 1``.
+``match_index + 1``.  Only the first pipeline to a leader that has just handed over needs no probe (``skip_probe``).
 
 House rule: replies arrive in the order of the requests, so a reply must belong to the oldest request in flight.  Any
 other reply raises ``ReplyMismatch``, and the caller drops the connection.
@@ -81,6 +81,8 @@ class Progress:
     mode: Mode = Mode.PROBE
     snapshot_index: LogIndex = attrs.field(init=False, default=LogIndex(0))
     """The last included index of the snapshot that is being sent; 0 outside SNAPSHOT."""
+    unprobed_index: LogIndex = attrs.field(init=False, default=LogIndex(0))
+    """The first index of a pipeline that began without a probe; otherwise 0."""
     lost_data: bool = False
     """The follower rejected an entry that it had acknowledged, or says that it lost data.  Its acknowledgements do not
     count before it has ``readmission_index`` (R6)."""
@@ -153,16 +155,21 @@ class Progress:
         stays too: the follower still needs a snapshot there.
         """
         if self.mode is Mode.PIPELINE:
-            self.next_index = LogIndex(self.match_index + 1)
-        self.mode = Mode.PROBE
+            self.next_index = max(LogIndex(self.match_index + 1), self.unprobed_index)
+        self.mode, self.unprobed_index = Mode.PROBE, LogIndex(0)
         self.snapshot_index = LogIndex(0)
         self.in_flight.clear()
         self.in_flight_bytes = 0
         self.sent_commit = LogIndex(0)
 
+    def skip_probe(self) -> None:
+        """Let the next pipeline begin at ``next_index``.  If that guess is wrong, the follower's rejection ends it."""
+        self.unprobed_index = self.next_index
+
     def become_pipeline(self) -> None:
-        """A probe has succeeded: from now on send without waiting for replies."""
-        if self.mode is Mode.SNAPSHOT or self.in_flight or self.next_index != self.match_index + 1:
+        """A probe has succeeded, or was skipped: from now on send without waiting for replies."""
+        is_probed = self.next_index in (self.match_index + 1, self.unprobed_index)
+        if self.mode is Mode.SNAPSHOT or self.in_flight or not is_probed:
             raise AssertionError(
                 f"no pipeline before a probe has succeeded: {self.mode.value}, match_index {self.match_index}, "
                 f"next_index {self.next_index}, {len(self.in_flight)} in flight"

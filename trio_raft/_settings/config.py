@@ -103,6 +103,7 @@ class Timeouts:
 
     disk_stall_timeout: float = attrs.field(default=2.0, converter=as_seconds)
     """When one read or write of the log takes longer than this, a leader steps down and a follower does not campaign.
+    A disk whose writes keep taking a tenth of this is reported as slow, and a leader then hands over to a faster voter.
     Larger: a hanging disk blocks the cluster's writes longer.  Smaller: a disk that is merely slow causes elections."""
 
     request_timeout: float = attrs.field(default=5.0, converter=as_seconds)

@@ -3,6 +3,7 @@
 import attrs
 
 from trio_raft._types.entry import Term
+from trio_raft._types.messages import ServerId
 from trio_raft.events import NoMajority
 
 
@@ -14,6 +15,8 @@ class Candidacy:
     """The term for which a pre-vote found a majority.  Only then does ``campaign`` ask for votes in it."""
     ordered_term: Term | None = None
     """The term for which a leader ordered this server to campaign, without a pre-vote (``transfer.py``)."""
+    ordered_by: ServerId | None = None
+    """The leader that gave that order."""
     no_majority: NoMajority | None = None
     """The last ``NoMajority`` event since this server became a candidate."""
     report: str = ""

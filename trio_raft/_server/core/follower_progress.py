@@ -104,6 +104,23 @@ class EncodedRequest:
 
 
 @attrs.define(eq=False)
+class Lateness:
+    """How long a follower has kept entries waiting, since the leader began to doubt its own disk (``slow_disk.py``)."""
+
+    limit: float
+    """Seconds from which a reply is late."""
+    seconds: float = 0.0
+    """The time during which a late reply was outstanding."""
+    counted_until: float = NEVER
+
+    def note_reply(self, sent_at: float, now: float) -> None:
+        """Requests overlap in the pipeline, but each moment counts once."""
+        if now - sent_at >= self.limit:
+            self.seconds += now - max(sent_at, self.counted_until)
+            self.counted_until = now
+
+
+@attrs.define(eq=False)
 class Follower:
     """One other server during a leadership: its progress, and what the leader's tasks for it share."""
 
@@ -167,6 +184,8 @@ class Follower:
     """Seconds; moving average over heartbeats."""
     append_round_trip: float | None = None
     """Seconds; moving average over AppendEntries, the follower's disk included."""
+    lateness: Lateness | None = None
+    """None until the leader has had a slow write."""
     timings: dict[str, Histogram] = attrs.field(
         factory=lambda: {name: Histogram() for name in ("append_entries", "heartbeat", "install_snapshot")}
     )

@@ -32,6 +32,7 @@ from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Environment, Worker, sleep_until_due
 from trio_raft._runtime.event_hub import EventHub
+from trio_raft._server.core.slow_disk import SlowDisk
 from trio_raft._settings.config import Limits, Timeouts
 from trio_raft._types.entry import Entry, LogIndex, Term
 from trio_raft._types.histogram import Histogram
@@ -78,7 +79,10 @@ class JournalOwner(Protocol):
         """A write starts.  Called before the disk gets it."""
 
     def write_ended(self) -> None:
-        """Everything is noted that follows from a write.  The last call of the journal's step."""
+        """Everything is noted that follows from a write.  The last call of a fast write's step."""
+
+    def note_slow_write(self) -> None:
+        """The write that has just ended was slow.  Called before the next one starts."""
 
     def step_down(self, reason: str) -> None:
         """The disk is stalled."""
@@ -142,6 +146,7 @@ class Journal:
         self.full: StorageFull | None = None
         """Set while the disk has no room for more log."""
         self.statistics, self.write_seconds = JournalStatistics(), Histogram()
+        self.slow_disk = SlowDisk(timeouts.disk_stall_timeout, events)
 
     # ------------------------------------------------------------------------------------ the queue
 
@@ -243,6 +248,7 @@ class Journal:
 
         Cancelled during a write: the thread is abandoned, and its write never counts as durable.
         """
+        clock = self._environment.clock
         while True:
             if self._queue and self._open_append is not None:
                 # Give other callers of the leader, woken in the same turn of the event loop, time to join this batch.
@@ -253,6 +259,8 @@ class Journal:
                 if self._closing:
                     return
                 await self._work_lot.park()
+            if isinstance(self._queue[-1], SaveVote) and (delay := self.slow_disk.vote_delay(clock.now())):
+                await clock.sleep(delay)
             await self._write(self._take_batch(), owner)
 
     def close(self) -> None:
@@ -288,19 +296,25 @@ class Journal:
             self._upkeep_lot.unpark_all()
             await self._space_lot.park()
         try:
-            await self._environment.run_blocking(Worker.JOURNAL, self._store.execute, plan)
+            on_disk = await self._environment.run_blocking(
+                Worker.JOURNAL, _timed, self._store.execute, plan, clock.stopwatch
+            )
         except OSError as error:
             raise _storage_error("writing", error) from error
         self._store.done(plan)
         self._start_times.remove(started)
         self._batch_in_progress, self.is_writing = (), False
-        self._update_statistics(batch, clock.now() - started)
+        ended, entries_before = clock.now(), self.statistics.entries
+        self._update_statistics(batch, ended - started)
         self._note_disk_answered(started)
         self._note_durable(batch, owner)
         # Check here, once per write: waking the upkeep task for nothing costs more.
         if self._upkeep_lot and self._store.plan_upkeep() is not None:
             self._upkeep_lot.unpark_all()
         owner.write_ended()
+        # Only entries count, because followers write the same.  A simulation's time stands still inside a worker.
+        if self.statistics.entries > entries_before and self.slow_disk.note_write(on_disk or ended - started, ended):
+            owner.note_slow_write()
 
     def _note_durable(self, batch: list[JournalItem], owner: JournalOwner) -> None:
         for item in batch:
@@ -403,6 +417,13 @@ class Journal:
             self.full = error
             self._events.publish(DiskFull(str(error)))
             owner.hand_over("the disk is full", urgent=True)
+
+
+def _timed(execute: Callable[[object], object], plan: object, stopwatch: Callable[[], float]) -> float:
+    """Write, and return the seconds.  They are measured in the worker, so that a busy event loop is no slow disk."""
+    began = stopwatch()
+    execute(plan)
+    return stopwatch() - began
 
 
 def _storage_error(operation: str, error: OSError) -> StorageError:

@@ -660,12 +660,13 @@ class Server:
         """If the commit index has grown, queue it for the disk: a restart without a majority can then show it.
 
         Called with each heartbeat and at the end.  It joins the next entries.  If none have come by the next heartbeat,
-        it is written by itself.  Raft does not need it, so it may be lost.
+        it is written by itself, unless a write was just slow.  Raft does not need it, so it may be lost.
         """
         state, journal, index = self.state, self.journal, self.applicable_index
         if journal.full is not None:
             return
-        write_now = at_once or journal.vote_to_repeat is not None
+        is_due = journal.vote_to_repeat is not None and self.environment.clock.now() >= journal.slow_disk.busy_until
+        write_now = at_once or is_due
         if index > journal.commit_index:
             journal.commit_index = index
             journal.vote_to_repeat = SaveVote(state.current_term, state.voted_for, index)
@@ -690,6 +691,14 @@ class Server:
         for queue in self.reply_queues:
             queue.send_ready()
         self.apply_now()
+
+    def note_slow_write(self) -> None:
+        """Hand over if the disk stays slow and the followers are faster.  If that fails, this server leads on (S9)."""
+        now, timeouts = self.environment.clock.now(), self.config.timeouts
+        if self.journal.slow_disk.judge(now, self.leadership, self.state.configuration, self.journal.durable_index):
+            transfer = self.begin_transfer(None, within=timeouts.disk_stall_timeout + timeouts.election_timeout)
+            # The commands in the log need one more write for their results.
+            transfer.settled_by = now + timeouts.disk_stall_timeout
 
     def _note_configuration(self) -> None:
         """The configuration in force has changed."""

@@ -169,7 +169,7 @@ async def _try_successors(server: Server, leadership: Leadership, transfer: Tran
         if server.leadership is leadership and server.may_campaign():
             reason = "it begins a new term, because it had asked another server to take over"
             server.step_down(reason)
-            _take_over(server, reason)
+            _take_over(server, reason, ordered_by=server.node_id)
         return
     backoff, failures = Backoff(server.config.timeouts), Counter[ServerId]()
     while server.leadership is leadership:
@@ -191,7 +191,7 @@ async def _try_successors(server: Server, leadership: Leadership, transfer: Tran
 def choose_successor(
     server: Server, leadership: Leadership, failures: Counter[ServerId] | None = None
 ) -> ServerId | None:
-    """The voter that can take over soonest: of those that answer, the one with the longest log.
+    """The voter that can take over soonest: of those that answer, the one with the longest log, and then the fastest.
 
     ``failures``: how often each was asked in vain.
     """
@@ -202,7 +202,12 @@ def choose_successor(
         if not _why_not(server, leadership, follower.id) and follower.progress.last_contact > follower.failed_at
     ]
     failures = failures or Counter()
-    best = max(fit, key=lambda follower: (-failures[follower.id], follower.progress.match_index), default=None)
+
+    def rank(follower: Follower) -> tuple[int, int, float]:
+        # A few milliseconds are noise, and no sign of a slow disk.
+        return -failures[follower.id], follower.progress.match_index, -round(follower.append_round_trip or 0.0, 2)
+
+    best = max(fit, key=rank, default=None)
     return None if best is None else best.id
 
 
@@ -269,16 +274,17 @@ def answer_timeout_now(server: Server, order: TimeoutNow) -> tuple[TimeoutNowRep
     term, position = server.state.current_term, server.vote_position
     problem = _why_not_campaign(server, order)
     if not problem:
-        _take_over(server, f"{order.leader} asked it to take over")
+        _take_over(server, f"{order.leader} asked it to take over", ordered_by=order.leader)
     return TimeoutNowReply(term, not problem, problem), position
 
 
-def _take_over(server: Server, reason: str) -> None:
+def _take_over(server: Server, reason: str, *, ordered_by: ServerId) -> None:
     """Campaign in the next term without a pre-vote.  Voters that hear the leader of this term grant their votes."""
     next_term = Term(server.state.current_term + 1)
     server.candidacy.no_majority = None
     server.transition(next_term, Role.CANDIDATE, reason)
     server.candidacy.term = server.candidacy.ordered_term = next_term
+    server.candidacy.ordered_by = ordered_by
 
 
 def _why_not_campaign(server: Server, order: TimeoutNow) -> str:

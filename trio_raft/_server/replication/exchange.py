@@ -87,6 +87,8 @@ class Exchange:
         progress.last_append_contact = max(progress.last_append_contact, sent_at)
         self.answered_at = now = self._clock.now()
         follower.note_append_round_trip(now - sent_at)
+        if follower.lateness is not None:
+            follower.lateness.note_reply(sent_at, now)
         if outcome is Outcome.LOST_DATA:
             if not lost_data_before:
                 event = PeerLostData(follower.id, progress.earlier_match_index)

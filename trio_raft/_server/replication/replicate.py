@@ -38,6 +38,9 @@ class ReplicateTask:
         self._clock, self._progress = server.environment.clock, follower.progress
         self._timeouts, self._limits = server.config.timeouts, server.config.limits
         self._exchange = Exchange(server, leadership, follower)
+        candidacy = server.candidacy
+        self._has_handed_over = (candidacy.ordered_term, candidacy.ordered_by) == (leadership.term, follower.id)
+        """Did the follower hand over to this leader?  False after the first connection."""
 
     async def run(self) -> None:
         """Dial, probe, open a pipeline; start again whenever the connection is lost."""
@@ -101,7 +104,15 @@ class ReplicateTask:
         self._exchange.pinned_until = self._server.state.log.last_index
 
     async def _probe(self, channel: Channel) -> bool:
-        """Find where the logs agree, with one request at a time.  True once a request succeeded."""
+        """Find where the logs agree, with one request at a time.  True once a request succeeded.
+
+        The leader that handed over has this server's whole log (T2), and may have done so because its disk is slow.  A
+        probe would make the calls that wait there take one more of its writes.
+        """
+        has_handed_over, self._has_handed_over = self._has_handed_over, False
+        if has_handed_over and not self._progress.lost_data:
+            self._progress.skip_probe()
+            return True
         while self._exchange.leads() and not self._exchange.needs_snapshot():
             # One entry is enough to verify.  A mismatch would waste a whole batch.  A follower that lost data gets all
             # entries here, because it acknowledges none.

@@ -146,6 +146,12 @@ class Reporter:
                 "the disk of its log is stalled",
                 "Check the disk, or replace the member: trio-raft member replace",
             )
+        elif (disk := self.server.journal.slow_disk).is_slow(self.server.environment.clock.now()):
+            yield self._own(
+                "disk_slow",
+                f"the disk of its log is slow: a write takes {disk.seconds:.2f} s",
+                "Check the disk, its I/O limits and what else uses it, or replace the member: trio-raft member replace",
+            )
 
     def _membership(self) -> Iterator[Problem]:
         server = self.server
