@@ -326,7 +326,7 @@ class Node(Generic[MachineT_co]):
         opens a new session automatically, but a command whose outcome stays unknown that long raises an error.
 
         ``urgent``: its commands, such as renewals of leases, overtake those that wait under backpressure, here
-        and at the leader.  Urgent commands keep their order among themselves.
+        and at the leader.  Urgent commands keep their order among themselves, except in a failover.
 
         Cancelled: no effect.
         """
@@ -344,6 +344,7 @@ class Node(Generic[MachineT_co]):
             encode_in_turn=self._encoder.in_turn,
             check_result_type=self._results.check_type,
             outcome_timeout=self._server.config.timeouts.outcome_timeout,
+            keeps_order=urgent,
         )
         await trio.lowlevel.checkpoint()
         try:

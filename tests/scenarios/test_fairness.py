@@ -107,6 +107,23 @@ async def test_urgent_commands_overtake_others_but_not_each_other(autojump_clock
     assert commands.index("urgent 4") < len(commands) / 2
 
 
+@pytest.mark.parametrize("is_client", [False, True])
+async def test_urgent_commands_keep_their_order_while_their_session_opens(autojump_clock, is_client):
+    """All of them wait for the same entry (X5)."""
+    async with running_scenario(machine=Notes) as cluster:
+        leader = await cluster.wait_leader()
+        for workers in cluster.workers.values():
+            workers.latency = Latency(0.05)
+        async with cluster.open_client() as client, leader.session(urgent=True) as session:
+            async with trio.open_nursery() as nursery:
+                for number in range(10):
+                    nursery.start_soon(
+                        partial(client.propose, urgent=True) if is_client else session.propose, str(number)
+                    )
+                    await trio.sleep(0.001)
+        assert cluster.machines[leader.node_id].commands == [*"0123456789"]
+
+
 @pytest.mark.parametrize("route", ROUTES[1:])
 async def test_urgent_command_passes_the_queue_of_other_members(autojump_clock, route):
     """The leader's own callers fill its queue.  A renewal from elsewhere gets room and its reply first (X8)."""

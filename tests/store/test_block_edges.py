@@ -159,3 +159,14 @@ async def test_a_waiter_leaves_without_waiting_for_writes(raft_cluster):
             await trio.sleep(1)
             assert (await other.usage()).leases == 1
             assert len(nursery.child_tasks) > 10
+
+
+async def test_closing_behind_a_slow_write_names_the_cause(raft_cluster, caplog):
+    async with store_of_three(raft_cluster, "member", LARGE) as (cluster, other, _):
+        async with client_store(cluster, "slow") as store, store.lock("lock"):
+            for member in cluster.ids:
+                cluster.network.set_bandwidth("slow", member, 20_000)
+            with trio.move_on_after(0.5):
+                await store.put("document", bytes(200_000))
+        assert "they wait behind the store's writes" in caplog.text
+        assert len(await other.holders("lock")) == 1

@@ -98,10 +98,14 @@ class Session(Generic[CommandT, ResultT]):
         check_result_type: Callable[[], object] = bool,
         outcome_timeout: float = math.inf,
         give_up_if_late: Callable[[float, Exception], None] = _give_up_at_once,
+        keeps_order: bool = False,
     ) -> None:
         """``encode`` may leave a command to ``encode_in_turn``.  ``check_result_type`` may refuse it.
 
         ``give_up_if_late`` gets the time at which a call began, and why no leader took it.  It may raise NoLeader.
+
+        ``keeps_order``: commands that have waited for the session to open go on one by one, because Trio runs the tasks
+        of one turn in any order.
         """
         _check_lifetime(lifetime)
         self._cluster_id = cluster_id
@@ -125,6 +129,7 @@ class Session(Generic[CommandT, ResultT]):
         """Index and term of the entry that opened it."""
         self._opening_lot: trio.lowlevel.ParkingLot | None = None
         """While a task opens it: where the others wait."""
+        self._woken_at_once = 1 if keeps_order else ADMITTED_AT_ONCE
         self._openings = 0
         """How often a task has begun to open it."""
         self._not_opened: RaftError | None = None
@@ -375,7 +380,7 @@ class Session(Generic[CommandT, ResultT]):
             raise
         finally:
             self._opening_lot = None
-            lot.unpark(count=ADMITTED_AT_ONCE)
+            lot.unpark(count=self._woken_at_once)
 
     async def _open(self, lifetime: int) -> tuple[int, int]:
         gives_up = self._clock.now() + self._lifetime

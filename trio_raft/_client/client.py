@@ -78,6 +78,7 @@ class Client(Generic[MachineT_co]):
                 check_result_type=codecs.results.check_type,
                 outcome_timeout=members.timeouts.outcome_timeout,
                 give_up_if_late=partial(members.give_up_if_late, COMMAND),
+                keeps_order=urgent,
             )
 
         # Two, because a session limits how far its commands may get ahead of its oldest one.
@@ -96,7 +97,8 @@ class Client(Generic[MachineT_co]):
         With a ``key``, this also holds for other calls with the same key, in any process: see ``CommandKey``.
 
         An ``urgent`` command, such as the renewal of a lease, overtakes this client's calls that are not sent yet,
-        and commands that wait under backpressure in the cluster.  Urgent commands keep their order among themselves.
+        and commands that wait under backpressure in the cluster.  Urgent commands keep their order among themselves,
+        except in a failover.
 
         If the command was sent before an outage began, this waits for its outcome until ``timeouts.outcome_timeout``,
         by default an hour.

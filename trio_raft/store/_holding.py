@@ -191,7 +191,9 @@ class Holding:
             with trio.move_on_after(CLOSE_SECONDS, shield=True) as waiting:
                 await self.ended_lot.park()
             if waiting.cancelled_caught:
-                why = self.calls.why_not_connected() or "their blocks have not ended"
+                are_left = all(keeper.is_left for keeper in self.keepers)
+                cause = "they wait behind the store's writes" if are_left else "their blocks have not ended"
+                why = self.calls.why_not_connected() or cause
                 logger.warning(
                     "the store closes with %d leases that remain until they expire: %s", len(self.keepers), why
                 )
@@ -235,6 +237,7 @@ class _Keeper:
         self.confirmed_at = -math.inf
         """When the last command was sent that the store has confirmed."""
         self.block = trio.CancelScope()
+        self.is_left = False
         holding.keepers[self] = None
 
     async def acquire(self, gives_up: float) -> list[Any] | None:
@@ -349,6 +352,7 @@ class _Keeper:
 
     async def release(self, outcome: int, error: str) -> None:
         """Begin the release, and wait a moment for it, also when cancelled."""
+        self.is_left = True
         self._lease.lost.set()
         if not self._may_exist or self._calls.nursery.cancel_scope.cancel_called:
             self._forget()
