@@ -48,7 +48,7 @@ async def check_progress(cluster: Cluster[Any]) -> bool:
     seconds = max(PROGRESS_SECONDS, PROGRESS_ELECTIONS * cluster.settings.timeouts.election_timeout)
     # The check does not count against ``time_limit``, which the test's block may have almost used up.
     began, limit = cluster.clock.now(), cluster.scope.deadline
-    cluster.scope.deadline = math.inf
+    cluster.clock.set_deadline(cluster.scope, math.inf)
     try:
         with cluster.clock.move_on_after(seconds):
             while _owes_progress(cluster):
@@ -59,7 +59,7 @@ async def check_progress(cluster: Cluster[Any]) -> bool:
             raise await _failure(cluster, seconds)
         return False
     finally:
-        cluster.scope.deadline = limit + (cluster.clock.now() - began)
+        cluster.clock.set_deadline(cluster.scope, limit + (cluster.clock.now() - began))
 
 
 def dead_voters(cluster: Cluster[Any]) -> list[str]:
