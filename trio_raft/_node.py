@@ -326,7 +326,7 @@ class Node(Generic[MachineT_co]):
         opens a new session automatically, but a command whose outcome stays unknown that long raises an error.
 
         ``urgent``: its commands, such as renewals of leases, overtake those that wait under backpressure, here
-        and at the leader.  Urgent commands keep their order among themselves, except in a failover.
+        and at the leader.  Urgent commands keep their order among themselves, as for ``Client.propose``.
 
         Cancelled: no effect.
         """

@@ -1,5 +1,7 @@
 """A block begins with its whole lease (X10), and its end overtakes none of the store's earlier writes (X9)."""
 
+from contextlib import suppress
+
 import attrs
 import pytest
 import trio
@@ -7,6 +9,7 @@ import trio.testing
 
 from tests.store.driving import LARGE, client_store, two_stores
 from tests.store.test_outages import both_roles, store_of_three
+from trio_raft import OutcomeUnknown
 from trio_raft.store import LeaseLost
 from trio_raft.testing import Latency
 
@@ -170,3 +173,24 @@ async def test_closing_behind_a_slow_write_names_the_cause(raft_cluster, caplog)
                 await store.put("document", bytes(200_000))
         assert "they wait behind the store's writes" in caplog.text
         assert len(await other.holders("lock")) == 1
+
+
+@pytest.mark.parametrize("kind", ["lock", "take"])
+async def test_closing_waits_for_the_writes_before_a_release(raft_cluster, kind):
+    """They take longer than closing waits for a single step.  A job that is done must not come back (X7)."""
+
+    async def write():
+        with suppress(OutcomeUnknown, trio.ClosedResourceError):
+            await store.put("document", bytes(10_000))
+
+    async with two_stores(raft_cluster) as (cluster, other, _), trio.open_nursery() as nursery:
+        await other.push("q", 1)
+        async with client_store(cluster, "slow") as store:
+            with trio.move_on_after(1.5):
+                async with block_of(store, kind, 600):
+                    cluster.network.set_bandwidth("slow", "n1", 80_000)
+                    for _ in range(50):
+                        nursery.start_soon(write)
+                    await trio.sleep(0.1)
+        usage = await other.usage()
+        assert (usage.leases, usage.jobs) == (0, int(kind == "lock"))

@@ -98,7 +98,7 @@ class Client(Generic[MachineT_co]):
 
         An ``urgent`` command, such as the renewal of a lease, overtakes this client's calls that are not sent yet,
         and commands that wait under backpressure in the cluster.  Urgent commands keep their order among themselves,
-        except in a failover.
+        unless one waits for a failover, or has so many values that it waits to be encoded.
 
         If the command was sent before an outage began, this waits for its outcome until ``timeouts.outcome_timeout``,
         by default an hour.

@@ -47,7 +47,7 @@ class Calls:
     _format_1_until: float | None = attrs.field(default=None, init=False)
     _finishing: set[trio.CancelScope] = attrs.field(factory=set[trio.CancelScope], init=False)
     _lost_leases: set[str] = attrs.field(factory=set[str], init=False)
-    _writes: Writes = attrs.field(factory=Writes, init=False)
+    writes: Writes = attrs.field(factory=Writes, init=False)
     _fenced: int = attrs.field(default=0, init=False)
     """How many of the writes in doubt can no longer be applied."""
     _commits: Batcher = attrs.field(init=False)
@@ -73,7 +73,7 @@ class Calls:
             if lease in self._lost_leases:
                 raise LeaseLost("the lease is from before the cluster was restored")
             send = partial(self._until_restore, send)
-        return send(command) if urgent else self._writes.run(send, command)
+        return send(command) if urgent else self.writes.run(send, command)
 
     async def after_writes(self) -> Send:
         """Wait until the writes under way have ended.  Returns how to send a command that none of them can follow.
@@ -81,10 +81,10 @@ class Calls:
         A write that was cancelled may still be on its way, at any member.  Then the command takes the session of the
         writes, which tells the cluster to refuse the numbers that it has given up (``_calls/session.py``).
         """
-        await self._writes.wait()
-        if (in_doubt := self._writes.in_doubt) == self._fenced:
+        await self.writes.wait()
+        if (in_doubt := self.writes.in_doubt) == self._fenced:
             return partial(self.propose, urgent=True)
-        await self._writes.wait()  # A session gives up a number only when all lower ones have ended.
+        await self.writes.wait()  # A session gives up a number only when all lower ones have ended.
 
         async def fence(command: v2.Command) -> Any:
             result = await self.propose(command)
@@ -118,7 +118,7 @@ class Calls:
 
     def propose_as_is(self, command: object) -> Awaitable[Any]:
         """For the program's own machine, whose calls have no format 1."""
-        return self._writes.run(partial(self._in_order, self._propose), command)
+        return self.writes.run(partial(self._in_order, self._propose), command)
 
     def query_as_is(self, query: object) -> Awaitable[Any]:
         return self._query(query)

@@ -37,7 +37,7 @@ RELEASE_SECONDS = 1.0
 """Leaving a block waits this long for its release, which then goes on in the background."""
 
 CLOSE_SECONDS = 2.0
-"""Closing a store waits for its blocks and releases until none has ended for this long."""
+"""Closing a store waits for its blocks, its releases and the writes before them, until none has ended for this long."""
 
 MOST_REFRESHES = 3
 """Renewals before a block, if each takes so long that the next is due.  In so slow a cluster, more are of no use."""
@@ -188,9 +188,10 @@ class Holding:
         for keeper in self.keepers:
             keeper.stop()
         while self.keepers:
+            ends = self.calls.writes.awaited_ends
             with trio.move_on_after(CLOSE_SECONDS, shield=True) as waiting:
                 await self.ended_lot.park()
-            if waiting.cancelled_caught:
+            if waiting.cancelled_caught and self.calls.writes.awaited_ends == ends:
                 are_left = all(keeper.is_left for keeper in self.keepers)
                 cause = "they wait behind the store's writes" if are_left else "their blocks have not ended"
                 why = self.calls.why_not_connected() or cause

@@ -282,7 +282,7 @@ class Store(Generic[OwnT_co]):
         lease uses an attempt.  The job is then due again after ``backoff`` seconds, which double with each attempt, up
         to an hour.  After ``attempts`` of them it moves to the queue ``NAME/failed``.
 
-        Ctrl-C and closing the store return the job at once, and use no attempt.  Nor do a job's first 20 other cancels
+        Ctrl-C and closing the store return the job without a backoff or attempt.  Nor do a job's first 20 other cancels
         and calls of ``sys.exit``, which may be deploys or timeouts.  Cancelled while it waits: no effect.
 
         Raises Conflict if no job is due and ``wait`` is false.  A job that does not fit ``value_type`` uses an attempt.

@@ -23,6 +23,8 @@ class Writes:
     def __init__(self) -> None:
         self.in_doubt = 0
         """How many writes have ended without an outcome so far.  Each may still be on its way to the log."""
+        self.awaited_ends = 0
+        """How many writes have ended while the end of a block waited for them."""
         self._newest = _Group()
         self._older: dict[_Group, None] = {}
 
@@ -37,9 +39,11 @@ class Writes:
             raise
         finally:
             group.running -= 1
-            if not group.running and group is not self._newest:
-                del self._older[group]
-                group.ended.set()
+            if group is not self._newest:
+                self.awaited_ends += 1
+                if not group.running:
+                    del self._older[group]
+                    group.ended.set()
 
     async def wait(self) -> None:
         """Return when all writes have ended that are under way now.  If there are none, this is no checkpoint."""
