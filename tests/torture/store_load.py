@@ -8,11 +8,14 @@ import trio
 
 from tests.processes.store_user import OnTrio
 from tests.store.workload import LOCKS, TTL
-from trio_raft import StorageFull
+from trio_raft import NotLeader, StorageFull
 from trio_raft.store import Add, Delete, LeaseLost, Lock, Put
 
 FIRST_REVISION = f"{0:016x}-{0:016x}"
 """Of an empty store."""
+
+DISK_FULL = (StorageFull, NotLeader)
+"""What a write and a read raise in a member whose disk is full."""
 
 PACE = 0.25
 """Average seconds between two steps of each task."""
@@ -46,7 +49,7 @@ class Client(OnTrio):
 
         async def repeat(step: Callable[[], Awaitable[None]]) -> None:
             while True:
-                with suppress(StorageFull):
+                with suppress(*DISK_FULL):
                     await self.repeat(step, lambda: False)
 
         async with trio.open_nursery() as nursery:
@@ -57,7 +60,7 @@ class Client(OnTrio):
         async def write(key: str) -> None:
             value = self.new_id()
             changes = [Put(key, value), Add(BURST_TOTAL), PADDING]
-            with suppress(StorageFull):
+            with suppress(*DISK_FULL):
                 await self.call(value, "burst", key, partial(self.store.commit, changes))
 
         async with trio.open_nursery() as nursery:
@@ -71,7 +74,7 @@ class Client(OnTrio):
         async def write() -> None:
             key, value = f"fenced/{name}", self.new_id()
             put = partial(self.store.put, key, value, holding=lock)
-            with suppress(StorageFull):
+            with suppress(*DISK_FULL):
                 await self.call(value, "fenced", key, put, token=lock.token)
 
         with suppress(LeaseLost):
