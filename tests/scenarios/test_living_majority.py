@@ -133,12 +133,13 @@ async def test_learner_with_the_newest_log(autojump_clock, log_store, prepare):
 
 
 async def test_learner_that_stays_silent(autojump_clock):
-    """No voter can win in that situation (E7)."""
-    with MUTANTS["silent-learner"].applied():
-        async with running_scenario(4, start=False, link=SLOW_LINK) as cluster:
+    """No voter can win in that situation.  Once the learner may campaign, the cluster has a leader (E7)."""
+    async with running_scenario(4, start=False, link=SLOW_LINK) as cluster:
+        with MUTANTS["silent-learner"].applied():
             await let_learner_block(cluster)
             with pytest.raises(TooSlow):
                 await cluster.elected(within=15)
+        await cluster.elected(within=15)
 
 
 async def test_learner_serves_before_it_hands_over(autojump_clock):
