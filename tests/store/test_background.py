@@ -530,7 +530,7 @@ async def do_not_wait(*_):
     [
         (_mirror.Follower, "_apply", keep_deleted_keys, "some revision", 0),
         (_mirror.Mirror, "is_current", True, "is_current", 0),
-        (Singleton, "_wait_for_expiry", do_not_wait, "once per period", 0),
+        (Singleton, "_wait_for_expiry", do_not_wait, "once per period", 37),
         (Singleton, "run", give_up_at_first_error, "resumes", 18),
     ],
 )
