@@ -24,6 +24,7 @@ import hypothesis.internal.conjecture.providers
 import pytest
 import trio._core._run
 
+from tests.support.extent import SOAK
 from tests.support.ports import held_ports
 
 ROOT = Path(__file__).parent.parent
@@ -143,6 +144,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     One worker runs all of ``PROCESSES``: those programs draw free ports, and two at a time could draw the same. Other
     slow tests go to the workers one by one, because one file can take minutes. Quick tests go by file.
     """
+    if not SOAK:
+        items[:] = [item for item in items if not item.get_closest_marker("soak")]
     for item in items:
         group = item.nodeid.partition("::")[0]
         if is_slow(item.path):

@@ -103,7 +103,7 @@ def steps_of(seed, *, short):
 
 def run(command, seed, log):
     """Returns the exit status, or None if the time ran out."""
-    variables = os.environ | {"PYTHONHASHSEED": str(seed)}
+    variables = os.environ | {"SOAK": "1", "PYTHONHASHSEED": str(seed)}
     streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
     process = subprocess.Popen(command, cwd=ROOT, env=variables, start_new_session=True, **streams)
     try:
@@ -153,7 +153,7 @@ def soak(steps, seed, logs):
 
 
 def shell_line(words, seed):
-    return f"PYTHONHASHSEED={seed} {shlex.join([sys.executable, '-m', *words])}"
+    return f"SOAK=1 PYTHONHASHSEED={seed} {shlex.join([sys.executable, '-m', *words])}"
 
 
 def say(line):

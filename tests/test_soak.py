@@ -46,7 +46,7 @@ def test_the_printed_command_repeats_only_the_failed_test(run, tmp_path):
 
 def test_a_step_that_crashes_or_hangs_is_repeated_whole(run, tmp_path, monkeypatch):
     (tmp_path / "hangs.py").write_text("import time; time.sleep(600)")
-    python = f"PYTHONHASHSEED=7 {shlex.quote(sys.executable)} -m"
+    python = f"SOAK=1 PYTHONHASHSEED=7 {shlex.quote(sys.executable)} -m"
     assert run(crashes=soak.StoreSwarm("absent --seeds 0:9"))[:2] == (1, [f"{python} absent --seeds 0:9"])
     monkeypatch.setattr(soak, "STEP_SECONDS", 0.1)
     assert run(hangs=soak.Program("hangs"))[:2] == (1, [f"{python} hangs"])
