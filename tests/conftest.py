@@ -24,6 +24,7 @@ import hypothesis.internal.conjecture.providers
 import pytest
 import trio._core._run
 
+from tests.support.disk import allocate_segments
 from tests.support.extent import SOAK
 from tests.support.ports import held_ports
 
@@ -122,6 +123,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.option.schedule_seed is None:
         config.option.schedule_seed = secrets.token_hex(4)
     configure_hypothesis(has_seed=config.getoption("--hypothesis-seed", None) is not None)
+    allocate_segments()
     # A shell lets its background jobs ignore Ctrl-C, and Python then raises no KeyboardInterrupt. Some tests press it.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)

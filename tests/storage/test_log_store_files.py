@@ -33,6 +33,8 @@ from tests.storage.support import (
     save,
     vote,
 )
+from tests.support.disk import real_fill
+from trio_raft import Limits
 from trio_raft._errors import (
     ConfigurationError,
     DirectoryInUse,
@@ -70,9 +72,9 @@ def directory(tmp_path: Path) -> Path:
 def counted(name: str, real: Callable[..., object], calls: list[str]) -> Callable[..., object]:
     """Record each call of a function."""
 
-    def call(*given: object) -> object:
+    def call(*given: object, **named: object) -> object:
         calls.append(name)
-        return real(*given)
+        return real(*given, **named)
 
     return call
 
@@ -98,6 +100,24 @@ def test_log_survives_closing(directory: Path) -> None:
         found = recover(FILES, directory=directory)
         assert (Image.of(found), found.incarnation, found.cut_bytes) == (image, "aa", 0)
     assert list(contents(directory)) == [segment_path(directory, number).name for number in (1, 2)]
+
+
+def test_segments_of_the_default_size_are_filled(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Other tests only allocate such segments.  A new log has three, and writes and syncs each MiB of them."""
+    calls: list[str] = []
+    monkeypatch.setattr("trio_raft._storage.log_segments._fill", real_fill)
+    for name in ("allocate", "write", "sync"):
+        monkeypatch.setattr(OsFiles, name, counted(name, getattr(OsFiles, name), calls))
+    store = open_store(FILES, directory=directory, segment_bytes=Limits().segment_bytes)
+    save(store, vote(1, N1))
+    keep_up(store)
+    store.close()
+    _, *prepared = contents(directory).values()
+    assert prepared == [bytes(16 << 20)] * 2
+    assert calls.count("write") == 48
+    assert calls.count("sync") >= 48
+    assert "allocate" not in calls
+    assert Image.of(recover(FILES, directory=directory)) == Image().after([vote(1, N1)])
 
 
 @pytest.mark.parametrize("can", ["yes", "not this sandbox", "not this system"])
