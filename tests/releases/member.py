@@ -9,9 +9,10 @@ import json
 import logging
 import sys
 import uuid
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
-import attrs
 import trio
 
 import trio_raft
@@ -38,13 +39,15 @@ class Member:
     def __init__(self, node, nursery):
         self.node, self.nursery, self.written = node, nursery, trio.Event()
 
-    async def write(self, file):
+    async def write(self, file, *, outages):
+        """Any error ends the process.  With ``outages`` it goes on after NoLeader, which a member raises in seconds."""
         process = uuid.uuid4().hex
         await self.node.wait_leader()
         async with self.node.session() as session:
             for number in itertools.count():
-                print(await session.propose(Write(f"{process} {number}")), file=file, flush=True)
-                self.written.set()
+                with suppress(*[trio_raft.NoLeader] if outages else []):
+                    print(await session.propose(Write(f"{process} {number}")), file=file, flush=True)
+                    self.written.set()
                 await trio.sleep(0.02)
 
     async def source(self):
@@ -79,6 +82,11 @@ class Member:
         await until(lambda: node.leader in names)
         return await node.verify_leader()
 
+    async def wait_durable(self):
+        """A member may apply entries that its disk does not have yet."""
+        applied = self.node.last_applied
+        await until(lambda: self.node.statistics().durable_index >= applied)
+
     async def wait_role(self, role):
         await until(lambda: self.node.role == role)
 
@@ -109,10 +117,10 @@ class Member:
         return await self.node.read(lambda ledger: [command for command, _ in ledger.lines])
 
 
-async def main(config, file):
+async def main(config, file, outages):
     async with trio_raft.open_node(config, ComparedLedger()) as node, trio.open_nursery() as nursery:
         member = Member(node, nursery)
-        nursery.start_soon(member.write, file)
+        nursery.start_soon(partial(member.write, file, outages=outages))
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
             name, *arguments = json.loads(line)
             print(json.dumps(await getattr(member, name)(*arguments)), flush=True)  # noqa: T201
@@ -122,6 +130,6 @@ async def main(config, file):
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO)
     root, settings = Path(sys.argv[1]), json.loads(sys.argv[3])
-    settings["timeouts"] = attrs.evolve(SETTINGS["timeouts"], **settings["timeouts"])
+    outages = settings.pop("outages")
     with (root / "acknowledged").open("a") as acknowledged:
-        trio.run(main, config_of(root, sys.argv[2], **SETTINGS | settings), acknowledged)
+        trio.run(main, config_of(root, sys.argv[2], **SETTINGS | settings), acknowledged, outages)

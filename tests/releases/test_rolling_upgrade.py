@@ -22,13 +22,13 @@ class Cluster:
     def __init__(self, root, python_of, ports):
         self.root, self.python_of, self.processes = root, python_of, {}
         self.addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
-        self.timeouts = {}
+        self.has_outages = False
 
     async def start(self, name, release):
         settings = {"members": {each: self.addresses[each] for each in FOUNDERS}}
         if name not in FOUNDERS:
             settings = {"address": self.addresses[name], "join": [self.addresses["n1"]]}
-        settings["timeouts"] = self.timeouts
+        settings["outages"] = self.has_outages
         command = [sys.executable, "-m", "tests.releases.member", self.root, name, json.dumps(settings)]
         options = self.python_of(release)
         self.processes[name] = await trio.lowlevel.open_process(
@@ -122,7 +122,7 @@ async def test_rolling_upgrade_loses_nothing(cluster, old):
 async def test_elections_finish_membership_changes_during_an_upgrade(cluster, old):
     """A leader of each version dies in the middle of a change.  The next one needs a vote of the other version."""
     addresses = cluster.addresses
-    cluster.timeouts = {"request_timeout": 60, "replication_stall_timeout": 60}  # The writers outlast the outages.
+    cluster.has_outages = True
     for name in FOUNDERS:
         await cluster.start(name, NEW if name == "n1" else old)
     await cluster.call("n1", "wait_writes")
@@ -157,6 +157,7 @@ async def test_elections_finish_membership_changes_during_an_upgrade(cluster, ol
 
     # n5 misses the demotion of n3, and asks it for a vote.  So this new learner campaigns among old voters.
     await cluster.call("n1", "lead")
+    await cluster.call("n5", "wait_durable")  # It campaigns only if its log makes it a voter.
     await cluster.kill("n5")
     await cluster.call("n1", "add_learner", "n3", addresses["n3"])
     await cluster.call("n3", "wait_writes")
