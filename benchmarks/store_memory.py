@@ -21,8 +21,8 @@ from store_client import PUTS_IN_COMMIT, key_of
 
 from trio_raft import Committed, LogIndex, Term
 from trio_raft.store import StoreMachine
-from trio_raft.store._commands import PushV1, PutV1, StoreQuotaV1, StoreUsageV1
-from trio_raft.store._commands_v2 import Change, Command, StoreCommitV2
+from trio_raft.store._format.commands_v1 import PushV1, PutV1, StoreQuotaV1, StoreUsageV1
+from trio_raft.store._format.commands_v2 import Change, Command, StoreCommitV2
 
 MOST_FACTOR = 1.5
 TIMEOUT_SECONDS = 600

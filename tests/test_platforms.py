@@ -178,7 +178,7 @@ def test_windows_sends_paths_as_linux_does(tmp_path):
         import dataclasses
         from pathlib import Path, PurePath
         from trio_raft._calls.command_codec import CommandCodec
-        from trio_raft.store import _converter
+        from trio_raft.store._typed import converter
 
         @dataclasses.dataclass
         class Copy:
@@ -193,8 +193,8 @@ def test_windows_sends_paths_as_linux_does(tmp_path):
         data = codec.encode(command)
         print(data, vars(codec.decode(data)) == vars(command))
         for kind in (Path, PurePath):
-            plain = _converter.write(kind(path))
-            print(plain, _converter.read(plain, kind) == path)
+            plain = converter.write(kind(path))
+            print(plain, converter.read(plain, kind) == path)
         print(type(path).__name__)
     """
     *on_windows, kind = output_of(WINDOWS_PATHS, program, tmp_path)

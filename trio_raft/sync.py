@@ -61,13 +61,14 @@ from trio_raft.store import (
     Timeouts,
     Usage,
 )
-from trio_raft.store._background import Foreign
-from trio_raft.store._blocks import Blocks, for_other_thread, must_be_entered, received
-from trio_raft.store._holding import ValueT
-from trio_raft.store._own import Answers, AnswerT, CommandT, OwnT, OwnT_co, QuestionT, ResultT
+from trio_raft.store._background.tasks import Foreign
+from trio_raft.store._client.blocks import Blocks, for_other_thread, must_be_entered, received
+from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
+from trio_raft.store._client.renewal import ValueT
+from trio_raft.store._client.values import Duration, Packed, TypeForm, as_seconds, id_of
+from trio_raft.store._machine.machine import OwnT, OwnT_co
 from trio_raft.store._store import Expect, take_changes, take_expect
-from trio_raft.store._typed import ANY
-from trio_raft.store._values import Duration, Packed, TypeForm, as_seconds, id_of
+from trio_raft.store._typed.values import ANY
 
 __all__ = [
     "open_store",

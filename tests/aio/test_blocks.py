@@ -14,7 +14,8 @@ from tests.aio.support import PATIENCE, on_asyncio
 from tests.store.styles import ASYNCIO, TRIO, place_for
 from tests.support.ports import held_ports
 from trio_raft import aio, sync
-from trio_raft.store import Conflict, LeaseLost, _holding
+from trio_raft.store import Conflict, LeaseLost
+from trio_raft.store._client import renewal
 
 
 @pytest.fixture(scope="module")
@@ -198,7 +199,7 @@ def test_interrupted_take_uses_no_attempt(store, name):
 
 
 def test_closed_store_does_not_replace_ctrl_c(store, monkeypatch):
-    monkeypatch.setattr(_holding, "CLOSE_SECONDS", 0.01)
+    monkeypatch.setattr(renewal, "CLOSE_SECONDS", 0.01)
     with pytest.raises(KeyboardInterrupt), store.lease(5):
         store.close()
         raise KeyboardInterrupt

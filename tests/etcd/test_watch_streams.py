@@ -5,7 +5,8 @@ import trio
 from tests.etcd.calling import EVERYTHING, gateway, keys_of
 from tests.store.driving import LARGE
 from trio_raft._etcd import watches
-from trio_raft.store import Put, _history
+from trio_raft.store import Put
+from trio_raft.store._machine import history
 
 
 async def events(messages, count):
@@ -36,8 +37,8 @@ async def test_a_watch_ends_with_an_error_when_the_member_is_cut_off(raft_cluste
 
 
 async def test_a_watch_of_a_lost_history_names_the_first_revision_that_works(raft_cluster, monkeypatch):
-    monkeypatch.setattr(_history, "BLOCK_BYTES", 2 << 10)
-    monkeypatch.setattr(_history, "HISTORY_BYTES", 8 << 10)
+    monkeypatch.setattr(history, "BLOCK_BYTES", 2 << 10)
+    monkeypatch.setattr(history, "HISTORY_BYTES", 8 << 10)
     async with gateway(raft_cluster) as etcd:
         for _ in range(20):
             await etcd.ok("kv/put", {"key": b"k"})

@@ -17,8 +17,9 @@ from tests.store.driving import Driver, commit, put
 from trio_raft import Config, Rejected
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.outcome_codec import OutcomeCodec
-from trio_raft.store import HistoryGone, _machine, open_store
-from trio_raft.store import _commands as v1
+from trio_raft.store import HistoryGone, open_store
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._machine import apply as _machine
 
 COMMANDS = [
     commit(put("a", b"\xa1x"), put("brief", ttl=0.5), put("long", ttl=500.0), v1.AddV1("n", 5), expect={"a": b""}),

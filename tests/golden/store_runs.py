@@ -19,11 +19,11 @@ from trio_raft import Rejected
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft.store import StoreMachine
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
-from trio_raft.store._batches import batch_of, pack_commit
-from trio_raft.store._operations import pack_operation
-from trio_raft.store._own import OwnMachineCommand
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.batches import batch_of, pack_commit
+from trio_raft.store._format.operations import pack_operation
+from trio_raft.store._format.own import OwnMachineCommand
 
 STEPS, UPGRADE_AT = 400, 30
 RUNS = ("plain", "batches", "raw", "own")

@@ -10,10 +10,10 @@ from pathlib import Path
 from tests.golden import store
 from tests.store.driving import commit, commit_v2, put, take_v2
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
-from trio_raft.store._batches import batch_of, pack_commit
-from trio_raft.store._operations import Compare, Erase, Read, Transaction, Write, pack_operation
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.batches import batch_of, pack_commit
+from trio_raft.store._format.operations import Compare, Erase, Read, Transaction, Write, pack_operation
 
 
 def stamp(count):

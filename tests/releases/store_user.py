@@ -173,9 +173,8 @@ class User:
 
     async def count_batches(self):
         """Not for 0.3.0: the batches of commits that ``add_together`` sends."""
-        from trio_raft.store import _calls
-
-        with mock.patch.object(_calls, "batch_of", wraps=_calls.batch_of) as batch_of:
+        calls = sys.modules[type(self.store._calls).__module__]  # Its name differs between the releases.
+        with mock.patch.object(calls, "batch_of", wraps=calls.batch_of) as batch_of:
             await self.add_together()
         return batch_of.call_count
 

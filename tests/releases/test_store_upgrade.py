@@ -10,7 +10,7 @@ import trio
 
 from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, Cluster
 from tests.support.ports import held_ports
-from trio_raft.store._calls import FORMAT_1_SECONDS
+from trio_raft.store._client.calls import FORMAT_1_SECONDS
 
 pytestmark = pytest.mark.processes
 

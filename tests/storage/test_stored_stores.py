@@ -7,7 +7,7 @@ from tests.golden.sample import SMALL_FILES, OwnLedger, Pay
 from tests.support.samples import ARCHIVES, unpack
 from trio_raft import Config, open_node, recovery
 from trio_raft.store import Conflict, StoreMachine, raw, use_store
-from trio_raft.store import _commands as v1
+from trio_raft.store._format import commands_v1 as v1
 from trio_raft.testing._world.network import MemoryNetwork
 
 STORES = ARCHIVES.with_name("stores")

@@ -17,10 +17,11 @@ from tests.store.promises import BrokenPromise
 from tests.store.simulated import CLIENTS, SECONDS, SHAPES, Simulation, main, plan_of
 from trio_raft import RaftError
 from trio_raft._calls import command_codec
-from trio_raft.store import Delete, Push, Put, StoreMachine, _history, use_store
-from trio_raft.store._commands import STAMP, as_text
-from trio_raft.store._mirror import CURRENT_SECONDS
-from trio_raft.store._values import unpack
+from trio_raft.store import Delete, Push, Put, StoreMachine, use_store
+from trio_raft.store._background.mirror import CURRENT_SECONDS
+from trio_raft.store._client.values import unpack
+from trio_raft.store._format.commands_v1 import STAMP, as_text
+from trio_raft.store._machine import history as _history
 from trio_raft.testing import run, running_cluster
 from trio_raft.testing._faults.nemesis import Nemesis
 from trio_raft.testing._swarm.seed_run import FAULT_FUNCTIONS

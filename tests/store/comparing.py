@@ -7,9 +7,10 @@ import msgpack
 from tests.store.driving import Driver, commit, commit_v2, put, take_v2
 from tests.store.model import Model
 from trio_raft import NotYet, Rejected
-from trio_raft.store import LeaseLost, _machine
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
+from trio_raft.store import LeaseLost
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._machine import apply as _machine
 
 KEYS = ["a", "a/1", "a/2", "a/é", "b", "b/1"]
 QUEUES = ["q", "q/failed", "r", "r/failed"]

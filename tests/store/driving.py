@@ -4,8 +4,8 @@ from contextlib import asynccontextmanager
 
 from trio_raft import Committed, Limits, SavedState, Snapshots
 from trio_raft.store import StoreMachine, use_store
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
 from trio_raft.testing import ClusterSettings
 
 SETTINGS = ClusterSettings(max_clients=10, snapshots=Snapshots(threshold_entries=50))

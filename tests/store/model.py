@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import msgpack
 
 from trio_raft.store import Conflict, InvalidArgument, LeaseLost, StoreFull
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
 
 EXPIRED = b"the lease expired: the worker died, hung or was cut off"
 

@@ -26,7 +26,8 @@ from tests.store.liveness import TIMEOUTS, Scenes
 from tests.store.promises import check_promises
 from tests.store.workload import OUTAGE, TTL, Note, User, finish_run
 from trio_raft._calls import command_codec
-from trio_raft.store import StoreMachine, _calls, use_store
+from trio_raft.store import StoreMachine, use_store
+from trio_raft.store._client import calls
 from trio_raft.testing import Cluster, ClusterSettings, Latency, run, running_cluster
 from trio_raft.testing._faults.fault_plan import FaultPlan
 from trio_raft.testing._faults.nemesis import Nemesis
@@ -206,7 +207,7 @@ def run_seed(seed: int) -> Counter[str]:
     """Raises BrokenPromise and SimulationFailed.  Returns how often each thing happened."""
     with (
         mock.patch.object(command_codec, "Shapes", SHAPES),
-        mock.patch.object(_calls, "batch_of", wraps=_calls.batch_of) as batch_of,
+        mock.patch.object(calls, "batch_of", wraps=calls.batch_of) as batch_of,
     ):
         notes, problems, counts = run(simulate, seed, seed=seed)
     counts["batches of commits"] = batch_of.call_count

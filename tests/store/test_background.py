@@ -10,8 +10,10 @@ import trio
 from tests.store import applications
 from tests.store.driving import LARGE, SETTINGS, client_store, one_store, two_stores
 from tests.store.promises import BrokenPromise
-from trio_raft.store import Delete, InvalidArgument, Job, Push, Put, StoreMachine, _history, _leases, _mirror, use_store
-from trio_raft.store._singleton import Singleton
+from trio_raft.store import Delete, InvalidArgument, Job, Push, Put, StoreMachine, use_store
+from trio_raft.store._background import mirror
+from trio_raft.store._background.singleton import Singleton
+from trio_raft.store._machine import history, leases
 
 
 @dataclasses.dataclass
@@ -122,7 +124,7 @@ async def test_a_refusal_ends_in_the_log_also_where_the_next_attempt_waits(raft_
 
 
 async def test_a_refusal_of_some_tasks_is_one_trouble(raft_cluster, caplog, monkeypatch):
-    monkeypatch.setattr(_leases, "MOST_LEASES", 2)
+    monkeypatch.setattr(leases, "MOST_LEASES", 2)
     async with one_store(raft_cluster) as store, store.worker("mail", Runs(0.5), concurrency=3):
         for number in range(30):
             await store.push("mail", number)
@@ -253,8 +255,8 @@ async def test_a_wrong_argument_raises_at_once(raft_cluster, error, text, call):
 
 
 async def test_a_mirror_loads_again_when_its_history_is_gone(raft_cluster, monkeypatch):
-    monkeypatch.setattr(_history, "HISTORY_BYTES", 16 << 10)
-    monkeypatch.setattr(_history, "BLOCK_BYTES", 4 << 10)
+    monkeypatch.setattr(history, "HISTORY_BYTES", 16 << 10)
+    monkeypatch.setattr(history, "BLOCK_BYTES", 4 << 10)
     async with two_stores(raft_cluster) as (cluster, store, other):
         await other.commit([Put("flags/kept", 1), Put("flags/deleted", 1), Put("flags/expired", 1, ttl=5)])
         async with store.mirror("flags/") as flags:
@@ -511,7 +513,7 @@ def test_promises_hold_under_faults(seed):
     assert min(counts["reports"], counts["leaders"], counts["jobs"], counts["samples that are current"]) > 0
 
 
-async def keep_deleted_keys(self, items, changes, apply=_mirror.Follower._apply):
+async def keep_deleted_keys(self, items, changes, apply=mirror.Follower._apply):
     await apply(self, items, [change for change in changes if change.kind == "put"])
 
 
@@ -528,8 +530,8 @@ async def do_not_wait(*_):
 @pytest.mark.parametrize(
     ("owner", "name", "fault", "promise", "first_seed"),
     [
-        (_mirror.Follower, "_apply", keep_deleted_keys, "some revision", 0),
-        (_mirror.Mirror, "is_current", True, "is_current", 0),
+        (mirror.Follower, "_apply", keep_deleted_keys, "some revision", 0),
+        (mirror.Mirror, "is_current", True, "is_current", 0),
         (Singleton, "_wait_for_expiry", do_not_wait, "once per period", 37),
         (Singleton, "run", give_up_at_first_error, "resumes", 18),
     ],

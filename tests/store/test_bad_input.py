@@ -19,11 +19,11 @@ from trio_raft.store import (
     Put,
     StoreFull,
     StoreMachine,
-    _leases,
     use_store,
 )
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._machine import leases as _leases
 
 BAD_TTLS = [math.nan, math.inf, -math.inf, -1.0, 0.0, 1e10]
 BAD_NAMES = ["", "x" * 1025, "é" * 513]

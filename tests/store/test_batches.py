@@ -16,8 +16,8 @@ from tests.store.driving import LARGE, SETTINGS, Driver, client_store, commit_v2
 from tests.store.test_outages import NO_LEADER_SECONDS, both_roles, fails_within, store_of_three
 from trio_raft import NoLeader, OutcomeUnknown
 from trio_raft.store import Add, Conflict, InvalidArgument, LeaseLost, Push, Put, StoreFull, StoreMachine, use_store
-from trio_raft.store import _commands_v2 as v2
-from trio_raft.store._batches import batch_of, outcomes_in, pack_commit
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.batches import batch_of, outcomes_in, pack_commit
 from trio_raft.testing import Latency
 
 

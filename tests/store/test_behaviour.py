@@ -31,9 +31,9 @@ from trio_raft.store import (
     Put,
     QueueInfo,
     StoreFull,
-    _holding,
 )
-from trio_raft.store import _commands as v1
+from trio_raft.store._client import renewal as _holding
+from trio_raft.store._format import commands_v1 as v1
 
 MOMENTS = (0, 0.0002, 0.0005, 0.001, 0.002, 0.004, 0.02)
 """Timeouts in seconds that end a call at its different steps."""

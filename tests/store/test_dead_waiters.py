@@ -9,8 +9,8 @@ import trio
 from tests.store.driving import SETTINGS, Driver, client_store, commit_v2, take_v2, two_stores
 from trio_raft import NoLeader
 from trio_raft.store import LeaseLost, StoreMachine, use_store
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
 
 SLACK = 0.3
 """Seconds for messages, and for the leader to notice an expiry."""

@@ -7,7 +7,8 @@ import pytest
 from tests.store.comparing import PAUSES, Comparison, random_command
 from tests.store.driving import Driver, commit, put
 from tests.support.status import hashed
-from trio_raft.store import _history, _machine
+from trio_raft.store._machine import apply as _machine
+from trio_raft.store._machine import history
 
 
 def digest(driver):
@@ -19,8 +20,8 @@ def digest(driver):
 def test_restored_store_has_the_same_digest(seed, portion, monkeypatch):
     """Also later, with a history that overflows, hidden keys, waiters and queues.  Each change shows (V1)."""
     monkeypatch.setattr(_machine, "MOST_ITEMS", portion)
-    monkeypatch.setattr(_history, "BLOCK_BYTES", 4 << 10)
-    monkeypatch.setattr(_history, "HISTORY_BYTES", 20 << 10)
+    monkeypatch.setattr(history, "BLOCK_BYTES", 4 << 10)
+    monkeypatch.setattr(history, "HISTORY_BYTES", 20 << 10)
     run, states = Comparison(rng := random.Random(seed)), {}
     applies, restores = run.replayed, run.driver
     for number in range(300):

@@ -10,9 +10,9 @@ from tests.store.driving import LARGE, SETTINGS, Driver, client_store, commit, c
 from tests.support.status import problem, until_status
 from trio_raft import Figure, StateMachine
 from trio_raft.store import Push, StoreFull, StoreMachine
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
-from trio_raft.store._leases import MOST_LEASES
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._machine.leases import MOST_LEASES
 
 
 async def values(node):

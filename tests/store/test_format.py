@@ -11,8 +11,8 @@ from tests.golden import store as golden
 from tests.golden import store_v2 as golden_2
 from tests.store.driving import Driver
 from trio_raft.store import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreFull, open_store
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store.raw import AFTER_ALL_KEYS, RawStore, Read, Record
 
 SAMPLES = Path(__file__).parents[1] / "golden" / "store_1"

@@ -7,7 +7,7 @@ import trio
 
 from tests.store.driving import SETTINGS, client_store, one_store, two_stores
 from trio_raft.store import Add, Conflict, Holder, LeaseLost, Put, StoreMachine, use_store
-from trio_raft.store import _commands as v1
+from trio_raft.store._format import commands_v1 as v1
 
 
 @pytest.mark.parametrize("limit", [1, 3])

@@ -4,9 +4,10 @@ import pytest
 import trio
 
 from tests.store.driving import LARGE, Driver, commit, commit_v2, one_store, put, two_stores
-from trio_raft.store import Add, Change, InvalidArgument, LeaseLost, Put, StoreFull, _machine
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
+from trio_raft.store import Add, Change, InvalidArgument, LeaseLost, Put, StoreFull
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._machine import apply as _machine
 
 
 async def test_add_sets_a_ttl_only_on_a_key_that_it_creates(raft_cluster):

@@ -11,9 +11,10 @@ from tests.store.comparing import PAUSES, Comparison, outcome, random_command
 from tests.store.driving import commit, commit_v2, take_v2
 from tests.store.model import count_of
 from trio_raft import NotYet
-from trio_raft.store import LeaseLost, StoreMachine, _machine
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
+from trio_raft.store import LeaseLost, StoreMachine
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._machine import apply as _machine
 from trio_raft.testing import check_machine
 
 seeds = pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 10))])

@@ -9,8 +9,9 @@ import trio
 
 from tests.store.driving import SETTINGS, Driver, client_store, one_store
 from trio_raft import RaftError
-from trio_raft.store import Conflict, InvalidArgument, LeaseLost, StoreFull, StoreMachine, _numbered_leases
-from trio_raft.store import _commands_v2 as v2
+from trio_raft.store import Conflict, InvalidArgument, LeaseLost, StoreFull, StoreMachine
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._machine import numbered_leases
 from trio_raft.store.raw import Compare, LeaseInfo, RawStore, Read, Transaction, Write
 
 TTL = 10
@@ -174,7 +175,7 @@ async def test_a_lease_ends_with_its_keys_and_on_time(raft_cluster):
 
 
 async def test_leaked_leases_leave_room_for_the_locks_of_the_store(raft_cluster, monkeypatch):
-    monkeypatch.setattr(_numbered_leases, "MOST_NUMBERED", 3)
+    monkeypatch.setattr(numbered_leases, "MOST_NUMBERED", 3)
     async with one_store(raft_cluster) as store:
         raw = RawStore(store)
         first, *_ = [await raw.grant(60) for _ in range(3)]

@@ -14,12 +14,12 @@ from trio_raft.store import (
     Put,
     StoreFull,
     StoreMachine,
-    _history,
-    _transactions,
     use_store,
 )
-from trio_raft.store import _commands_v2 as v2
-from trio_raft.store._operations import pack_operation
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.operations import pack_operation
+from trio_raft.store._machine import history as _history
+from trio_raft.store._machine import transactions as _transactions
 from trio_raft.store.raw import AFTER_ALL_KEYS, Compare, Erase, RawStore, Read, Record, Transaction, Write
 
 EVERYTHING = Read("", AFTER_ALL_KEYS)

@@ -11,8 +11,9 @@ import pytest
 
 from tests.store.driving import Driver, commit, put
 from trio_raft import Rejected
-from trio_raft.store import Conflict, InvalidArgument, LeaseLost, Store, _machine
-from trio_raft.store import _commands as v1
+from trio_raft.store import Conflict, InvalidArgument, LeaseLost, Store
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._machine import apply as _machine
 from trio_raft.store.raw import AFTER_ALL_KEYS, Compare, Erase, Outcome, RawStore, Read, Record, Transaction, Write
 
 KEYS = ["a", "a/1", "a/2", "a/é", "b", "b/😀", "c"]

@@ -9,8 +9,8 @@ import trio
 
 from tests.store.driving import SETTINGS, Driver, client_store, commit_v2, one_store, take_v2, two_stores
 from trio_raft.store import Conflict, LeaseLost, Push, QueueInfo, StoreMachine, use_store
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
 
 
 def about(seconds):

@@ -7,9 +7,10 @@ import trio
 from tests.store.driving import LARGE, Driver, commit_v2, put
 from trio_raft import Snapshots
 from trio_raft._server.snapshots.taking import SPACING_BYTES_PER_SECOND
-from trio_raft.store import Put, StoreMachine, _keys, use_store
-from trio_raft.store import _commands as v1
-from trio_raft.store._thresholds import SNAPSHOTS
+from trio_raft.store import Put, StoreMachine, use_store
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._machine import keys
+from trio_raft.store._machine.thresholds import SNAPSHOTS
 from trio_raft.testing._world.environment import SimulatedClock
 
 SECONDS_PER_ENTRY = 1 / 32
@@ -100,7 +101,7 @@ async def test_a_large_store_pauses_between_snapshots(raft_cluster, slow_store):
 
 
 def test_keys_that_are_restored_in_several_runs_are_in_order(monkeypatch):
-    monkeypatch.setattr(_keys, "SORTED_AT_ONCE", 7)
+    monkeypatch.setattr(keys, "SORTED_AT_ONCE", 7)
     driver = Driver()
     driver.apply(commit_v2(*(put(f"é{number * 37 % 100}", ttl=5.0 if number % 3 else None) for number in range(100))))
 

@@ -41,8 +41,8 @@ from hypothesis import strategies as st
 from typing_extensions import TypeAliasType
 
 from trio_raft.store import InvalidArgument
-from trio_raft.store._typed import check_value_type, from_plain
-from trio_raft.store._values import pack, unpack
+from trio_raft.store._client.values import pack, unpack
+from trio_raft.store._typed.values import check_value_type, from_plain
 
 T = TypeVar("T")
 UserId = NewType("UserId", int)
@@ -526,7 +526,7 @@ def test_threads_may_meet_a_new_class_at_once():
 def test_pydantic_is_not_imported():
     program = """
 import dataclasses, sys
-from trio_raft.store._values import pack
+from trio_raft.store._client.values import pack
 pack(dataclasses.make_dataclass("A", [("a", int)])(1), "k")
 assert "pydantic" not in sys.modules
 """

@@ -15,13 +15,14 @@ from tests.store.simulated import run_seed, simulate
 from tests.store.workload import ENDED
 from trio_raft._client.link import Link
 from trio_raft._client.members import Members
-from trio_raft.store import Lock, StoreMachine, _commands
-from trio_raft.store._history import History
-from trio_raft.store._holding import RELEASE_SECONDS, Holding, _Keeper
-from trio_raft.store._leases import Leases
-from trio_raft.store._state import State
+from trio_raft.store import Lock, StoreMachine
+from trio_raft.store._client.renewal import RELEASE_SECONDS, Holding, _Keeper
+from trio_raft.store._client.watch import Watch
+from trio_raft.store._format import commands_v1
+from trio_raft.store._machine.history import History
+from trio_raft.store._machine.leases import Leases
+from trio_raft.store._machine.state import State
 from trio_raft.store._store import Store
-from trio_raft.store._watch import Watch
 from trio_raft.testing import run
 from trio_raft.testing._mutants import MUTANTS
 
@@ -119,8 +120,8 @@ def count_tokens_down(patch: pytest.MonkeyPatch) -> None:
     new_token = State.new_token
 
     def falling(self):
-        term, number = _commands.STAMP.unpack(new_token(self))
-        return _commands.STAMP.pack(term, 10**9 - number)
+        term, number = commands_v1.STAMP.unpack(new_token(self))
+        return commands_v1.STAMP.pack(term, 10**9 - number)
 
     patch.setattr(State, "new_token", falling)
 
@@ -208,7 +209,7 @@ def enter_before_the_answer(patch: pytest.MonkeyPatch) -> None:
 
     async def later(self):
         if self._is_granted and isinstance(self._lease, Lock):
-            self._renewing.deadline = self.confirmed_at + 0.9 * _commands.SHORTEST_LEASE - 0.5
+            self._renewing.deadline = self.confirmed_at + 0.9 * commands_v1.SHORTEST_LEASE - 0.5
             self._pause.deadline = self._renew_at = trio.current_time() + 0.05
         else:
             await answer(self)

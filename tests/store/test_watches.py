@@ -18,11 +18,11 @@ from trio_raft.store import (
     Put,
     StoreMachine,
     Watch,
-    _history,
-    _machine,
     use_store,
 )
-from trio_raft.store import _commands as v1
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._machine import apply as _machine
+from trio_raft.store._machine import history as _history
 from trio_raft.store._opening import _retry
 
 

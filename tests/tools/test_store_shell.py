@@ -21,8 +21,8 @@ from trio_raft import NoLeader
 from trio_raft.__main__ import main
 from trio_raft._cli.store import destroying
 from trio_raft.store import LeaseLost, Push, Put, Store
-from trio_raft.store._calls import Calls
-from trio_raft.store._commands_v2 import StoreDeletePrefixV2
+from trio_raft.store._client.calls import Calls
+from trio_raft.store._format.commands_v2 import StoreDeletePrefixV2
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 

@@ -28,8 +28,8 @@ from tests.processes.store_user import print_note
 from tests.store.workload import changes_of
 from tests.torture.store_load import FIRST_REVISION, PACE, Member
 from trio_raft.store import Store, open_store, use_store
-from trio_raft.store._batches import commits_in
-from trio_raft.store._commands_v2 import StoreBatchV2
+from trio_raft.store._format.batches import commits_in
+from trio_raft.store._format.commands_v2 import StoreBatchV2
 
 CLUSTER_ID = "store"
 

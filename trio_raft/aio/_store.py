@@ -32,13 +32,14 @@ from trio_raft.store import (
     QueueInfo,
     Usage,
 )
-from trio_raft.store._background import Foreign
-from trio_raft.store._blocks import AsyncBlocks, for_other_thread, received
-from trio_raft.store._holding import ValueT
-from trio_raft.store._own import Answers, AnswerT, CommandT, OwnT, OwnT_co, QuestionT, ResultT
+from trio_raft.store._background.tasks import Foreign
+from trio_raft.store._client.blocks import AsyncBlocks, for_other_thread, received
+from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
+from trio_raft.store._client.renewal import ValueT
+from trio_raft.store._client.values import Duration, Packed, TypeForm, id_of
+from trio_raft.store._machine.machine import OwnT, OwnT_co
 from trio_raft.store._store import Expect, take_changes, take_expect
-from trio_raft.store._typed import ANY
-from trio_raft.store._values import Duration, Packed, TypeForm, id_of
+from trio_raft.store._typed.values import ANY
 
 T = TypeVar("T")
 

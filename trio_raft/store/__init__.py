@@ -6,28 +6,18 @@
 
 ``connect_store`` gives the same ``Store`` to programs outside the cluster.  ``trio_raft.aio`` and ``trio_raft.sync``
 have both functions for asyncio and for plain Python.
-
-The store uses only public names of ``trio_raft``, so it is also a model for your own state machine.  Reading order:
-``_commands``, ``_commands_v2`` and ``_batches`` (the formats and their limits); ``_machine``, ``_listing`` and
-``_figures`` (effects); ``_state`` with ``_keys``, ``_history``, ``_leases`` and ``_jobs`` (the replicated state); then
-``_store`` with ``_calls``, ``_batcher``, ``_writes``, ``_holding``, ``_blocks``, ``_watch``, ``_values``, ``_typed``
-and ``_opening`` (the caller's side); last ``_background`` with ``_mirror``, ``_singleton``, ``_holder`` and ``_worker``
-(what is built from those calls).
-``raw`` is a second view of the keys, in etcd's terms, with ``_operations``, ``_transactions``, ``_raw_answers``,
-``_numbered_leases`` and ``_records``.
-``_own`` and ``_with_own`` are apart: they run your own machine beside the store, with the help of ``trio_raft._guest``.
 """
+
+# Reading order, from the bottom up: _errors; _format (what users' logs contain); _log; _machine (the replicated
+# state); _typed (typed values); _client (the caller's side); _background (mirrors, singletons and workers); _store (the
+# calls); _opening.  raw is a second view of the keys, in etcd's terms.
 
 import sys
 
 from trio_raft import TLS, Config, ConfigurationError, NoLeader, OutcomeUnknown, RaftError, Rejected, Timeouts
-from trio_raft.store._errors import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreFull
-from trio_raft.store._holding import Job, Lease, Lock
-from trio_raft.store._machine import StoreMachine
-from trio_raft.store._mirror import Mirror
-from trio_raft.store._opening import connect_store, open_store, use_store
-from trio_raft.store._store import Store
-from trio_raft.store._values import (
+from trio_raft.store._background.mirror import Mirror
+from trio_raft.store._client.renewal import Job, Lease, Lock
+from trio_raft.store._client.values import (
     Add,
     Batch,
     Change,
@@ -42,7 +32,11 @@ from trio_raft.store._values import (
     QueueInfo,
     Usage,
 )
-from trio_raft.store._watch import Watch
+from trio_raft.store._client.watch import Watch
+from trio_raft.store._errors import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreFull
+from trio_raft.store._machine.machine import StoreMachine
+from trio_raft.store._opening import connect_store, open_store, use_store
+from trio_raft.store._store import Store
 
 __all__ = [
     "open_store",

@@ -24,14 +24,13 @@ from trio_raft import (
     open_node,
 )
 from trio_raft._settings import variables
-from trio_raft.store._calls import RETRY_SECONDS, Calls, Send
-from trio_raft.store._holding import Holding
-from trio_raft.store._machine import StoreMachine
-from trio_raft.store._own import OwnMachineCommand, OwnT
-from trio_raft.store._state import NOT_A_STORE
+from trio_raft.store._client.calls import RETRY_SECONDS, Calls, Send
+from trio_raft.store._client.renewal import Holding
+from trio_raft.store._format.own import OwnMachineCommand
+from trio_raft.store._machine.machine import OwnT, StoreMachine, class_for_clients
+from trio_raft.store._machine.state import NOT_A_STORE
+from trio_raft.store._machine.thresholds import with_store_thresholds
 from trio_raft.store._store import Store
-from trio_raft.store._thresholds import with_store_thresholds
-from trio_raft.store._with_own import class_for_clients
 
 stand_ins: list[Callable[[Timeouts | None, Any], AbstractAsyncContextManager[Store]]] = []
 """While a test has a ``MemoryStore``: what ``connect_store`` opens in place of a client."""

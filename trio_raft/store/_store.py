@@ -14,19 +14,14 @@ from typing import Any, Generic, cast
 import trio
 
 from trio_raft import Client, Node, StateMachine
-from trio_raft.store import _commands as v1
-from trio_raft.store import _commands_v2 as v2
-from trio_raft.store._background import Background, check_function
-from trio_raft.store._blocks import AsyncBlocks, must_be_entered
-from trio_raft.store._commands import as_text
-from trio_raft.store._errors import Conflict, InvalidArgument
-from trio_raft.store._holding import Holding, Job, Lease, Lock, ValueT
-from trio_raft.store._machine import StoreMachine
-from trio_raft.store._mirror import Follower, Mirror, Publish
-from trio_raft.store._own import Answers, AnswerT, CommandT, OwnCalls, OwnT_co, QuestionT, ResultT
-from trio_raft.store._singleton import STARTED, Singleton
-from trio_raft.store._typed import ANY, check_value_type, from_plain
-from trio_raft.store._values import (
+from trio_raft.store._background.mirror import Follower, Mirror, Publish
+from trio_raft.store._background.singleton import STARTED, Singleton
+from trio_raft.store._background.tasks import Background, check_function
+from trio_raft.store._background.worker import Worker, annotated_value_type
+from trio_raft.store._client.blocks import AsyncBlocks, must_be_entered
+from trio_raft.store._client.own import Answers, AnswerT, CommandT, OwnCalls, QuestionT, ResultT
+from trio_raft.store._client.renewal import Holding, Job, Lease, Lock, ValueT
+from trio_raft.store._client.values import (
     Add,
     Delete,
     Duration,
@@ -51,8 +46,13 @@ from trio_raft.store._values import (
     typed,
     unpack,
 )
-from trio_raft.store._watch import Watch
-from trio_raft.store._worker import Worker, annotated_value_type
+from trio_raft.store._client.watch import Watch
+from trio_raft.store._errors import Conflict, InvalidArgument
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.commands_v1 import as_text
+from trio_raft.store._machine.machine import OwnT_co, StoreMachine
+from trio_raft.store._typed.values import ANY, check_value_type, from_plain
 
 Expect = str | None | EllipsisType
 """A revision; None if the key must be absent; ``...`` for no condition."""

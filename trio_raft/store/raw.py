@@ -19,10 +19,11 @@ import attrs
 import msgpack
 import trio
 
-from trio_raft.store import _commands_v2 as v2
-from trio_raft.store._commands import STAMP, PutV1
+from trio_raft.store._client.values import typed
 from trio_raft.store._errors import HistoryGone
-from trio_raft.store._operations import (
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.commands_v1 import STAMP, PutV1
+from trio_raft.store._format.operations import (
     AFTER_ALL_KEYS,
     Compare,
     Erase,
@@ -34,9 +35,8 @@ from trio_raft.store._operations import (
     operation_in,
     pack_operation,
 )
-from trio_raft.store._records import TAIL, as_bytes, is_structured, number_of, packed_bytes
+from trio_raft.store._format.records import TAIL, as_bytes, is_structured, number_of, packed_bytes
 from trio_raft.store._store import Store
-from trio_raft.store._values import typed
 
 __all__ = [
     "RawStore",

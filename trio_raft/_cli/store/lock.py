@@ -24,8 +24,8 @@ from trio_raft._cli.store.period import claim_period
 from trio_raft._cli.store.process_group import open_group, signal_group
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft.store import Conflict, LeaseLost, Lock
-from trio_raft.store._commands import StoreLockV1
-from trio_raft.store._holder import this_process
+from trio_raft.store._background.process import this_process
+from trio_raft.store._format.commands_v1 import StoreLockV1
 
 CHECK_SECONDS = 0.1
 LONGEST_GRACE = 5.0

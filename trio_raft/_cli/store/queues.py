@@ -14,8 +14,8 @@ from trio_raft._cli.store.output import cell, counted, value_cell, write_items, 
 from trio_raft._cli.store.values import read_value, to_json
 from trio_raft._errors import OutcomeUnknown, RaftError
 from trio_raft.store import Conflict, InvalidArgument, JobInfo, QueueInfo
-from trio_raft.store._commands import FAILED
-from trio_raft.store._values import as_stamp
+from trio_raft.store._client.values import as_stamp
+from trio_raft.store._format.commands_v1 import FAILED
 
 AT_ONCE = 100
 """Jobs that are requeued or deleted together, so that they share a sync."""

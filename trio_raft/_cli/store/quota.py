@@ -11,7 +11,7 @@ from trio_raft._cli.store.output import write_result
 from trio_raft._settings.units import as_bytes
 from trio_raft._types.figure import size_text
 from trio_raft.store import InvalidArgument, Usage
-from trio_raft.store._commands import StoreQuotaV1
+from trio_raft.store._format.commands_v1 import StoreQuotaV1
 
 
 def run(options: argparse.Namespace) -> int:

@@ -21,8 +21,8 @@ import trio.testing
 from trio_raft import aio
 from trio_raft._bridge.thread import Block, Bridge, Call
 from trio_raft.store import Store
-from trio_raft.store._background import Finish
-from trio_raft.store._blocks import AsyncBlocks
+from trio_raft.store._background.tasks import Finish
+from trio_raft.store._client.blocks import AsyncBlocks
 from trio_raft.testing._store.host import Guest, Host
 from trio_raft.testing._store.settling import TICK
 from trio_raft.testing._store.skipping import ROUNDING

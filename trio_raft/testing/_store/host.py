@@ -17,7 +17,7 @@ import trio.testing
 from trio_raft._bridge.blocking import real_timeout
 from trio_raft._bridge.thread import Bridge, Call
 from trio_raft.store import Store, Timeouts, use_store
-from trio_raft.store._background import Foreign
+from trio_raft.store._background.tasks import Foreign
 from trio_raft.testing._store.server import Connection, Server
 from trio_raft.testing._store.settling import TICK, Ping, Settling
 from trio_raft.testing._store.skipping import ROUNDING, hold_mirrors, next_event, skip

@@ -17,9 +17,9 @@ from trio_raft import store as on_trio
 from trio_raft._bridge import blocking, thread
 from trio_raft._bridge.thread import Call
 from trio_raft.store import Lease, Timeouts, _opening
-from trio_raft.store import _commands_v2 as v2
-from trio_raft.store._commands import as_text
-from trio_raft.store._values import Duration, as_seconds
+from trio_raft.store._client.values import Duration, as_seconds
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.commands_v1 import as_text
 from trio_raft.testing._store import from_trio
 from trio_raft.testing._store.host import Guest, Host
 from trio_raft.testing._store.server import Server

@@ -23,12 +23,12 @@ from trio_raft._runtime.topics import listeners
 from trio_raft._server.machine.expiry import expire_of
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.store import StoreMachine
-from trio_raft.store import _commands as v1
-from trio_raft.store._holding import Holding
-from trio_raft.store._leases import Leases
-from trio_raft.store._mirror import CONFIRM_SECONDS
-from trio_raft.store._own import OwnMachineCommand, OwnMachineQuery
-from trio_raft.store._with_own import class_for_clients
+from trio_raft.store._background.mirror import CONFIRM_SECONDS
+from trio_raft.store._client.renewal import Holding
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
+from trio_raft.store._machine.leases import Leases
+from trio_raft.store._machine.machine import class_for_clients
 
 WHY = "the test plays an outage"
 

@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from trio_raft.store import Lease
-from trio_raft.store._background import Finish, Foreign
+from trio_raft.store._background.tasks import Finish, Foreign
 
 TICK = 0.005
 """Real seconds, at least."""

@@ -13,7 +13,7 @@ import math
 import trio
 import trio.testing
 
-from trio_raft.store._holding import _Keeper
+from trio_raft.store._client.renewal import _Keeper
 from trio_raft.testing._store.server import Server
 
 ROUNDING = 1e-6

@@ -1,0 +1,201 @@
+"""``Store.mirror``: a local copy of the keys under a prefix.
+
+House rule: a dict that readers can see never changes.  A new one replaces it, so reading takes no lock.
+"""
+
+import math
+import os
+import weakref
+from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, Mapping, ValuesView
+from contextlib import asynccontextmanager
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import trio
+
+from trio_raft import lease_clock
+from trio_raft.store._background.tasks import Background
+from trio_raft.store._client.renewal import ValueT
+from trio_raft.store._client.values import Batch, Change
+from trio_raft.store._client.watch import Watch
+from trio_raft.store._errors import HistoryGone, InvalidArgument
+from trio_raft.store._log import logger
+from trio_raft.store._typed.values import from_plain
+
+CONFIRM_SECONDS, CURRENT_SECONDS = 1.0, 3.0
+"""A quiet mirror asks so often whether it lacks a change, and is current for so long.  That outlasts an election."""
+
+CHANGES_PER_STEP = 500
+"""Converting more would delay the heartbeats of a member in this process."""
+
+Publish = Callable[[Callable[[], None]], object]
+"""Calls a function where the mirror's readers run."""
+
+
+class _Items(dict[str, Any]):
+    def __init__(self, before: "_Items | None" = None, revision: str = "") -> None:
+        super().__init__(before or {})
+        self.revision = revision
+        self.misfits: dict[str, str] = {} if before is None else before.misfits.copy()
+        """Why each key was left out."""
+
+    def __missing__(self, key: str) -> NoReturn:
+        error = KeyError(key)
+        if key in self.misfits:
+            error.add_note(self.misfits[key])
+        raise error
+
+
+class Mirror(Mapping[str, ValueT]):
+    """A read-only mapping of the keys under a prefix, without the prefix.  Made by ``Store.mirror``.
+
+    Any thread may read it, and no read waits.  It always equals the store at some revision.  Two reads may see two
+    revisions, so use ``dict(mirror)`` or ``items()`` for keys that belong together.  Readers share its values: do not
+    change them.  In a forked child, reading raises RuntimeError.
+    """
+
+    def __init__(self, prefix: str) -> None:
+        self._prefix = prefix
+        self._items = _Items()
+        self._current_until = -math.inf
+        self._now = lease_clock()
+        _mirrors[id(self)] = self
+
+    @property
+    def revision(self) -> str:
+        """The revision of the store that it shows."""
+        return self._items.revision
+
+    @property
+    def is_current(self) -> bool:
+        """Has the store confirmed, in the last three seconds, that it lacks no change?  False after its block."""
+        return self._now() < self._current_until
+
+    if TYPE_CHECKING:
+
+        def __getitem__(self, key: str) -> ValueT: ...
+
+    else:
+        # ``dict(mirror)`` calls these two.  They run no Python code, so no other thread can apply a commit in between.
+        __getitem__ = property(attrgetter("_items.__getitem__"))
+        keys = property(attrgetter("_items.keys"))
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._items.keys())
+
+    def __len__(self) -> int:
+        return len(self._items.keys())
+
+    def items(self) -> ItemsView[str, ValueT]:
+        """The keys and values of one revision."""
+        return self._items.items()
+
+    def values(self) -> ValuesView[ValueT]:
+        """The values of one revision."""
+        return self._items.values()
+
+    def __repr__(self) -> str:
+        return f"<Mirror of {self._prefix!r}, {'' if self.is_current else 'not '}current>"
+
+
+class Follower:
+    """Keeps a mirror up to date.  ``watch`` makes a new watch of its prefix."""
+
+    def __init__(self, background: Background, prefix: str, watch: Callable[[], Watch], value_type: Any) -> None:
+        self._background, self._prefix, self._new_watch, self._value_type = background, prefix, watch, value_type
+        self._mirror, self._now = Mirror[Any](prefix), lease_clock()
+        self._watch, self._is_new_watch, self._has_caught_up = watch(), True, False
+        self._state = _Items(), -math.inf
+        """The items, and until when they are current.  The mirror gets both in ``_show``."""
+        self._is_loaded, self._is_left = trio.Event(), False
+        self._publish: Publish = lambda show: show()
+
+    @asynccontextmanager
+    async def follow(self, publish: Publish | None) -> AsyncIterator[Mirror[Any]]:
+        async with self._background.run(self._run, tasks=1, grace=0):
+            await self._is_loaded.wait()
+            if not self._mirror.revision:
+                raise trio.ClosedResourceError("the store is closed")
+            self._publish = publish or self._publish
+            try:
+                yield self._mirror
+            finally:
+                self._is_left, self._mirror._current_until = True, -math.inf  # noqa: SLF001
+
+    async def _run(self) -> None:
+        try:
+            await self._background.keep_trying(self._step, self._step)
+        finally:
+            self._is_loaded.set()
+
+    async def _step(self) -> None:
+        (items, current_until), asked, batches = self._state, self._now(), list[Batch]()
+        may_wait, is_first = self._has_caught_up and asked < current_until, not items.revision
+        self._has_caught_up = False
+        try:
+            if may_wait:
+                with trio.move_on_after(CONFIRM_SECONDS):
+                    batches, self._has_caught_up = await self._watch._poll(wait=True)  # noqa: SLF001
+            if not batches:
+                asked = self._now()
+                batches, self._has_caught_up = await self._watch._poll(wait=False)  # noqa: SLF001
+        except HistoryGone as error:
+            # It was away for too long, or the store was restored.  Readers keep the old keys until it has the new.
+            self._background.begin_trouble(error, "the store no longer has its revision, so it loads all keys again")
+            self._watch, self._is_new_watch, self._has_caught_up = self._new_watch(), True, False
+            self._state = items, -math.inf
+            self._publish(self._show)
+            return
+        if batches:
+            items, self._is_new_watch = _Items(None if self._is_new_watch else items, batches[-1].revision), False
+            await self._apply(items, [change for batch in batches for change in batch.changes])
+        self._state = items, asked + CURRENT_SECONDS if self._has_caught_up else current_until
+        self._publish(self._show)
+        # A slow first load is confirmed once more, so that the block begins with a mirror that is current.
+        if not is_first or self._mirror.is_current:
+            self._is_loaded.set()
+        self._background.end_trouble()
+
+    async def _apply(self, items: _Items, changes: list[Change]) -> None:
+        problems: list[str] = []
+        for number, change in enumerate(changes, 1):
+            key = change.key.removeprefix(self._prefix)
+            items.misfits.pop(key, None)
+            try:
+                if change.kind == "put":
+                    items[key] = from_plain(change.value, self._value_type, f"the key {change.key!r}")
+                else:
+                    items.pop(key, None)
+            except InvalidArgument as error:
+                items.pop(key, None)
+                problems.append(items.misfits.setdefault(key, str(error)))
+            if not number % CHANGES_PER_STEP:
+                await trio.lowlevel.checkpoint()
+        if problems:
+            more = f". It also leaves out {len(problems) - 1} other keys" if problems[1:] else ""
+            logger.warning("%s leaves out a key, because %s%s", self._background.name, problems[0], more)
+
+    def _show(self) -> None:
+        if not self._is_left:
+            self._mirror._items, self._mirror._current_until = self._state  # noqa: SLF001
+
+
+class _Forked:
+    """In place of the items in a forked child, where nothing would ever update them."""
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise RuntimeError(
+            "this mirror is from before a fork. Open one in each process, for example in gunicorn's post_worker_init"
+        )
+
+
+_mirrors = weakref.WeakValueDictionary[int, Any]()
+
+
+def _note_fork() -> None:
+    for mirror in _mirrors.values():
+        mirror._items, mirror._current_until = _Forked(), -math.inf  # noqa: SLF001
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_note_fork)

@@ -1,0 +1,274 @@
+"""The tasks behind ``mirror``, ``singleton`` and ``worker``: they try again for ever, and stop in order.
+
+They run in the store's nursery, not in one around the caller's block.  So a cancel of the block leaves running work its
+grace period, and a function that ignores its cancel keeps its lock, but does not keep the block from ending.
+
+House rule: every error is logged.  Trouble with the store takes one line when it begins, and one when it ends.
+"""
+
+import functools
+import inspect
+import math
+import textwrap
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Any
+
+import attrs
+import trio
+
+from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
+from trio_raft.store._client.renewal import Holding, Lease, Lock
+from trio_raft.store._errors import LeaseLost
+from trio_raft.store._log import logger
+
+OUTAGE_PAUSE, REFUSAL_PAUSE = 0.25, 5.0
+"""Seconds between two attempts."""
+
+ECHO_SECONDS = 2.0
+"""One task sees the end of an outage first.  For so long, the errors of the others are still about that outage."""
+
+REASON_CHARACTERS = 100
+"""In the log.  The whole reason may name every member."""
+
+LAST_SECONDS = 2.0
+"""After the grace period, leaving waits so long for cancelled functions and for the release of their leases."""
+
+Finish = Callable[[BaseException | None], object]
+
+
+@attrs.frozen
+class Foreign:
+    """Stands for a function that runs outside Trio: in an asyncio task, or in a thread."""
+
+    function: Callable[[Any], object]
+    start: Callable[[Callable[[], object], Finish], Callable[[], object] | None]
+    """Begins a call, and returns what cancels it, if anything can.  Any thread may report its end."""
+
+    def preceded_by(self, step: Callable[[], None]) -> "Foreign":
+        """The step runs where the function does, just before it."""
+
+        def call(lease: Any) -> object:
+            step()
+            return self.function(lease)
+
+        return Foreign(call, self.start)
+
+
+class Background:
+    """The tasks of one block.  ``name`` begins each line of its log."""
+
+    def __init__(self, holding: Holding, name: str) -> None:
+        self.name = name
+        self._holding = holding
+        self._scopes: dict[trio.lowlevel.Task, trio.CancelScope] = {}
+        self._busy: set[trio.lowlevel.Task] = set()
+        self._running, self._ended = 0, trio.Event()
+        self._is_stopping = self._is_grace_over = False
+        self._trouble_began: float | None = None
+        self._trouble_ended = -math.inf
+        self._errors = 0
+        self._cancelled_at: dict[trio.lowlevel.Task, float] = {}
+        """A thread may end long after its lease, and only then does its task get the error."""
+
+    # ------------------------------------------------------------------------------------ tasks
+
+    @asynccontextmanager
+    async def run(self, function: Callable[[], Awaitable[object]], *, tasks: int, grace: float) -> AsyncIterator[None]:
+        """Run the function in so many tasks during a block."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self._holding.check_open()
+        self._running = tasks
+        for _ in range(tasks):
+            self._holding.calls.nursery.start_soon(self._task, function, name=self.name)
+        try:
+            yield
+        finally:
+            await self._stop(grace)
+
+    async def _task(self, function: Callable[[], Awaitable[object]]) -> None:
+        task = trio.lowlevel.current_task()
+        try:
+            with trio.CancelScope() as self._scopes[task]:
+                if not self._is_stopping:
+                    await function()
+        except trio.ClosedResourceError:
+            pass  # The store was closed before the block ended.
+        except BaseException as error:  # Such as Ctrl-C, which arrives in whatever task runs.
+            if self._holding.calls.nursery.cancel_scope.cancel_called:
+                raise
+            self._holding.abort(error)
+        finally:
+            del self._scopes[task]
+            self._running -= 1
+            if not self._running:
+                self._ended.set()
+
+    @contextmanager
+    def busy(self) -> Iterator[None]:
+        """This task gets the grace period to finish the block."""
+        self._busy.add(task := trio.lowlevel.current_task())
+        try:
+            yield
+        finally:
+            self._busy.remove(task)
+            if self._is_stopping:
+                self._scopes[task].cancel()
+
+    async def _stop(self, grace: float) -> None:
+        self._is_stopping = True
+        for task, scope in self._scopes.items():
+            if task not in self._busy:
+                scope.cancel()
+        try:
+            with trio.move_on_after(grace, shield=True):
+                await self._ended.wait()
+        finally:  # Also after Ctrl-C.
+            self._is_grace_over = True
+            if self._busy:
+                logger.warning("%s cancels %d unfinished calls after %g s", self.name, len(self._busy), grace)
+            for scope in self._scopes.values():
+                scope.cancel()
+        with trio.move_on_after(LAST_SECONDS, shield=True):
+            await self._ended.wait()
+        if self._running:
+            logger.warning("%s was stopped, but its function still runs, and keeps its lease", self.name)
+
+    # ------------------------------------------------------------------------------------ trouble
+
+    async def keep_trying(
+        self, attempt: Callable[[], Awaitable[object]], probe: Callable[[], Awaitable[object]]
+    ) -> None:
+        """Repeat an attempt that may wait for ever.  After an error, a quick ``probe`` shows that the store is back."""
+        step, task = attempt, trio.lowlevel.current_task()
+        while True:
+            self._cancelled_at.pop(task, None)
+            try:
+                await step()
+            except Exception as error:
+                self._holding.check_open()
+                noticed = self._cancelled_at.get(task, trio.current_time())
+                if noticed > self._trouble_ended + ECHO_SECONDS or not _is_outage(error):
+                    self.begin_trouble(error)
+                self._errors += 1
+                if _is_outage(error):
+                    step, pause = probe, OUTAGE_PAUSE
+                else:
+                    step, pause = attempt, REFUSAL_PAUSE
+                    self._holding.calls.nursery.start_soon(self._end_unless_refused_again, self._errors)
+                await trio.sleep(pause)
+            else:
+                if step is probe:
+                    self.end_trouble()
+                step = attempt
+
+    async def _end_unless_refused_again(self, errors: int) -> None:
+        """No probe shows that a refusal has ended, and an attempt that is accepted may wait for ever."""
+        await trio.sleep(2 * REFUSAL_PAUSE)
+        if self._errors == errors and not self._is_stopping:
+            self.end_trouble()
+
+    def begin_trouble(self, error: Exception, why: str = "") -> None:
+        if self._trouble_began is None:
+            self._trouble_began = trio.current_time()
+            text, is_bug = "%s is interrupted, and keeps trying. %s: %s", not isinstance(error, RaftError)
+            logger.warning(text, self.name, type(error).__name__, why or _reason(error), exc_info=is_bug)
+
+    def end_trouble(self) -> None:
+        if self._trouble_began is not None:
+            self._trouble_ended = now = trio.current_time()
+            logger.warning("%s has resumed, %.1f s after it was interrupted", self.name, now - self._trouble_began)
+            self._trouble_began = None
+
+    # ------------------------------------------------------------------------------------ the user's function
+
+    async def call(self, function: Callable[[Any], object] | Foreign, lease: Lease) -> None:
+        """Raises what the function raises.  Cancelled: so is the function, and it has ended or was given up."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        lease.check()
+        if isinstance(function, Foreign):
+            await self._call_foreign(function, lease)
+        elif inspect.isawaitable(result := function(lease)):
+            try:
+                await result
+            except BaseExceptionGroup as group:
+                # With a cancel in it, no ``except Exception`` sees the errors.  The next checkpoint cancels again.
+                cancels, errors = group.split(trio.Cancelled)
+                if cancels is None or errors is None:
+                    raise
+                raise errors from None
+
+    async def _call_foreign(self, foreign: Foreign, lease: Lease) -> None:
+        token, ended, errors = trio.lowlevel.current_trio_token(), trio.Event(), list[BaseException | None]()
+        # Taken once: by the function when it ends, or by this task when it gives the function up.
+        first = threading.Lock()
+
+        def finish(error: BaseException | None) -> None:
+            errors.append(error)
+            if not first.acquire(blocking=False) and _is_fault(error):
+                logger.error("%s: its function has raised an exception after it was stopped", self.name, exc_info=error)
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(ended.set)
+
+        cancel = foreign.start(functools.partial(foreign.function, lease), finish)
+        try:
+            await ended.wait()
+        except trio.Cancelled:
+            self._cancelled_at[trio.lowlevel.current_task()] = trio.current_time()
+            is_lock = isinstance(lease, Lock)
+            if cancel is not None:
+                cancel()
+            elif is_lock:
+                lease.lost.set()  # A thread has no other sign that it must stop.
+            # A thread that has a job cannot end in time, so the job goes back without it.  A lock must stay.
+            while not (ended.is_set() or self._holding.is_closed or (self._is_grace_over and not (cancel or is_lock))):
+                with trio.move_on_after(0.1, shield=True):
+                    await ended.wait()
+            if first.acquire(blocking=False) or not _is_fault(errors[0]):
+                raise
+        if isinstance(error := errors.pop(), Exception):
+            raise error
+        if error is not None:
+            raise RuntimeError(f"the function ended with {type(error).__name__}") from error
+
+
+def _is_fault(error: BaseException | None) -> bool:
+    """Of a function that was told to stop."""
+    return isinstance(error, Exception) and not isinstance(error, LeaseLost)
+
+
+def _reason(error: Exception) -> str:
+    """Without the advice for a caller: there is none."""
+    text = error.why if isinstance(error, NoLeader) else error.reason if isinstance(error, OutcomeUnknown) else error
+    return textwrap.shorten(str(text), REASON_CHARACTERS, placeholder=" ...")
+
+
+def _is_outage(error: Exception) -> bool:
+    """Has it ended when the store answers again?  A refusal, such as StoreFull, may last."""
+    return isinstance(error, LeaseLost) or (isinstance(error, RaftError) and not isinstance(error, Rejected))
+
+
+def check_function(function: object) -> None:
+    """Raises TypeError unless it can be called with one argument."""
+    inner = function.function if isinstance(function, Foreign) else function
+    if not callable(inner):
+        raise TypeError(f"the function must be callable, not {type(inner).__name__}: pass it without calling it")
+    try:
+        signature = inspect.signature(inner, follow_wrapped=False)
+    except (TypeError, ValueError):
+        return  # Some built-in functions and mocks have none.
+    try:
+        signature.bind(None)
+    except TypeError as error:
+        raise TypeError(f"the function must take one argument, the lock or job: {error}") from None
+
+
+def is_about_lost_lease(error: Exception, lease: Lease) -> bool:
+    """Then the function has no fault: it has only noticed the trouble first."""
+    if isinstance(error, LeaseLost):
+        try:
+            lease.check()
+        except LeaseLost:
+            return True
+    return False

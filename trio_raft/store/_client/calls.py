@@ -1,0 +1,227 @@
+"""How a store reaches its cluster: in the format that the cluster knows, and in batches where it can.
+
+House rules: no write overtakes a cancelled write, which its task may have made just before.  The command that ends a
+block overtakes no write at all (``after_writes``).
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any
+
+import attrs
+import trio
+
+from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
+from trio_raft.store._client.batcher import Batcher
+from trio_raft.store._client.writes import Writes
+from trio_raft.store._errors import InvalidArgument, LeaseLost
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.batches import batch_of, outcomes_in, pack_commit
+from trio_raft.store._format.operations import Transaction, pack_operation
+
+RETRY_SECONDS = 0.1
+
+FORMAT_1_SECONDS = 2.0
+"""After a refusal of format 2, the store uses format 1 for so long before it tries again."""
+
+Send = Callable[[Any], Awaitable[Any]]
+
+
+@attrs.define
+class Calls:
+    """Each command is applied once.  All methods raise InvalidArgument for what only format 2 can do, if it must."""
+
+    _propose: Send
+    _propose_urgent: Send
+    _query: Send
+    why_not_connected: Callable[[], str]
+    patience: float
+    """Seconds without a leader, after which a call raises NoLeader."""
+    _outcome_timeout: float
+    is_member: bool
+    nursery: trio.Nursery
+    """For what goes on beside the callers.  A nursery around a caller's block would wrap its exceptions in a group."""
+    _is_upgrading: bool = attrs.field(default=False, init=False)
+    """Has this store changed the cluster to format 2, or is it trying to?"""
+    _has_format_2: bool = attrs.field(default=False, init=False)
+    _format_1_until: float | None = attrs.field(default=None, init=False)
+    _finishing: set[trio.CancelScope] = attrs.field(factory=set[trio.CancelScope], init=False)
+    _lost_leases: set[str] = attrs.field(factory=set[str], init=False)
+    writes: Writes = attrs.field(factory=Writes, init=False)
+    _fenced: int = attrs.field(default=0, init=False)
+    """How many of the writes in doubt can no longer be applied."""
+    _commits: Batcher = attrs.field(init=False)
+    _gets: Batcher = attrs.field(init=False)
+    _reads: Batcher = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        commit, get = partial(self._send, partial(self._in_order, self._propose)), partial(self._send, self._query)
+        closed = OutcomeUnknown("the store was closed")
+        self._commits = Batcher(self.nursery, pack_commit, self._commit_together, commit, if_interrupted=closed)
+        self._gets = Batcher(self.nursery, _packed_key, self._get_together, get, if_interrupted=None)
+        self._reads = Batcher(self.nursery, _only_operation, self._read_together, get, if_interrupted=None)
+
+    def propose(self, command: v2.Command, *, urgent: bool = False) -> Awaitable[Any]:
+        """``urgent`` is for leases: it overtakes the writes."""
+        if urgent:
+            send: Send = partial(self._send, self._propose_urgent)
+        elif self._has_format_2 and command.__class__ is v2.StoreCommitV2:
+            send = self._commits.call
+        else:
+            send = partial(self._send, partial(self._in_order, self._propose))
+        if lease := getattr(command, "finish", ""):
+            if lease in self._lost_leases:
+                raise LeaseLost("the lease is from before the cluster was restored")
+            send = partial(self._until_restore, send)
+        return send(command) if urgent else self.writes.run(send, command)
+
+    async def after_writes(self) -> Send:
+        """Wait until the writes under way have ended.  Returns how to send a command that none of them can follow.
+
+        A write that was cancelled may still be on its way, at any member.  Then the command takes the session of the
+        writes, which tells the cluster to refuse the numbers that it has given up (``_calls/session.py``).
+        """
+        await self.writes.wait()
+        if (in_doubt := self.writes.in_doubt) == self._fenced:
+            return partial(self.propose, urgent=True)
+        await self.writes.wait()  # A session gives up a number only when all lower ones have ended.
+
+        async def fence(command: v2.Command) -> Any:
+            result = await self.propose(command)
+            self._fenced = max(self._fenced, in_doubt)
+            return result
+
+        return fence
+
+    def refuse_to_finish(self, leases: set[str]) -> None:
+        """A commit names only the lease of its job.  In a restored cluster, it could finish a job that nobody did."""
+        self._lost_leases = leases
+        for scope in self._finishing:
+            scope.cancel()
+
+    async def _until_restore(self, send: Send, command: v2.Command) -> Any:
+        """For a command that may finish a job."""
+        self._finishing.add(scope := trio.CancelScope())
+        try:
+            with scope:
+                return await send(command)
+        finally:
+            self._finishing.remove(scope)
+        raise OutcomeUnknown("the cluster was restored")
+
+    def query(self, query: v2.Query) -> Awaitable[Any]:
+        if query.__class__ is v2.StoreGetV2:
+            return self._gets.call(query)
+        if query.__class__ is v2.StoreReadV2:
+            return self._reads.call(query)
+        return self._send(self._query, query)
+
+    def propose_as_is(self, command: object) -> Awaitable[Any]:
+        """For the program's own machine, whose calls have no format 1."""
+        return self.writes.run(partial(self._in_order, self._propose), command)
+
+    def query_as_is(self, query: object) -> Awaitable[Any]:
+        return self._query(query)
+
+    async def _send(self, send: Send, call: v2.Command | v2.Query) -> Any:
+        call.validate()
+        if self._format_1_until is not None and trio.current_time() >= self._format_1_until:
+            self._format_1_until = None
+        # A commit means the same in both formats.  In format 2, a leader might refuse its second copy, and so leave
+        # the outcome of the first unknown.
+        is_commit = isinstance(call, v2.StoreCommitV2)
+        if (is_commit or self._format_1_until is not None) and (older := v2.as_v1(call)) is not None:
+            if not self._is_upgrading and self._format_1_until is None and not self.nursery.cancel_scope.cancel_called:
+                self._is_upgrading = True
+                self.nursery.start_soon(self._upgrade)
+            return await send(older)
+        try:
+            return await send(call)
+        except ValueError as error:
+            # The leader, or a member that cannot decode it, has refused it before the log, and names its class.
+            if isinstance(error, Rejected) or "V2" not in str(error):
+                raise
+            self._format_1_until = trio.current_time() + FORMAT_1_SECONDS
+            if (older := v2.as_v1(call)) is None:
+                problem = "this call needs format 2 of the store. Upgrade all members to trio_raft 0.4 or later"
+                raise InvalidArgument(f"{problem} ({error})") from None
+        return await send(older)
+
+    async def require_format_2(self) -> None:
+        """Change the cluster to it, unless this store has seen that."""
+        if not self._has_format_2:
+            await self.propose(v2.StoreTransactV2(pack_operation(Transaction())))
+            self._has_format_2 = True
+
+    async def _upgrade(self) -> None:
+        """Try to change the cluster to format 2, with a commit that changes nothing else."""
+        try:
+            await self._propose(v2.StoreCommitV2([], {}, "", ""))
+            self._has_format_2 = True
+        except (RaftError, ValueError, trio.ClosedResourceError) as error:
+            self._is_upgrading = False
+            if "V2" in str(error):
+                self._format_1_until = trio.current_time() + FORMAT_1_SECONDS
+
+    # ------------------------------------------------------------------------------------ batches
+
+    async def _commit_together(self, commits: list[bytes]) -> Sequence[Any]:
+        # A write that waits alone can still be withdrawn.
+        if self._commits.with_cancelled or self.why_not_connected():
+            return []
+        try:
+            return outcomes_in(await self._until_restore(self._propose, batch_of(commits)))
+        except (Rejected, ValueError):  # For example, a member's limit is smaller.
+            return []
+
+    async def _get_together(self, keys: list[bytes]) -> Sequence[Any]:
+        if self._format_1_until is not None or self.why_not_connected():
+            return []
+        try:
+            revision, *records = await self._query(v2.StoreGetsV2([*map(bytes.decode, keys)]))
+        except (TypeError, ValueError):  # Likewise, or it knows only format 1.
+            return []
+        return [[record, revision] if record else [] for record in records]
+
+    async def _read_together(self, operations: list[bytes]) -> Sequence[Any]:
+        if self.why_not_connected():
+            return []
+        try:
+            return [[outcome] for outcome in await self._query(v2.StoreReadV2(operations))]
+        except (TypeError, ValueError):  # Likewise, or the first one is refused.
+            return []
+
+    def end_batching(self) -> list[trio.Event]:
+        """Call this before the nursery is cancelled.  Returns the end of each batch of commits that is under way."""
+        self._gets.close()
+        self._reads.close()
+        return self._commits.close()
+
+    def _in_order(self, send: Send, command: object) -> Awaitable[Any]:
+        if self._commits.with_cancelled:
+            return self._send_after([*self._commits.with_cancelled], send, command)
+        return send(command)
+
+    async def _send_after(self, batches: list[trio.Event], send: Send, command: object) -> Any:
+        """These batches may still be sent for their other callers, with the cancelled writes in them."""
+        began = trio.current_time()
+        with trio.move_on_after(longest := min(self.patience, self._outcome_timeout)) as waiting:
+            for ended in batches:
+                await ended.wait()
+            # Or the call would wait for a leader a second time.
+            while self.why_not_connected() and not self.nursery.cancel_scope.cancel_called:  # noqa: ASYNC110
+                await trio.sleep(RETRY_SECONDS)
+        if waiting.cancelled_caught:
+            raise NoLeader(longest, self.why_not_connected() or "a leader is known, but it does not answer")
+        with trio.move_on_at(began + self._outcome_timeout):
+            return await send(command)
+        raise OutcomeUnknown(f"timeouts.outcome_timeout, {self._outcome_timeout:g} s, has passed")
+
+
+def _only_operation(read: v2.StoreReadV2) -> bytes:
+    return read.operations[0]
+
+
+def _packed_key(get: v2.StoreGetV2) -> bytes:
+    get.validate()
+    return get.key.encode()

@@ -1,0 +1,67 @@
+"""How a caller sends the commands and queries of the program's own machine."""
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+from trio_raft import Client, Node
+from trio_raft._guest import Answers, GuestCalls
+from trio_raft.store._client.calls import Calls
+from trio_raft.store._format.own import LocalQuery, OwnMachineCommand, OwnMachineQuery
+
+__all__ = ["AnswerT", "Answers", "CommandT", "QuestionT", "ResultT"]
+
+CommandT = TypeVar("CommandT")
+ResultT = TypeVar("ResultT")
+QuestionT = TypeVar("QuestionT")
+AnswerT = TypeVar("AnswerT")
+
+
+@contextmanager
+def _name_missing_machine() -> Iterator[None]:
+    """A member that lacks the machine knows only that it cannot decode the class that carries the call."""
+    try:
+        yield
+    except ValueError as error:
+        if any(f"class '{kind.__name__}'" in str(error) for kind in (OwnMachineCommand, OwnMachineQuery)):
+            raise ValueError(
+                "a member runs the store without your machine, as trio-raft serve does. Start every member with "
+                f"open_store(config, machine=...) ({str(error).partition(';')[0]:.200})"
+            ) from None
+        raise
+
+
+class OwnCalls:
+    """Each method takes its argument at once, in any thread, and returns the rest of the call."""
+
+    def __init__(self, calls: Calls, source: Node[Any] | Client[Any]) -> None:
+        self._calls, self._guest_calls = calls, GuestCalls.of(source)
+
+    @property
+    def _guest(self) -> GuestCalls:
+        if self._guest_calls is None:
+            raise TypeError("this store has no machine of yours. Pass machine= to open_store or connect_store")
+        return self._guest_calls
+
+    def proposal(self, command: object, holding: str) -> Callable[[], Awaitable[Any]]:
+        guest = self._guest
+        guest.results.check_type()
+        taken = guest.take_command(OwnMachineCommand(command, holding))
+
+        async def propose() -> Any:
+            with _name_missing_machine():
+                [outcome] = await self._calls.propose_as_is(taken)
+            return guest.results.decode(outcome)
+
+        return propose
+
+    def inquiry(self, question: object) -> Callable[[], Awaitable[Any]]:
+        guest, is_local = self._guest, self._calls.is_member
+        taken = guest.take_question(LocalQuery(question) if is_local else OwnMachineQuery(question))
+
+        async def ask() -> Any:
+            with _name_missing_machine():
+                answer = await self._calls.query_as_is(taken)
+            return answer if is_local else guest.answers.decode(answer[0])
+
+        return ask

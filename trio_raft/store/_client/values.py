@@ -1,0 +1,297 @@
+"""What callers pass to the store and get from it, and how that becomes a part of a command.
+
+A *value* is None, a bool, an int of 64 bits, a finite float, a str, bytes, or a list or dict of values; keys of dicts
+are str.  ``_typed`` converts the others.  *Revisions*, *tokens* and ids of jobs are texts of one length, which sort by
+age.
+"""
+
+import math
+import re
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast
+
+import attrs
+import msgpack
+
+from trio_raft._settings import units
+from trio_raft.store._client.renewal import Lease, ValueT
+from trio_raft.store._errors import InvalidArgument
+from trio_raft.store._format.commands_v1 import STAMP, VALUE_BYTES, as_text
+from trio_raft.store._typed.values import ANY, DEEPEST, from_plain, is_typed, to_plain
+
+T = TypeVar("T")
+
+if TYPE_CHECKING:
+    import typing_extensions
+    from typing_extensions import TypeForm as TypeForm  # noqa: PLC0414
+
+    ItemT = typing_extensions.TypeVar("ItemT", default="Item")
+else:
+    ItemT = TypeVar("ItemT")
+    TypeForm = type
+
+Duration = float | timedelta | str
+"""Seconds, a ``timedelta``, or a text with a unit, such as ``"5s"`` or ``"1m30s"``."""
+
+_STAMP_TEXT = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}")
+
+
+@attrs.frozen
+class Put:
+    """For ``Store.commit``: as ``Store.put``."""
+
+    key: str
+    value: Any
+    ttl: Duration | None = attrs.field(default=None, kw_only=True)
+    lease: Lease | None = attrs.field(default=None, kw_only=True)
+
+
+@attrs.frozen
+class Delete:
+    """For ``Store.commit``: as ``Store.delete``."""
+
+    key: str
+
+
+@attrs.frozen
+class Add:
+    """For ``Store.commit``: as ``Store.add``."""
+
+    key: str
+    amount: int = 1
+    ttl: Duration | None = attrs.field(default=None, kw_only=True)
+
+
+@attrs.frozen
+class Push:
+    """For ``Store.commit``: as ``Store.push``."""
+
+    queue: str
+    value: Any
+    delay: Duration = attrs.field(default=0, kw_only=True)
+
+
+@attrs.frozen
+class Item(Generic[ValueT]):
+    """A key with its value."""
+
+    key: str
+    value: ValueT
+    revision: str
+    """The revision of the key's last change, for ``expect``.  It may be too old for a watch."""
+    read_revision: str = attrs.field(default="", eq=False, repr=False)
+    """The store's revision when the key was read.  Pass it as ``after`` to ``watch``."""
+
+
+@attrs.frozen
+class Page(Generic[ItemT]):
+    """Keys, queues, jobs or locks in their order, all from one state of the store."""
+
+    items: list[ItemT]
+    revision: str
+    """The revision of that state.  Pass it to ``watch``."""
+    next: str | None
+    """Pass it as ``start`` to get the next page.  None after the last; an earlier one may be short, or empty."""
+
+
+@attrs.frozen
+class Change(Generic[ValueT]):
+    """What happened to a key."""
+
+    kind: Literal["put", "deleted", "expired"]
+    key: str
+    value: ValueT = cast("Any", None)
+    """The new value, after a put."""
+
+
+@attrs.frozen
+class Batch(Generic[ValueT]):
+    """The changes of one revision, such as those of a commit."""
+
+    revision: str
+    changes: list[Change[ValueT]]
+
+
+@attrs.frozen
+class Holder:
+    """Who has a lock."""
+
+    token: str
+    value: Any
+
+
+@attrs.frozen
+class LockInfo:
+    """A lock that is held."""
+
+    name: str
+    limit: int
+    holders: tuple[Holder, ...]
+    waiting: int
+    """The number of requests that wait for it."""
+
+
+@attrs.frozen
+class QueueInfo:
+    """A queue that has jobs."""
+
+    name: str
+    waiting: int
+    """Jobs that no worker has, due or not."""
+    taken: int
+
+
+@attrs.frozen
+class JobInfo:
+    """A job, as ``list_jobs`` shows it."""
+
+    id: str
+    value: Any
+    attempts: int
+    """Attempts used in this queue, not counting one in progress."""
+    due: float
+    """Log time, in seconds since 1970, from which it may be delivered; 0 if it was pushed in format 1."""
+    is_taken: bool
+    error: str
+    """Why its last attempt failed, cut to 1,000 bytes; empty if none has."""
+
+
+@attrs.frozen
+class Usage:
+    """What the store holds.  Keys that have just expired may still count."""
+
+    keys: int
+    jobs: int
+    leases: int
+    size: int
+    """Bytes, as the quota counts them."""
+    quota: int
+
+
+class Packed:
+    """Stands for a value as it is now, for a call that goes on later or in another thread.  Raises as ``pack`` does."""
+
+    __slots__ = ("data",)
+
+    def __init__(self, value: Any, name: object) -> None:
+        self.data = pack(value, name)
+
+
+def pack(value: Any, name: object) -> bytes:
+    """Raises TypeError and InvalidArgument, quickly also for a huge value.  ``name``: its key, queue or lock."""
+    if type(value) is Packed:
+        return value.data
+    if type(value) is bytes and len(value) <= VALUE_BYTES:
+        return msgpack.packb(value)
+    room = VALUE_BYTES
+    level: list[Any] = [value]
+    converted: _Converted | None = None
+    for _ in range(DEEPEST + 1):
+        inner: list[Any] = []
+        for each in level:
+            kind = each.__class__
+            room -= len(each) if kind in (str, bytes, list, dict) else 0
+            if room < 0:
+                raise InvalidArgument(f"the value has more than {VALUE_BYTES} bytes")
+            if kind is dict:
+                inner += [typed("each key of a dict", key, str) for key in each]
+                inner += each.values()
+            elif kind is list:
+                inner += each
+            elif kind is float and not math.isfinite(each):
+                raise InvalidArgument(f"the value contains {each}, which JSON does not have")
+            elif each is not None and kind not in (str, bytes, bool, int, float):
+                inner += (converted := converted or _Converted(name)).add(each)
+        if not (level := inner):
+            try:
+                return msgpack.packb(value, default=converted.plain_of if converted else None)
+            except (OverflowError, UnicodeEncodeError):
+                raise InvalidArgument("the value contains an integer beyond 64 bits, or a lone surrogate") from None
+    raise InvalidArgument(f"the value contains itself, or is nested more than {DEEPEST} levels deep")
+
+
+class _Converted:
+    """The plain forms of the typed values inside one value."""
+
+    def __init__(self, name: object) -> None:
+        self._what, self._room = f"the value for {name!r:.100}", VALUE_BYTES
+        self._forms: dict[int, Any] = {}
+
+    def add(self, value: object) -> list[Any]:
+        """Convert a value, and return what is inside it."""
+        if not is_typed(value):
+            raise TypeError(
+                f"the value contains a {type(value).__name__}; convert it to JSON types or bytes, or make it a field "
+                f"of a dataclass"
+            )
+        plain = self._forms[id(value)] = to_plain(value, self._what)
+        self._room -= len(msgpack.packb(plain))  # At once, because many small objects may share one huge field.
+        if self._room < 0:
+            raise InvalidArgument(f"{self._what} has more than {VALUE_BYTES} bytes")
+        return [*plain.values()] if plain.__class__ is dict else [plain]
+
+    def plain_of(self, value: object) -> Any:
+        return self._forms[id(value)]
+
+
+def unpack(data: bytes) -> Any:
+    """The value.  What another program has stored unpacked must not make a whole page unreadable."""
+    try:
+        return msgpack.unpackb(data)
+    except Exception:
+        return data
+
+
+def item_of(key: str, record: bytes, read_revision: bytes, value_type: Any) -> Item:
+    value = unpack(record[STAMP.size :])
+    if value_type is not ANY:
+        value = from_plain(value, value_type, f"the key {key!r}")
+    return Item(key, value, as_text(record), as_text(read_revision))
+
+
+def holders_of(parts: list[Any]) -> tuple[Holder, ...]:
+    return tuple(map(Holder, map(as_text, parts[::2]), map(unpack, parts[1::2])))
+
+
+def job_info(job_id: bytes, value: bytes, attempts: int, due: str, is_taken: int, error: bytes) -> JobInfo:
+    return JobInfo(as_text(job_id), unpack(value), attempts, float(due), bool(is_taken), error.decode(errors="replace"))
+
+
+def as_stamp(what: str, text: str) -> bytes:
+    if not _STAMP_TEXT.fullmatch(typed(what, text, str)):
+        raise InvalidArgument(f"{what} must be a revision, token or id that the store has returned, not {text[:40]!r}")
+    return bytes.fromhex(text.replace("-", ""))
+
+
+def as_seconds(seconds: Duration, what: str = "ttl") -> float:
+    if type(seconds) is int:
+        return float(seconds) if abs(seconds) < 1 << 1000 else math.inf if seconds > 0 else -math.inf
+    if isinstance(seconds, float):
+        return float(seconds)
+    if isinstance(seconds, timedelta):
+        return seconds.total_seconds()
+    given = cast("object", seconds)
+    if isinstance(given, str) and re.search(r"\dM\b", given):
+        raise InvalidArgument(
+            f"{what} is {given[:40]!r}, but M may be minutes or months: write m, or days such as '30d'"
+        )
+    if isinstance(given, str) and (parsed := cast("object", units.as_seconds(given))) is not given:
+        return cast("float", parsed)
+    found = repr(given[:40]) if isinstance(given, str) else type(given).__name__
+    raise TypeError(
+        f"{what} must be a number of seconds, a timedelta, or a text with a unit, such as '5s' or '1d', not {found}"
+    )
+
+
+def id_of(what: str, lease: Lease | None, kind: type[Lease] = Lease) -> str:
+    return "" if lease is None else typed(what, lease, kind).lease_id
+
+
+def typed(what: str, value: T, kind: type[Any]) -> T:
+    """The value.  Raises TypeError if it is not of this kind; a bool is no int."""
+    if type(value) is kind:
+        return value
+    if not isinstance(value, kind) or (kind is int and type(value) is bool):
+        raise TypeError(f"{what} must be of type {kind.__name__}, not {type(value).__name__}")
+    # A str that is an enum's member means its value.
+    return cast("T", str.__str__(value)) if isinstance(value, str) else value

@@ -1,0 +1,8 @@
+"""What users' logs and snapshots contain.
+
+House rule: once released, the names of these classes and fields, and their bytes, never change.
+
+Reading order: ``commands_v1`` and ``commands_v2`` (the commands and queries of both store formats, and their limits),
+``batches`` (many commits in one command), ``records`` (a key's value as it is kept), ``operations`` (the transactions
+of ``raw``), ``own`` (the calls of the program's own machine).
+"""

@@ -1,0 +1,188 @@
+"""The operations of ``raw``, and their layout in a command.
+
+An operation is flat msgpack: its place in ``_KINDS``, and then its fields.  An outcome is
+``[revision, count, items]``, with a key and a record for each key; or, of a transaction, with the outcomes of the
+branch that has run.
+
+House rule: once released, these layouts never change.
+"""
+
+from collections.abc import Sequence
+from operator import attrgetter
+from types import NoneType
+from typing import Any, Literal, TypeAlias
+
+import attrs
+import msgpack
+
+from trio_raft.store._errors import InvalidArgument
+from trio_raft.store._format.commands_v1 import COMMIT_BYTES, KEY_BYTES, MOST_ITEMS, VALUE_BYTES, check_name, check_size
+
+DEEPEST = 32
+"""Transactions inside each other."""
+
+AFTER_ALL_KEYS = "\U0010ffff" * (KEY_BYTES // 4 + 1)
+"""An ``end`` for a range without one.  A prefix followed by this is the ``end`` of the keys that begin with it."""
+
+
+@attrs.frozen
+class Read:
+    """Read a key; or, with ``end``, the keys from ``key`` up to but without that, in their order."""
+
+    key: str
+    end: str | None = None
+    limit: int | None = None
+    """Return only so many records.  The count is that of the whole range; above 10,000, with keys that just expired."""
+    values: bool = True
+    """If false, the values are left empty."""
+
+
+@attrs.frozen
+class Write:
+    """Set a key.  A value or lease of None stays as it is, and raises Conflict if the key is absent."""
+
+    key: str
+    value: bytes | None
+    lease: int | None = 0
+    """The id of a numbered lease with which the key ends, or 0.  Raises LeaseLost if there is no such lease."""
+    previous: bool = False
+    """Return the record that this replaces."""
+
+
+@attrs.frozen
+class Erase:
+    """Delete a key or a range, as ``Read`` selects it."""
+
+    key: str
+    end: str | None = None
+    previous: bool = False
+    """Return the deleted records."""
+
+
+@attrs.frozen
+class Compare:
+    """Holds if ``field operator operand`` is true of the key's ``Record``, or of every one in the range.
+
+    Without any record, the numbers count as 0, and no comparison of the value holds.
+    """
+
+    key: str
+    field: Literal["value", "created", "modified", "version", "lease"]
+    operator: Literal["==", "!=", "<", ">"]
+    operand: bytes | int
+    end: str | None = None
+
+
+@attrs.frozen
+class Transaction:
+    """Run ``success`` if all comparisons hold, and else ``failure``, in order and as one revision.
+
+    All comparisons, also nested ones, see the store as it was before.  A read sees the earlier writes.
+    """
+
+    compare: Sequence[Compare] = ()
+    success: Sequence["Operation"] = ()
+    failure: Sequence["Operation"] = ()
+
+
+Operation: TypeAlias = Read | Write | Erase | Transaction
+
+_KINDS: list[tuple[Any, list[tuple[type, ...]]]] = [
+    (Read, [(str,), (str, NoneType), (int, NoneType), (bool,)]),
+    (Write, [(str,), (bytes, NoneType), (int, NoneType), (bool,)]),
+    (Erase, [(str,), (str, NoneType), (bool,)]),
+    (Compare, [(str,), (str,), (str,), (bytes, int), (str, NoneType)]),
+    (Transaction, [(tuple,), (tuple,), (tuple,)]),
+]
+"""Each class, with the types that each of its fields may have."""
+
+_LAYOUTS = {kind: (place, attrgetter(*attrs.fields_dict(kind))) for place, (kind, _) in enumerate(_KINDS)}
+
+_MALFORMED = "a part of the operation has the wrong type or is too large: see Read, Write, Erase and Transaction"
+
+
+def pack_operation(operation: Operation) -> bytes:
+    """Raises InvalidArgument.  Only ``operation_in`` checks all of it."""
+    try:
+        packed = msgpack.packb(_flat(operation, DEEPEST))
+    except (KeyError, TypeError, OverflowError, UnicodeEncodeError):
+        raise InvalidArgument(_MALFORMED) from None
+    check_size("transaction", len(packed), COMMIT_BYTES)
+    return packed
+
+
+def operation_in(packed: bytes) -> Operation:
+    """Raises InvalidArgument for any other bytes that a client may have sent."""
+    check_size("transaction", len(packed), COMMIT_BYTES)
+    try:
+        flat = msgpack.unpackb(packed, use_list=False, max_array_len=MOST_ITEMS, max_map_len=0)
+        operation: Operation = _Parser().part(flat, DEEPEST, is_comparison=False)
+    except InvalidArgument:
+        raise
+    except (LookupError, TypeError, ValueError, msgpack.UnpackException):
+        raise InvalidArgument(_MALFORMED) from None
+    return operation
+
+
+def may_write(operation: Operation) -> bool:
+    if isinstance(operation, Transaction):
+        return any(map(may_write, [*operation.success, *operation.failure]))
+    return not isinstance(operation, Read)
+
+
+def check_lease_id(lease: int) -> None:
+    if not -(1 << 63) <= lease < 1 << 63:
+        raise InvalidArgument("the id of a lease must be from -2**63 to 2**63 - 1")
+
+
+def _flat(part: Operation | Compare, depth: int) -> tuple[object, ...]:
+    place, fields_of = _LAYOUTS[part.__class__]
+    if not isinstance(part, Transaction):
+        return place, *fields_of(part)
+    _check_depth(depth)
+    return place, *([_flat(each, depth - 1) for each in parts] for parts in fields_of(part))
+
+
+def _check_depth(depth: int) -> None:
+    if not depth:
+        raise InvalidArgument(f"transactions are nested more than {DEEPEST} levels deep")
+
+
+class _Parser:
+    def __init__(self) -> None:
+        self._parts = 0
+
+    def part(self, flat: Any, depth: int, *, is_comparison: bool) -> Any:
+        place: int
+        place, *fields = flat
+        kind, types = _KINDS[place]
+        if (kind is Compare) != is_comparison:
+            raise TypeError
+        for at, (field, allowed) in enumerate(zip(fields, types, strict=True)):
+            if field.__class__ not in allowed:
+                name = f"{kind.__name__}.{attrs.fields(kind)[at].name}"
+                raise InvalidArgument(f"{name} must be of type {allowed[0].__name__}, not {type(field).__name__}")
+        self._parts += 1
+        if self._parts > MOST_ITEMS:
+            raise InvalidArgument(f"a transaction has at most {MOST_ITEMS} comparisons and operations: split it")
+        if kind is not Transaction:
+            return _checked(kind(*fields))
+        _check_depth(depth)
+        compare = [self.part(each, depth - 1, is_comparison=True) for each in fields[0]]
+        branches = ([self.part(each, depth - 1, is_comparison=False) for each in branch] for branch in fields[1:])
+        return Transaction(compare, *branches)
+
+
+def _checked(part: Read | Write | Erase | Compare) -> Read | Write | Erase | Compare:
+    if isinstance(part, Write):
+        check_name("key", part.key)
+        check_size("value", len(part.value or b""), VALUE_BYTES)
+        check_lease_id(part.lease or 0)
+    elif isinstance(part, Read) and (part.limit or 0) < 0:
+        raise InvalidArgument("the limit must not be negative")
+    elif isinstance(part, Compare):
+        is_known = part.field in ("value", "created", "modified", "version", "lease")
+        is_comparable = isinstance(part.operand, bytes) == (part.field == "value")
+        if not (is_known and is_comparable and part.operator in ("==", "!=", "<", ">")):
+            raise InvalidArgument("a comparison has an unknown field or operator, or an operand of another type")
+    return part

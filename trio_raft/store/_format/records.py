@@ -1,0 +1,94 @@
+"""How a key's value is kept, and how ``raw`` sees it.
+
+A *record* is a revision, a packed value and, if it was written in format 2, a *tail*.  One ``bytes`` object for all
+takes half the memory of a tuple.  Only ``raw`` gets the tail: the other answers are those of format 1.
+
+House rule: transactions compare what these functions return, so they are part of the format.
+"""
+
+import base64
+import json
+import struct
+from typing import Any
+
+import msgpack
+
+from trio_raft.store._format.commands_v1 import STAMP
+
+TAIL = struct.Struct(">QQq")
+"""The number of the revision that created the key, its version, and the id of its numbered lease or 0."""
+
+PUT, DELETED, EXPIRED = range(3)
+"""What has happened to a key, in the history and in the answers to watches."""
+
+NUMBERS_PER_TERM = 1_000_000
+"""The term of a restored cluster begins at the Unix time (O2).  No store makes so many revisions in a second."""
+
+_FIRST_RESTORED_TERM, _LAST_TERM = 1_000_000_000, 1 << 43
+_DEEPEST = 64
+
+_HEADS_OF_TEXT_AND_BYTES = {**dict.fromkeys(range(0xA0, 0xC0), 1), 0xD9: 2, 0xDA: 3, 0xDB: 5, 0xC4: 2, 0xC5: 3, 0xC6: 5}
+"""The first byte of such a packed value → the size of its header."""
+
+
+def revision_of(change: tuple[str, bytes, *tuple[object, ...]]) -> bytes:
+    """Of a change that begins with a key and its record."""
+    return change[1][: STAMP.size]
+
+
+def number_of(stamp: bytes) -> int:
+    """The revision at the start of these bytes, as an integer that never comes again.
+
+    It is 1 in an empty store, and counts up.  After a restore the count alone would repeat those of lost writes, so
+    there the term adds to it.  The sum stays below 2**53, and is exact in JavaScript, until the year 2255.
+    """
+    term: int
+    count: int
+    term, count = STAMP.unpack_from(stamp)
+    return count + 1 if term < _FIRST_RESTORED_TERM else count + 1 + min(term, _LAST_TERM) * NUMBERS_PER_TERM
+
+
+def packed_bytes(data: bytes) -> bytes:
+    """Text if it is UTF-8, so that the shell and Python show what a program for etcd has written."""
+    try:
+        return msgpack.packb(data.decode())
+    except UnicodeDecodeError:
+        return msgpack.packb(data)
+
+
+def is_structured(packed: bytes) -> bool:
+    """Does ``as_bytes`` have to convert this value?"""
+    return bool(packed) and packed[0] not in _HEADS_OF_TEXT_AND_BYTES
+
+
+def as_bytes(packed: bytes) -> bytes:
+    """Bytes as they are, text as UTF-8, and other values as JSON.  What the store's calls never write stays packed."""
+    if packed and (head := _HEADS_OF_TEXT_AND_BYTES.get(packed[0])):
+        return packed[head:]
+    try:
+        if _is_shallow(value := msgpack.unpackb(packed)):
+            return json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=_in_json).encode()
+    except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException):
+        pass
+    return packed
+
+
+def _is_shallow(value: Any) -> bool:
+    """Otherwise the depth of the stack would decide, and members could disagree."""
+    level: list[Any] = [value]
+    for _ in range(_DEEPEST + 1):
+        inner: list[Any] = []
+        for each in level:
+            if each.__class__ is list:
+                inner += each
+            elif each.__class__ is dict:
+                inner += each.values()
+        if not (level := inner):
+            return True
+    return False
+
+
+def _in_json(value: object) -> object:
+    if not isinstance(value, bytes):
+        raise TypeError
+    return {"$base64": base64.b64encode(value).decode()}

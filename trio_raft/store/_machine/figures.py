@@ -1,0 +1,57 @@
+"""What the store reports to the status and the metrics.
+
+House rule: only totals, each of which the state keeps up to date.  A name of a key, lock or queue never appears.
+"""
+
+from collections.abc import Iterator
+
+from trio_raft import Figure
+from trio_raft.store._machine.keys import size_of
+from trio_raft.store._machine.leases import MOST_LEASES
+from trio_raft.store._machine.numbered_leases import MOST_NUMBERED
+from trio_raft.store._machine.state import State
+
+_SMALLEST_KEY = size_of("k", b"\0")
+
+REFUSAL_SECONDS = 60.0
+"""So long a refusal makes a store count as full that has between a tenth and half of its quota free."""
+
+_MORE_BYTES = (
+    "Raise the quota with trio-raft quota SIZE. Or see what fills the store with trio-raft usage and trio-raft queue "
+    "list, and remove keys with trio-raft delete --prefix"
+)
+_FEWER_LEASES = (
+    "This limit is fixed. Stop programs that hold or wait for many leases, locks or jobs; theirs then expire"
+)
+_REVOKE = "This limit is fixed. Find the program that takes leases and never revokes them, or give those a shorter ttl"
+
+
+def figures_of(state: State, time: float) -> Iterator[Figure]:
+    leases, jobs = state.leases, state.jobs
+    meaning = "Bytes of keys and jobs, as the quota counts them"
+    yield Figure("store_size_bytes", state.size, meaning, state.quota, _is_full(state, time), _MORE_BYTES)
+    yield Figure("store_keys", len(state.keys.records), "Keys")
+    meaning = "Leases; each held lock, running job and waiter has one"
+    yield Figure("store_leases", leases.count, meaning, MOST_LEASES, len(leases.by_id) >= MOST_LEASES, _FEWER_LEASES)
+    yield Figure("store_waiters", leases.waiters, "Requests that wait for a lock or a job")
+    yield Figure("store_jobs", len(jobs), "Jobs in all queues, also delayed, running and failed ones")
+    yield Figure("store_failed_jobs", jobs.failed, "Jobs that have used all their attempts")
+    if numbered := len(state.numbered.by_id):
+        meaning = "Leases by id, such as those of etcd's clients"
+        yield Figure("store_numbered_leases", numbered, meaning, MOST_NUMBERED, numbered >= MOST_NUMBERED, _REVOKE)
+    # Format 1 notes no times.
+    if state.format > 1 or len(jobs) == jobs.failed:
+        meaning = "Time since the oldest unfinished job became due, without failed jobs"
+        yield Figure("store_oldest_job_seconds", round(jobs.age_of_oldest(time), 3), meaning)
+
+
+def _is_full(state: State, time: float) -> bool:
+    """The size hardly ever reaches the quota.  So a store is full while the write that it last refused does not fit.
+
+    With much room left, that write was too large, and says little about the others.
+    """
+    room = state.quota - state.size
+    if (is_full := room < _SMALLEST_KEY + state.keys.frame_bytes) or state.refused is None:
+        return is_full
+    growth, refused_at = state.refused
+    return room < growth and room <= state.quota / (2 if time - refused_at < REFUSAL_SECONDS else 10)

@@ -1,0 +1,202 @@
+"""The keys of the store, in order, and what ends them.
+
+Each key has a record (``records.py``).  The change to format 2 rewrites none, because there may be millions.  An older
+record stands for a key that its revision has created.
+
+A key may have an *owner*: a lease, or the tick of log time at which it expires.  A million keys may end together, and
+removing them at once would cost an election.  So they are hidden at once, and removed in portions.
+"""
+
+import heapq
+import math
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from sortedcontainers import SortedList
+
+from trio_raft.store._format.commands_v1 import STAMP
+from trio_raft.store._format.records import TAIL, number_of
+
+TICKS_PER_SECOND = 10
+
+ITEM_BYTES = 160
+"""What a key or a job counts towards the quota beside its name and value: about its cost in memory."""
+
+SORTED_AT_ONCE = 16_384
+"""Keys.  No other thread runs during a sort."""
+
+Owner = str | bytes | int
+"""A lease, a numbered lease, or a tick."""
+
+Staged = dict[str, tuple[bytes, Owner | None] | None]
+"""What a command makes of its keys: a packed value and an owner, or None for one that is deleted."""
+
+_NEVER = b"\xff" * (STAMP.size + 1)
+_TAIL_START = -TAIL.size
+_WITHOUT_TAIL = slice(_TAIL_START)
+
+
+def tick_at(time: float) -> int:
+    """The first tick that is not before this log time."""
+    return math.ceil(time * TICKS_PER_SECOND)
+
+
+def size_of(name: str, data: bytes) -> int:
+    """Bytes, for the quota."""
+    return ITEM_BYTES + len(name) + len(data)
+
+
+class Keys:
+    """See the top of this module."""
+
+    def __init__(self) -> None:
+        self.records: dict[str, bytes] = {}
+        self.owners: dict[str, Owner] = {}
+        self.ended_leases: dict[str | bytes, None] = {}
+        """Those that still own keys."""
+        self.time = 0.0
+        """Log time of the last expiry."""
+        self.tails_from = _NEVER
+        """The records of this revision and of later ones have a tail."""
+        # The rest follows from the above.
+        self.size = 0
+        self.frame_bytes = STAMP.size
+        """What each record counts beside its value."""
+        self._order = SortedList[str]()
+        self._owned: dict[Owner, dict[str, None]] = {}
+        self._ticks = SortedList[int]()
+
+    def get(self, key: str) -> bytes | None:
+        """The record, unless the key is absent or hidden."""
+        return None if self.is_hidden(key) else self.records.get(key)
+
+    def get_plain(self, key: str) -> bytes:
+        """The record without its tail, or nothing."""
+        record = b"" if key in self.owners and self.is_hidden(key) else self.records.get(key, b"")
+        return record[_WITHOUT_TAIL] if record >= self.tails_from else record
+
+    def is_hidden(self, key: str) -> bool:
+        owner = self.owners.get(key)
+        if isinstance(owner, int):
+            return owner / TICKS_PER_SECOND <= self.time
+        return owner in self.ended_leases
+
+    def from_on(self, start: str) -> Iterator[str]:
+        """The keys in order, also hidden ones."""
+        return self._order.irange(start)
+
+    def between(self, start: str, end: str) -> Iterator[str]:
+        """Likewise, up to but without ``end``."""
+        return self._order.irange(start, end, inclusive=(True, False))
+
+    def count(self, start: str, end: str) -> int:
+        """Of those, without a scan."""
+        return max(self._order.bisect_left(end) - self._order.bisect_left(start), 0)
+
+    def put(self, key: str, revision: bytes, value: bytes, owner: Owner | None) -> tuple[bytes, bytes]:
+        """Returns the new record, and the old one or nothing."""
+        old = self.records.get(key, b"")
+        self.records[key] = record = self.successor(old, revision, value, owner)
+        if old >= self.tails_from:
+            self.size += len(record) - len(old)
+        elif old:
+            self.size += len(value) + STAMP.size - len(old)
+        else:
+            self._order.add(key)
+            self.size += size_of(key, record)
+        if key in self.owners:
+            self._disown(key)
+        if owner is not None:
+            self.own(key, owner)
+        return record, old
+
+    def restore(self, items: Iterable[tuple[str, bytes]]) -> None:
+        """Add new keys with their records.  Sorting them first takes half as long as a ``put`` for each."""
+        items, runs = iter(items), list[list[str]]()
+        while records := dict(islice(items, SORTED_AT_ONCE)):
+            self.records.update(records)
+            self.size += sum(map(size_of, records, records.values()))
+            self.size += (self.frame_bytes - STAMP.size) * sum(map(self.tails_from.__gt__, records.values()))
+            runs.append(sorted(records))
+        for key in heapq.merge(*runs):
+            self._order.add(key)
+
+    def remove(self, key: str) -> bytes:
+        """Returns its record."""
+        self.size -= self.size_of(key, record := self.records.pop(key))
+        self._order.remove(key)
+        if key in self.owners:
+            self._disown(key)
+        return record
+
+    # ------------------------------------------------------------------------------------ records
+
+    def begin_tails(self, revision: bytes) -> None:
+        """Change to format 2.  Older records count as if they had a tail, so that replacing one needs no room."""
+        self.tails_from, self.frame_bytes = revision, STAMP.size + TAIL.size
+        self.size += TAIL.size * len(self.records)
+
+    def size_of(self, key: str, record: bytes) -> int:
+        return size_of(key, record) + (0 if record >= self.tails_from else self.frame_bytes - STAMP.size)
+
+    def successor(self, old: bytes, revision: bytes, value: bytes, owner: Owner | None) -> bytes:
+        """The record that replaces ``old``, which is empty for a new key."""
+        if old >= self.tails_from:
+            created, version, _ = TAIL.unpack_from(old, _TAIL_START)
+        elif revision < self.tails_from:
+            return revision + value
+        else:
+            created, version = number_of(old or revision), 1 if old else 0
+        lease = int.from_bytes(owner, signed=True) if type(owner) is bytes else 0
+        return revision + value + TAIL.pack(created, version + 1, lease)
+
+    def with_tail(self, record: bytes) -> bytes:
+        return record if record >= self.tails_from else record + TAIL.pack(number_of(record), 1, 0)
+
+    def without_tail(self, record: bytes) -> bytes:
+        return record[_WITHOUT_TAIL] if record >= self.tails_from else record
+
+    # ------------------------------------------------------------------------------------ owners
+
+    def own(self, key: str, owner: Owner) -> None:
+        self.owners[key] = owner
+        if owner not in self._owned:
+            self._owned[owner] = {}
+            if isinstance(owner, int):
+                self._ticks.add(owner)
+        self._owned[owner][key] = None
+
+    def _disown(self, key: str) -> None:
+        owner = self.owners.pop(key)
+        del self._owned[owner][key]
+        if not self._owned[owner]:
+            del self._owned[owner]
+            if isinstance(owner, int):
+                self._ticks.remove(owner)
+            else:
+                self.ended_leases.pop(owner, None)
+
+    def owned_by(self, owner: Owner) -> Iterable[str]:
+        return self._owned.get(owner, ())
+
+    def end_lease(self, lease: str | bytes) -> None:
+        """Hide the keys of this lease."""
+        if lease in self._owned:
+            self.ended_leases[lease] = None
+
+    def next_expiry(self) -> float:
+        """While hidden keys are left, that is the very next log time."""
+        first = -math.inf if self.ended_leases else self._ticks[0] / TICKS_PER_SECOND if self._ticks else math.inf
+        return max(first, math.nextafter(self.time, math.inf))
+
+    def has_hidden(self) -> bool:
+        return next(self.hidden(), None) is not None
+
+    def hidden(self) -> Iterator[str]:
+        """The hidden keys.  Do not change anything meanwhile."""
+        for lease in self.ended_leases:
+            yield from self._owned[lease]
+        for tick in self._ticks:
+            if tick / TICKS_PER_SECOND > self.time:
+                return
+            yield from self._owned[tick]

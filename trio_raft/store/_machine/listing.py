@@ -1,0 +1,82 @@
+"""The pages of keys, queues, jobs and locks.
+
+House rule: a page ends at its limit of items or of bytes, so its work does not grow with the store.
+"""
+
+import math
+from collections.abc import Iterable, Iterator
+from itertools import takewhile
+
+from trio_raft.store._errors import InvalidArgument
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.commands_v1 import ANSWER_BYTES, MOST_ITEMS, Answer
+from trio_raft.store._machine.leases import LOCK, Lease
+from trio_raft.store._machine.state import State
+
+MOST_SCANNED = 10 * MOST_ITEMS
+"""Keys for one step.  Hidden ones take time, too."""
+
+_Rows = Iterator[tuple[str, Answer]]
+"""For each item, the ``start`` of a page that begins with it, and its parts.  A hidden key has none."""
+
+
+def page(state: State, question: v1.StoreListV1 | v2.StoreJobsV2) -> Answer:
+    """The store's revision, the ``start`` of the next page or an empty text, and the parts of the items."""
+    answer: Answer = [state.history.revision, ""]
+    count = size = 0
+    for scanned, (start, parts) in enumerate(_rows(state, question)):
+        if count == question.limit or size >= ANSWER_BYTES or scanned == MOST_SCANNED:
+            answer[1] = start
+            break
+        answer += parts
+        count += bool(parts)
+        size += sum([len(part) for part in parts if not isinstance(part, int)])
+    return answer
+
+
+def under(prefix: str, names: Iterable[str]) -> Iterator[str]:
+    """The first of these sorted names, as long as they begin with the prefix."""
+    return takewhile(lambda name: name.startswith(prefix), names)
+
+
+def tokens_and_values(holders: Iterable[Lease]) -> Answer:
+    return [part for each in holders if each.grant for part in (each.grant[0], each.value)]
+
+
+def _rows(state: State, question: v1.StoreListV1 | v2.StoreJobsV2) -> _Rows:
+    if isinstance(question, v2.StoreJobsV2):
+        return _jobs(state, question)
+    rows = {v2.StoreQueuesV2: _queues, v2.StoreLocksV2: _locks, v1.StoreListV1: _keys}[type(question)]
+    return rows(state, question.prefix, max(question.prefix, question.start))
+
+
+def _keys(state: State, prefix: str, start: str) -> _Rows:
+    for key in under(prefix, state.keys.from_on(start)):
+        record = state.keys.get_plain(key)
+        yield key, [key, record] if record else []
+
+
+def _queues(state: State, prefix: str, start: str) -> _Rows:
+    for name in under(prefix, state.jobs.queues(start)):
+        yield name, [name, state.jobs.count(name), state.jobs.count(name, taken=True)]
+
+
+def _locks(state: State, prefix: str, start: str) -> _Rows:
+    lines = state.leases.lines  # At most ``MOST_LEASES``.
+    for name in under(prefix, sorted([name for kind, name in lines if kind == LOCK and name >= start])):
+        line, holders = lines[LOCK, name], state.leases.holders(name)
+        yield name, [name, holders[0].limit, len(line.waiting), len(holders), *tokens_and_values(holders)]
+
+
+def _jobs(state: State, question: v2.StoreJobsV2) -> _Rows:
+    try:
+        due, job_id = question.start.split() if question.start else ("0", "")
+        first = float(due), bytes.fromhex(job_id)
+    except ValueError:
+        first = math.nan, b""
+    if not math.isfinite(first[0]):
+        raise InvalidArgument("start must be the attribute next of an earlier page of jobs")
+    for job in state.jobs.from_on(question.queue, *first):
+        parts: Answer = [job.id, job.value, job.attempts, repr(job.due), int(job.id in state.jobs.takers), job.error]
+        yield f"{job.due!r} {job.id.hex()}", parts

@@ -1,0 +1,82 @@
+"""The store's public state machine, and the subclass that each class of the program's own machines gets."""
+
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
+
+from trio_raft import ConfigurationError, StateMachine
+from trio_raft._guest import Guest, GuestT, declarations
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.commands_v1 import Answer
+from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
+from trio_raft.store._machine.apply import PlainStore
+from trio_raft.store._machine.thresholds import replay_seconds
+from trio_raft.store._machine.with_own import StoreWithOwn
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    OwnT = typing_extensions.TypeVar("OwnT", default=Any)
+    OwnT_co = typing_extensions.TypeVar("OwnT_co", default=Any, covariant=True)
+else:
+    OwnT, OwnT_co = TypeVar("OwnT"), TypeVar("OwnT_co", covariant=True)
+
+_classes: dict[type[Any], list[tuple[dict[str, Any], type["StoreMachine"]]]] = {}
+"""By the class of the own machine.  The simulator compares only machines of the same class."""
+
+
+class StoreMachine(PlainStore, Generic[OwnT_co]):
+    """The replicated state of a store.  You need it only for ``open_node`` and the simulator: see ``use_store``.
+
+    ``machine``: your own state machine, as for ``open_store``.
+    """
+
+    _is_plain_store = True
+    """Read by ``open_node`` from this class alone: a subclass has code of the program, which may block."""
+    _store_replay_seconds = staticmethod(replay_seconds)
+    """Read by ``open_node``."""
+    _clients_follow_restores = True
+    """Read by ``open_client``.  Callers learn what a restore has lost from HistoryGone, LeaseLost and Conflict."""
+
+    own: OwnT_co
+    """That machine, if there is one."""
+
+    def __new__(cls, machine: OwnT_co | None = None, *_: Any, **__: Any) -> Self:
+        if machine is None or cls is not StoreMachine:
+            return super().__new__(cls)
+        return super().__new__(cast("type[Self]", _class_for(cast("Any", machine))))
+
+    def __init__(self, machine: OwnT_co | None = None) -> None:
+        if machine is not None:
+            raise TypeError("a subclass of StoreMachine takes no machine")
+        super().__init__()
+
+
+def _declared(own: Any) -> dict[str, Any]:
+    return declarations(own, v2.Command | OwnMachineCommand[GuestT], v2.Query | OwnMachineQuery[GuestT], Answer)  # type: ignore[valid-type]
+
+
+def _subclass(own: type[Any], attributes: dict[str, Any]) -> type[StoreMachine]:
+    name = f"StoreMachine({own.__name__})"
+    return type(name, (StoreWithOwn, StoreMachine), attributes | {"__module__": "trio_raft.store"})
+
+
+def _class_for(own: StateMachine[Any, Any]) -> type[StoreMachine]:
+    """The class of a store beside this machine.  Raises ConfigurationError."""
+    guest, kind = Guest(own), type(own)
+    lacks = [*([] if guest.has_check else ["check"]), *([] if guest.has_snapshots else ["snapshot", "restore"])]
+    attributes = _declared(own) | {name: getattr(StateMachine, name) for name in lacks}
+    attributes["runs_in_thread"] = own.runs_in_thread
+    # Members compare their states only if this is equal.  A snapshot has the store's format, from the instance.
+    attributes["state_version"] = 1000 * (guest.latest_version + 1) + StoreMachine.state_version
+    if kind.__eq__ is object.__eq__:
+        attributes["__eq__"] = object.__eq__  # The simulator then compares the attributes of the own machine.
+    known = _classes.setdefault(kind, [])
+    if all(each != attributes for each, _ in known):
+        known.append((attributes, _subclass(kind, attributes)))
+    return next(made for each, made in known if each == attributes)
+
+
+def class_for_clients(own: object) -> type[StoreMachine]:
+    """What says the types of a store beside a machine of this class.  Raises ConfigurationError."""
+    if not (isinstance(own, type) and issubclass(own, StateMachine)):
+        raise ConfigurationError("machine", f"a client takes the class of your state machine, not {own!r:.200}")
+    return _subclass(cast("Any", own), _declared(own))

@@ -1,0 +1,233 @@
+"""The store's replicated state, and its snapshots.
+
+A snapshot is a stream of msgpack arrays ``[kind, name, items]``.  A section may have several.  Later features extend
+format 2 by new sections, and by fields with defaults at the end of an item.
+
+House rule: ``capture`` runs on the event loop, so it makes only shallow copies, each in one call.  Items never change.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from itertools import chain, groupby
+from operator import attrgetter
+from typing import Any
+
+import attrs
+import msgpack
+
+from trio_raft import SavedState
+from trio_raft.store._format.commands_v1 import STAMP
+from trio_raft.store._format.records import revision_of
+from trio_raft.store._machine.history import History
+from trio_raft.store._machine.jobs import Job
+from trio_raft.store._machine.keys import Keys
+from trio_raft.store._machine.leases import TAKE, Lease, Leases
+from trio_raft.store._machine.numbered_leases import NumberedLease, NumberedLeases
+
+DEFAULT_QUOTA = 512 << 20
+
+OWNER_BYTES, JOB_BYTES = 160, 110
+"""What a key with a ttl or a lease, and a job, count beyond ``ITEM_BYTES`` in format 2."""
+
+MOST_URLS = 256
+"""The machine does not know who is a member.  One whose URL is displaced must announce it again."""
+
+CHUNK_ITEMS, CHUNK_BYTES = 64, 1 << 20
+"""A chunk of a snapshot ends at either.  No other thread runs while one is copied or unpacked."""
+
+OWN = "own machine"
+"""The section of the program's own machine, which comes first: its ``state_version``, and then its bytes."""
+
+NOT_A_STORE = (
+    "this is not the data of a store. The directory of another machine cannot become one: open it with open_node, and "
+    "propose its contents to a new store"
+)
+
+_FIELDS_OF_LEASE = attrgetter(*attrs.fields_dict(Lease))
+_FIELDS_IN_FORMAT_1 = 10
+
+_Section = tuple[str, str, Iterable[Any]]
+
+
+class State:
+    """See the top of this module."""
+
+    def __init__(self, notify: Callable[[str], None]) -> None:
+        self.format = 1
+        """A store keeps format 1 until all members know format 2, so that they can read each other's snapshots."""
+        self.keys, self.history, self.leases = Keys(), History(bytes(STAMP.size)), Leases(notify, self.new_token)
+        self.jobs = self.leases.jobs
+        self.numbered = NumberedLeases()
+        self.urls: dict[str, str] = {}
+        """By member, in the order of their announcements."""
+        self.quota = DEFAULT_QUOTA
+        self.refused: tuple[int, float] | None = None
+        """The bytes and the log time of the last write that the quota refused.  Only the figures depend on it."""
+        self._tokens = 0
+        """Fencing tokens and ids of jobs so far."""
+        self.watched_lengths: set[int] = set()
+        """Of the prefixes watched here since all watches were woken.  Not replicated: it says what to notify."""
+
+    @property
+    def size(self) -> int:
+        """Bytes, as the quota counts them."""
+        return self.keys.size + self.jobs.size + self.overhead(len(self.keys.owners), len(self.jobs))
+
+    def overhead(self, owned_keys: int, jobs: int) -> int:
+        return 0 if self.format == 1 else owned_keys * OWNER_BYTES + jobs * JOB_BYTES
+
+    def upgrade(self) -> None:
+        """Change to format 2.  The quota grows by as much as the size, so that the store has the same room left."""
+        size, self.format, self.refused = self.size, 2, None
+        term, count = STAMP.unpack(self.history.revision)
+        self.keys.begin_tails(STAMP.pack(term, count + 1))
+        self.quota = min(self.quota + self.size - size, (1 << 63) - 1)
+
+    def announce(self, member: str, url: str) -> None:
+        self.urls.pop(member, None)
+        if url:
+            self.urls[member] = url
+        if len(self.urls) > MOST_URLS:
+            del self.urls[next(iter(self.urls))]
+
+    def new_token(self) -> bytes:
+        # After a recovery the term is higher than ever, so no stamp comes again.
+        self._tokens += 1
+        return STAMP.pack(self.leases.term, self._tokens)
+
+    def next_revision(self) -> bytes:
+        return STAMP.pack(self.leases.term, STAMP.unpack(self.history.revision)[1] + 1)
+
+    # ------------------------------------------------------------------------------------ snapshots
+
+    def capture(self) -> dict[str, Collection[Any]]:
+        """The sections of format 2."""
+        keys, leases = self.keys, self.leases
+        return {
+            "store": [(self.quota, self._tokens, leases.granted, keys.time, self.history.floor, keys.tails_from)],
+            "keys": keys.records.copy(),
+            "owners": keys.owners.copy(),
+            "ended leases": list(keys.ended_leases),
+            "history": self.history.changes(),
+            "jobs": self.jobs.capture(),
+            "leases": list(map(_FIELDS_OF_LEASE, leases.by_id.values())),
+            **self.numbered.capture(),
+            "urls": list(self.urls.items()),
+        }
+
+    def snapshot(self) -> Iterator[bytes]:
+        captured = self.capture()
+        if self.format > 1 and self.refused is not None:
+            captured["refused"] = [self.refused]
+        return _packed(_in_format_1(captured) if self.format == 1 else _in_format_2(captured))
+
+    def restore(self, version: int, chunks: Iterable[Any]) -> None:
+        """Fill a new state."""
+        self.format = version
+        for (kind, name), section in groupby(chunks, key=lambda chunk: chunk[:2]):
+            items = chain.from_iterable(chunk[2] for chunk in section)
+            if kind == OWN:
+                raise ValueError(f"this store also holds the state of {name}. Open it with machine={name}()")
+            if kind == "history":
+                for _, changes in groupby(items, key=revision_of):
+                    self.history.add([(*each, b"") if version == 1 else each for each in changes])
+            elif kind == "keys":
+                self.keys.restore(items)
+            else:
+                for item in items:
+                    self._restore_item(kind, name, item)
+        for kind, name in self.leases.lines:
+            if kind == TAKE:
+                self.leases.schedule(name)
+
+    def _restore_item(self, kind: str, name: str, item: Any) -> None:
+        match kind:
+            case "store":
+                self.quota, self._tokens, self.leases.granted, self.keys.time, floor = item[:5]
+                self.history = History(floor)
+                if self.format > 1:
+                    self.keys.begin_tails(item[5])
+            case "refused":
+                self.refused = item
+            case "owners":
+                self.keys.own(*item)
+            case "ended leases":
+                self.keys.end_lease(item)
+            case "jobs":
+                self.jobs.add(Job(name, 0.0, *item) if self.format == 1 else Job(*item))
+            case "leases":
+                self._restore_lease(Lease(*item))
+            case "uptime":
+                self.numbered.restore_uptime(item)
+            case "numbered leases":
+                self.numbered.add(NumberedLease(*item))
+            case "urls":
+                self.urls[item[0]] = item[1]
+            case _:
+                raise ValueError(f"the snapshot of the store has the unknown section {kind!r}")
+
+    def _restore_lease(self, lease: Lease) -> None:
+        if self.format == 1 and lease.kind == TAKE and lease.grant is not None:
+            job_id, value, attempt = lease.grant
+            self.jobs.add(Job(lease.name, 0.0, job_id, value, attempt - 1))
+            lease.grant = job_id, b"", attempt
+        self.leases.add(lease)
+
+
+def _in_format_2(captured: dict[str, Any]) -> Iterator[_Section]:
+    for kind, items in captured.items():
+        yield kind, "", items.items() if kind in ("keys", "owners") else items
+
+
+def _in_format_1(captured: dict[str, Any]) -> Iterator[_Section]:
+    """There a taken job is a part of its lease, and the waiting jobs of each queue are a section."""
+    jobs, leases = captured.pop("jobs"), [Lease(*fields) for fields in captured.pop("leases")]
+    takers = {lease.grant[0]: lease for lease in leases if lease.kind == TAKE and lease.grant is not None}
+    for job in map(Job._make, jobs[len(jobs) - len(takers) :]):
+        takers[job.id].grant = job.id, job.value, job.attempts + 1
+    del jobs[len(jobs) - len(takers) :]
+    captured["store"] = [captured["store"][0][:5]]
+    captured["history"] = (change[:3] for change in captured["history"])
+    yield from _in_format_2(captured)
+    yield "leases", "", (_FIELDS_OF_LEASE(lease)[:_FIELDS_IN_FORMAT_1] for lease in leases)
+    for queue, waiting in groupby(map(Job._make, jobs), key=attrgetter("queue")):
+        yield "jobs", queue, ((job.id, job.value, job.attempts) for job in waiting)
+
+
+def _packed(sections: Iterable[_Section]) -> Iterator[bytes]:
+    packer = msgpack.Packer()
+    for kind, name, section in sections:
+        head = packer.pack_array_header(3) + packer.pack(kind) + packer.pack(name)
+        for chunk in _chunks(map(packer.pack, section)):
+            yield b"".join([head, packer.pack_array_header(len(chunk)), *chunk])
+
+
+def _chunks(items: Iterator[bytes]) -> Iterator[list[bytes]]:
+    chunk, size = list[bytes](), 0
+    for item in items:
+        chunk.append(item)
+        size += len(item)
+        if len(chunk) == CHUNK_ITEMS or size >= CHUNK_BYTES:
+            yield chunk
+            chunk, size = [], 0
+    if chunk:
+        yield chunk
+
+
+def unpacked(saved: SavedState) -> Iterator[Any]:
+    """The chunks of a snapshot.  Raises ValueError if another machine wrote it."""
+    chunks, first = _all_unpacked(saved), None
+    with suppress(ValueError, TypeError, msgpack.UnpackException):
+        first = next(chunks, None)
+    match first:
+        case (kind, str(), tuple()) if kind in ("store", OWN):
+            return chain([first], chunks)
+        case _:
+            raise ValueError(NOT_A_STORE)
+
+
+def _all_unpacked(saved: SavedState) -> Iterator[Any]:
+    unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=0)
+    for piece in saved:
+        unpacker.feed(piece)
+        yield from unpacker

@@ -1,0 +1,179 @@
+"""Working out what an operation of ``raw`` returns and writes.  The machine then makes the changes, or none.
+
+House rule: an operation is one step of the machine, so its work is bounded.  Beyond the bound it is refused, never cut.
+"""
+
+import heapq
+import operator
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterable, Iterator
+from itertools import filterfalse, islice
+from typing import Any
+
+from trio_raft.store._errors import Conflict, InvalidArgument
+from trio_raft.store._format.commands_v1 import COMMIT_BYTES, MOST_ITEMS, STAMP
+from trio_raft.store._format.operations import Compare, Erase, Operation, Read, Transaction, Write
+from trio_raft.store._format.records import TAIL, as_bytes, is_structured, number_of, packed_bytes
+from trio_raft.store._machine.keys import Staged
+from trio_raft.store._machine.listing import MOST_SCANNED
+from trio_raft.store._machine.state import State
+
+READ_BYTES = 4 << 20
+"""Of the keys and values that one operation returns or compares."""
+
+CONVERSION_FACTOR = 16
+"""A value that is compared as JSON counts so many times."""
+
+_OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
+    "==": operator.eq,
+    "!=": operator.ne,
+    "<": operator.lt,
+    ">": operator.gt,
+}
+
+_Outcome = tuple[int, int, list[Any]]
+"""See ``_format/operations.py``."""
+
+
+class Plan:
+    """Raises InvalidArgument, LeaseLost and Conflict.  Changes nothing."""
+
+    def __init__(self, state: State, operation: Operation) -> None:
+        self._state, self._keys = state, state.keys
+        self._scanned = self._size = self._written = 0
+        self._order: list[str] = []
+        """The keys of ``staged``, sorted."""
+        self.staged: Staged = {}
+        self.outcome = self._run(operation)
+
+    @property
+    def work(self) -> float:
+        """As a share of the limits."""
+        return max(self._scanned / MOST_SCANNED, self._size / READ_BYTES)
+
+    def _run(self, operation: Operation) -> _Outcome:
+        items: list[Any]
+        if isinstance(operation, Write):
+            count, items = 1, self._write(operation)
+        elif isinstance(operation, Read):
+            count, items = self._read(operation)
+        elif isinstance(operation, Erase):
+            count, items = self._erase(operation)
+        else:
+            count, items = self._transact(operation)
+        return number_of(self._state.next_revision() if self.staged else self._state.history.revision), count, items
+
+    def _transact(self, transaction: Transaction) -> tuple[int, list[_Outcome]]:
+        holds = all(map(self._holds, transaction.compare))
+        return int(holds), [*map(self._run, transaction.success if holds else transaction.failure)]
+
+    def _holds(self, compare: Compare) -> bool:
+        test, is_empty = _OPERATORS[compare.operator], True
+        for key in self._stored(compare.key, compare.end):
+            is_empty = False
+            if not test(self._field(self._keys.with_tail(self._keys.records[key]), compare.field), compare.operand):
+                return False
+        return not is_empty or (compare.field != "value" and test(0, compare.operand))
+
+    def _field(self, record: bytes, field: str) -> bytes | int:
+        if field == "value":
+            packed = record[STAMP.size : -TAIL.size]
+            self._count(len(packed) * (CONVERSION_FACTOR if is_structured(packed) else 1))
+            return as_bytes(packed)
+        created, version, lease = TAIL.unpack_from(record, -TAIL.size)
+        return int({"created": created, "modified": number_of(record), "version": version, "lease": lease}[field])
+
+    def _read(self, read: Read) -> tuple[int, list[str | bytes]]:
+        if read.end is None and not self.staged:  # The most common case, without the iterators.
+            found = [read.key] if self._keys.get(read.key) else []
+            return len(found), self._items(found[: read.limit], read.values)
+        present = self._present(read.key, read.end)
+        items = self._items(islice(present, None if read.limit is None else min(read.limit, 1 << 32)), read.values)
+        if read.end is not None and read.limit is not None and not self.staged:
+            # So a caller can page through any number of keys.  If hidden ones are too many to find, they count too.
+            count = self._keys.count(read.key, read.end)
+            if count > MOST_SCANNED or not self._keys.has_hidden():
+                return count, items
+        return len(items) // 2 + sum(1 for _ in present), items
+
+    def _write(self, write: Write) -> list[str | bytes]:
+        keys, key = self._keys, write.key
+        old = keys.get(key)
+        if old is None and (write.value is None or write.lease is None):
+            raise Conflict(f"the key {key!r} does not exist, so it has no value or lease to keep")
+        if write.lease is None:
+            owner = keys.owners.get(key)
+        else:
+            owner = self._state.numbered.get(write.lease).id if write.lease else None
+        value = keys.get_plain(key)[STAMP.size :] if write.value is None else packed_bytes(write.value)
+        previous = self._items([key], values=True) if write.previous and old and key not in self.staged else []
+        self._stage(key, len(value))
+        self.staged[key] = value, owner
+        return previous
+
+    def _erase(self, erase: Erase) -> tuple[int, list[str | bytes]]:
+        found = [*islice(self._present(erase.key, erase.end), MOST_ITEMS + 1)]
+        previous = self._items(found, values=True) if erase.previous else []
+        for key in found:
+            self._stage(key, 0)
+            self.staged[key] = None
+        return len(found), previous
+
+    def _stage(self, key: str, value_bytes: int) -> None:
+        if key in self.staged:
+            raise InvalidArgument(f"the transaction changes the key {key!r} twice, but a revision has one change of it")
+        if len(self.staged) == MOST_ITEMS:
+            raise InvalidArgument(f"the operation changes more than {MOST_ITEMS} keys: split its ranges")
+        # Kept values and erased ranges exceed the command, and the revision must fit into the answer to a watch.
+        self._written += len(key.encode()) + value_bytes
+        if self._written > COMMIT_BYTES:
+            raise InvalidArgument(f"the operation changes more than {COMMIT_BYTES} bytes of keys and values: split it")
+        insort(self._order, key)
+
+    # ------------------------------------------------------------------------------------ ranges
+
+    def _stored(self, start: str, end: str | None) -> Iterator[str]:
+        """The keys before the operation."""
+        if end is None:
+            return iter([start] if self._keys.get(start) else [])
+        stored = map(self._scan, self._keys.between(start, end))
+        return filterfalse(self._keys.is_hidden, stored) if self._keys.has_hidden() else stored
+
+    def _present(self, start: str, end: str | None) -> Iterator[str]:
+        """The keys after its changes so far."""
+        if not self.staged:
+            return self._stored(start, end)
+        touched = self._order[bisect_left(self._order, start) : bisect_left(self._order, _end_of(start, end))]
+        written = (key for key in map(self._scan, touched) if self.staged[key] is not None)
+        return heapq.merge((key for key in self._stored(start, end) if key not in self.staged), written)
+
+    def _items(self, found: Iterable[str], values: bool) -> list[str | bytes]:
+        keys, staged, size, room = self._keys, self.staged, 0, READ_BYTES - self._size
+        items: list[str | bytes] = []
+        for key in found:
+            if staged and (new := staged.get(key)):
+                record = keys.successor(keys.get(key) or b"", self._state.next_revision(), *new)
+            else:
+                record = keys.with_tail(keys.records[key])
+            if not values:
+                record = record[: STAMP.size] + record[-TAIL.size :]
+            items += key, record
+            if (size := size + len(key.encode()) + len(record)) > room:
+                break
+        self._count(size)
+        return items
+
+    def _scan(self, key: str) -> str:
+        self._scanned += 1
+        if self._scanned > MOST_SCANNED:
+            raise InvalidArgument(f"the ranges have more than {MOST_SCANNED} keys: read them in pages, with a limit")
+        return key
+
+    def _count(self, size: int) -> None:
+        self._size += size
+        if self._size > READ_BYTES:
+            raise InvalidArgument(f"the operation reads more than {READ_BYTES} bytes: read fewer keys at a time")
+
+
+def _end_of(start: str, end: str | None) -> str:
+    return start + "\0" if end is None else end

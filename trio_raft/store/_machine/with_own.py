@@ -1,0 +1,129 @@
+"""The machine that ``StoreMachine(own)`` makes: the store, and the program's own machine beside it.
+
+House rule: until its first command, the own machine takes no part.  Nothing of it expires, and snapshots are those of a
+plain store.  So the members of a running store can gain the machine one at a time.
+"""
+
+import math
+from collections.abc import Hashable, Iterable, Iterator
+from itertools import chain, groupby
+from typing import Any
+
+import attrs
+import msgpack
+
+from trio_raft import Committed, Figure, IncompatibleVersion, NotYet, SavedState
+from trio_raft._guest import Guest, Host
+from trio_raft.store._format.commands_v1 import Result
+from trio_raft.store._format.own import LocalQuery, OwnMachineCommand, OwnMachineQuery
+from trio_raft.store._machine.apply import PlainStore
+from trio_raft.store._machine.state import CHUNK_BYTES, OWN, State, unpacked
+
+_STORE = object()
+"""Sets the store's topics apart.  Those of the own machine stay as they are, for the functions of ``Node.read``."""
+
+
+class StoreWithOwn(PlainStore, Host):
+    """A node reads types and hooks from the class, so each class of own machines gets a subclass (``machine.py``)."""
+
+    def __init__(self, machine: Any = None) -> None:
+        PlainStore.__init__(self)
+        self.own, self._guest, self._has_begun = machine, Guest(machine), False
+
+    def notify(self, topic: Hashable) -> None:
+        super().notify((_STORE, topic))
+
+    def check(self, command: Any) -> None:
+        if isinstance(command, OwnMachineCommand):
+            self.own.check(command.command)  # pyright: ignore[reportUnknownMemberType]
+
+    def apply(self, entry: Committed[Any]) -> Result:
+        envelope = entry.command
+        if envelope.__class__ is not OwnMachineCommand:
+            return super().apply(entry)
+        self._upgrade()
+        if envelope.holding:
+            self._check_holding(envelope.holding)
+        if not self._has_begun:
+            self._has_begun = True
+            self._expire_own(entry.time, entry.index - 1, entry.term)
+        result = self.own.apply(Committed(entry.index, entry.term, envelope.command, entry.time))
+        return [self._guest.results.encode(result)]
+
+    def query(self, question: Any) -> Any:
+        if isinstance(question, LocalQuery):
+            return self.own.query(question.question)
+        if isinstance(question, OwnMachineQuery):
+            return [self._guest.answers.encode(self.own.query(question.question))]  # pyright: ignore[reportUnknownMemberType]
+        try:
+            return super().query(question)
+        except NotYet as wait:
+            raise NotYet(*((_STORE, topic) for topic in wait.topics)) from None
+
+    def status_figures(self, time: float) -> Iterable[Figure]:
+        yield from super().status_figures(time)
+        if self._guest.has_figures:
+            yield from self.own.status_figures(time)
+
+    def node_closed(self) -> None:
+        if self._guest.has_node_closed:
+            self.own.node_closed()
+
+    # ------------------------------------------------------------------------------------ expiry
+
+    def next_expiry(self) -> float:
+        return min(super().next_expiry(), self._guest.next_expiry() if self._has_begun else math.inf)
+
+    def expire(self, time: float, term: int, index: int = 0) -> None:
+        if super().next_expiry() <= time:
+            super().expire(time, term)
+        self._expire_own(time, index, term)
+
+    def _expire_own(self, time: float, index: int, term: int) -> None:
+        if self._has_begun and self._guest.next_expiry() <= time:
+            self._guest.expire(time, index, term)
+
+    # ------------------------------------------------------------------------------------ snapshots
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, StoreWithOwn) and self.own == other.own and super().__eq__(other)
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def state_digest(self) -> object:
+        return super().state_digest(), self.own.state_digest() if self._has_begun and self._guest.has_digest else None
+
+    def snapshot(self) -> Iterator[bytes]:
+        if not self._has_begun:
+            return super().snapshot()
+        name, version = type(self.own).__name__, self.own.state_version
+        return chain(_own_section(name, version, iter(self.own.snapshot())), super().snapshot())
+
+    def restore(self, state: SavedState) -> None:
+        _check_version("the store", state.version, PlainStore.state_version, "trio_raft")
+        self._state, self._has_begun = State(self.notify), False
+        for is_own, chunks in groupby(unpacked(state), key=lambda chunk: chunk[0] == OWN):
+            if is_own:
+                self._restore_own(state, (item for _, _, items in chunks for item in items))
+            else:
+                self._state.restore(state.version, chunks)
+        self._note_format()
+
+    def _restore_own(self, state: SavedState, items: Iterator[Any]) -> None:
+        name, version = type(self.own).__name__, next(items)
+        _check_version(name, version, self._guest.latest_version, name)
+        self.own.restore(attrs.evolve(state, version=version, pieces=items))
+        self._has_begun = True
+
+
+def _own_section(name: str, version: int, pieces: Iterable[bytes]) -> Iterator[bytes]:
+    yield msgpack.packb([OWN, name, [version]])
+    for piece in pieces:
+        view = memoryview(piece).cast("B")
+        for start in range(0, len(view), CHUNK_BYTES):
+            yield msgpack.packb([OWN, "", [view[start : start + CHUNK_BYTES]]])
+
+
+def _check_version(owner: str, found: int, supported: int, code: str) -> None:
+    if found > supported:
+        raise IncompatibleVersion(f"the state of {owner} in the snapshot", found=found, supported=supported, code=code)

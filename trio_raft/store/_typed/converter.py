@@ -1,0 +1,420 @@
+"""The hooks with which cattrs converts typed values.  It writes by a value's class, and reads by the reader's kind.
+
+These replace the hooks of cattrs, which coerce (``"no"`` is true), quote the value in errors, and go on after the first
+error of a million.
+
+House rule: all hooks are registered at import, and look up the hooks of their parts only when they run.  So classes may
+refer to themselves, and threads share nothing but caches.
+"""
+
+import functools
+import itertools
+import json
+import math
+import traceback
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from contextvars import ContextVar
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import Path, PosixPath, PurePath, PurePosixPath
+from types import NoneType, UnionType
+from typing import Any, Literal, Union, cast, get_args, get_origin
+from uuid import UUID
+
+import attrs
+import cattrs
+
+from trio_raft.store._typed.annotations import (
+    CACHED,
+    behind,
+    class_of,
+    fields_of,
+    is_alias,
+    is_model,
+    is_record,
+    kinds_of,
+    name_of,
+    origin_of,
+    reachable,
+)
+from trio_raft.store._typed.misfit import Misfit, at, expected
+from trio_raft.store._typed.models import dump_model, read_model
+
+PRIMITIVES = frozenset([NoneType, bool, int, float, str, bytes])
+
+_converter = cattrs.BaseConverter()
+_structure: Callable[[Any, Any], Any] = _converter.structure
+write: Callable[[Any], Any] = _converter.unstructure
+"""The plain form of a value that is not too deep.  Raises Misfit."""
+
+_unions: ContextVar[dict[tuple[int, Any], Any]] = ContextVar("unions")
+"""What was read as a union, so that trying the members of nested unions does not take exponential time."""
+
+
+def read(plain: Any, kind: Any, known: dict[str, Any] | None = None) -> Any:
+    """Raises Misfit.  ``known``: the fields of a record that need not be read, by their names."""
+    token = _unions.set({})
+    try:
+        return _read_record(plain, kind, known) if known else _structure(plain, kind)
+    finally:
+        _unions.reset(token)
+
+
+def is_readable(kind: Any) -> bool:
+    return kind is Any or kind in _SCALARS or any(handles(kind) for handles, _ in _READERS)
+
+
+def fields_in(record: Any) -> dict[str, Any]:
+    """The values of the fields that are set, by their names."""
+    names = [field.name for field in fields_of(class_of(record))]
+    values = {name: value for name in names if (value := getattr(record, name, _UNSET)) is not _UNSET}
+    return values | (getattr(record, "__pydantic_extra__", None) or {})
+
+
+_UNSET = object()
+
+# ---------------------------------------------------------------------------------------- writing
+
+
+def _write_primitive(value: Any) -> Any:
+    kind = class_of(value)
+    if kind not in PRIMITIVES:
+        raise Misfit(f"the type {kind.__name__} cannot be stored")
+    if (kind is int and not -(1 << 63) <= value < 1 << 64) or (kind is float and not math.isfinite(value)):
+        raise Misfit("a number must be finite, and an integer must fit into 64 bits")
+    if kind is str and not value.isascii() and value.encode(errors="ignore").decode() != value:
+        raise Misfit("a text must not contain a lone surrogate")
+    return value
+
+
+def _write_items(value: Any) -> list[Any]:
+    items = _convert_each(_write_primitive if PRIMITIVES.issuperset(map(class_of, value)) else write, value)
+    return sorted(items, key=_order) if isinstance(value, set | frozenset) else items
+
+
+def _convert_each(convert: Callable[..., Any], *arguments: Iterable[Any]) -> list[Any]:
+    """As ``map``, and an error has its index.  For a long list, this is faster than ``at``."""
+    done: list[Any] = []
+    try:
+        done += map(convert, *arguments)
+    except Misfit as misfit:
+        raise Misfit(misfit.problem, len(done), *misfit.path) from None
+    return done
+
+
+def _order(plain: Any) -> tuple[str, Any]:
+    """Equal sets must give equal bytes, in every process."""
+    return class_of(plain).__name__, plain if isinstance(plain, int | float | str | bytes) else repr(plain)
+
+
+def _write_dict(value: Any) -> dict[str, Any]:
+    return {(text := _write_key(key)): at([text], write, item) for key, item in value.items()}
+
+
+def _write_key(key: Any) -> str:
+    try:
+        return plain if isinstance(plain := write(key), str) else json.dumps(plain)
+    except TypeError:
+        raise Misfit("bytes cannot be the key of a dict") from None
+
+
+def _write_record(value: Any) -> Any:
+    values, fields = fields_in(value), fields_of(class_of(value))
+    return {each.key: at(each.key, write, values[each.name]) for each in fields if each.name in values}
+
+
+def _write_model(value: Any) -> Any:
+    plain = write(dump_model(value, class_of(value)))
+    _sort_sets(value, plain)
+    return plain
+
+
+def _sort_sets(value: Any, plain: Any) -> None:
+    """pydantic writes a set in the order of its hashes."""
+    kind, form = class_of(value), class_of(plain)
+    if getattr(kind, "__pydantic_root_model__", False):
+        _sort_sets(value.root, plain)
+    elif form is dict and is_record(kind):
+        for field in fields_of(kind):
+            _sort_sets(getattr(value, field.name, None), plain.get(field.key, plain.get(field.name)))
+    elif kind is form is dict:
+        _sort_sets([*value.values()], [*plain.values()])
+    elif form is list and kind in (list, tuple, set, frozenset):
+        for item, written in zip(value, plain, strict=False):
+            _sort_sets(item, written)
+        if kind in (set, frozenset):
+            plain.sort(key=_order)
+
+
+# ---------------------------------------------------------------------------------------- reading
+
+
+def _datetime(text: str) -> datetime:
+    if len(text) <= len("2000-01-01"):
+        raise ValueError("a date has no time")
+    return datetime.fromisoformat(text)
+
+
+_SCALARS: dict[Any, tuple[tuple[type, ...], Callable[[Any], Any]]] = {
+    NoneType: ((NoneType,), lambda _: None),
+    bool: ((bool,), bool),
+    int: ((int,), int),
+    float: ((int, float), float),
+    bytes: ((bytes,), bytes),
+    timedelta: ((int, float), lambda seconds: timedelta(seconds=seconds)),
+    Decimal: ((str, int), Decimal),
+    date: ((str,), date.fromisoformat),
+    datetime: ((str,), _datetime),
+    time: ((str,), time.fromisoformat),
+    UUID: ((str,), UUID),
+    str: ((str,), str),
+    **{kind: ((str,), kind) for kind in (Path, PosixPath, PurePath, PurePosixPath)},
+}
+"""The plain classes that each is read from, and how.  A union tries them in this order."""
+
+
+def _read_scalar(plain: Any, kind: Any) -> Any:
+    if kind not in _SCALARS:  # cattrs sends an enum here if it is also a str or a number.
+        return _read_enum(plain, kind)
+    forms, parse = _SCALARS[kind]
+    if type(plain) not in forms:
+        raise expected(kind, plain)
+    try:
+        return parse(plain)
+    except (ValueError, ArithmeticError):
+        raise Misfit(f"it is no valid {kind.__name__}") from None
+
+
+def _means(plain: Any, choice: Any) -> bool:
+    written = write(choice)
+    return bool(written == plain) and (type(written) is bool) == (type(plain) is bool)
+
+
+def _read_enum(plain: Any, kind: Any) -> Any:
+    with suppress(Exception):
+        member = kind(plain)  # Also a combination of flags, or what ``_missing_`` makes of a member that is new.
+        if type(write(member)) is type(plain):
+            return member
+    return _read_choice(plain, kind)
+
+
+def _read_choice(plain: Any, kind: Any) -> Any:
+    for choice in get_args(kind) or kind:
+        if _means(plain, choice):
+            return choice
+    raise Misfit(f"it is no member of {name_of(kind)}")
+
+
+def _read_items(plain: Any, kind: Any) -> Any:
+    origin, kinds = origin_of(kind), get_args(kind)
+    if class_of(plain) is not list:
+        raise expected(kind, plain)
+    is_fixed = origin is tuple and ... not in kinds
+    if is_fixed and len(plain) != len(kinds):
+        raise Misfit(f"expected {len(kinds)} items, found {len(plain)}")
+    if is_fixed:
+        return tuple(_convert_each(_structure, plain, kinds))
+    if kinds[0] in PRIMITIVES and {kinds[0]}.issuperset(map(class_of, plain)):
+        return cast("Any", origin)(plain)
+    return cast("Any", origin)(_convert_each(_structure, plain, itertools.repeat(kinds[0])))
+
+
+def _read_dict(plain: Any, kind: Any) -> Any:
+    if class_of(plain) is not dict:
+        raise expected(kind, plain)
+    keys, items = get_args(kind)
+    found = {at([key], _read_key, key, keys): at([key], _structure, item, items) for key, item in plain.items()}
+    if len(found) < len(plain):
+        raise Misfit("two of its keys mean the same")
+    return found
+
+
+def _read_key(text: Any, kind: Any) -> Any:
+    with suppress(Misfit):
+        return _structure(text, kind)
+    with suppress(Misfit, ValueError):
+        return read(json.loads(text), kind)
+    raise Misfit(f"expected {name_of(kind)} as the key")
+
+
+def _read_record(plain: Any, kind: Any, known: dict[str, Any] | None = None) -> Any:
+    if class_of(plain) is not dict:
+        raise expected(kind, plain)
+    cls, kinds = origin_of(kind), kinds_of(kind)
+    arguments: dict[str, Any] = {}
+    others: dict[str, Any] = {}
+    for field in fields_of(cls):
+        place = arguments if field.is_argument else others
+        if known and field.name in known:
+            place[field.key] = known[field.name]
+        elif field.key in plain:
+            place[field.key] = at(field.key, _structure, plain[field.key], kinds[field.name])
+        elif field.is_required:
+            raise Misfit(f"it is missing; expected {name_of(kinds[field.name])}", field.key)
+    try:
+        record = cls(**arguments)
+        for name, value in others.items():
+            object.__setattr__(record, name, value)
+    except Exception as error:
+        problem = f"{cls.__name__} refused it with {type(error).__name__}"
+        raise Misfit(problem, *_refused_field(cls, arguments, error)) from None
+    return record
+
+
+def _refused_field(cls: Any, arguments: dict[str, Any], error: Exception) -> list[str]:
+    """The field whose validator or converter has raised this, if any.  attrs does not say it."""
+    fields = getattr(cls, "__attrs_attrs__", ())
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        for field in fields:
+            if any(local is field for local in frame.f_locals.values()):  # A validator gets it as an argument.
+                return [field.alias]
+    for field in fields:
+        try:
+            if callable(field.converter) and field.alias in arguments:
+                field.converter(arguments[field.alias])
+        except Exception as again:
+            if type(again) is type(error):
+                return [field.alias]
+    return []
+
+
+def _read_model(plain: Any, kind: Any) -> Any:
+    foreign = _fields_with_attrs(kind)
+    if foreign and getattr(kind, "__pydantic_root_model__", False):
+        plain = _structure(plain, foreign["root"])
+    elif foreign and class_of(plain) is dict:
+        plain = plain | {key: at(key, _structure, plain[key], foreign[key]) for key in foreign if key in plain}
+    try:
+        return read_model(plain, origin_of(kind))
+    except Misfit:
+        raise
+    except Exception as error:
+        raise Misfit(f"{name_of(kind)} refused it with {type(error).__name__}") from None
+
+
+@functools.lru_cache(CACHED)
+def _fields_with_attrs(model: Any) -> dict[str, Any]:
+    """pydantic takes an attrs class only as an instance.  Returns the kinds of the fields that have one, by key."""
+    found: dict[str, Any] = {}
+    for field in fields_of(origin_of(model)):
+        with suppress(TypeError):  # pydantic knows more annotations.
+            kind = kinds_of(model)[field.name]
+            if any(attrs.has(origin_of(part)) for part, _ in reachable(kind, into_models=True)):
+                found[field.key] = kind
+    return found
+
+
+def _read_union(plain: Any, kind: Any) -> Any:
+    if class_of(plain) not in (list, dict):
+        return _choose(plain, kind)
+    if (key := (id(plain), kind)) not in (seen := _unions.get()):
+        try:
+            seen[key] = plain, _choose(plain, kind)  # With ``plain``, so that nothing else gets its id.
+        except Misfit as misfit:
+            seen[key] = plain, misfit
+    if isinstance(found := seen[key][1], Misfit):
+        raise found
+    return found
+
+
+def _choose(plain: Any, kind: Any) -> Any:
+    """The order of the members does not count: Python's caches take ``A | B`` and ``B | A`` for the same."""
+    misfits: list[Misfit] = []
+    for members in _candidates(plain, kind):
+        fitting: dict[Any, Any] = {}
+        for member in members:
+            try:
+                fitting[member] = _structure(plain, member)
+            except Misfit as misfit:
+                misfits.append(misfit)
+        if len(fitting) > 1:
+            raise Misfit(f"it fits {' and '.join(map(name_of, fitting))}; tell them apart with a Literal field")
+        if fitting:
+            return fitting.popitem()[1]
+    shallow = [misfit for misfit in misfits if not misfit.problem.startswith("expected")]
+    raise next(
+        (misfit for misfit in misfits if misfit.path), shallow[0] if len(shallow) == 1 else expected(kind, plain)
+    )
+
+
+def _candidates(plain: Any, union: Any) -> list[list[Any]]:
+    """The members to try, in groups that are equally likely, the best first."""
+    records, others = _members(union)
+    if not records or class_of(plain) is not dict:
+        return others + [[record] for record in records]
+    ranks: dict[tuple[int, int], list[Any]] = {}
+    for record in [record for record in records if _has_tags(plain, record)] or records:
+        keys = {field.key for field in fields_of(origin_of(record))}
+        ranks.setdefault((len(plain.keys() - keys), len(keys - plain.keys())), []).append(record)
+    # A damaged value of one class must not pass as another class that ignores more of its fields.
+    unknown = min(ranks)[0]
+    best = [ranks[rank] for rank in sorted(ranks) if rank[0] == unknown]
+    return others + best if unknown else best + others
+
+
+def _has_tags(plain: Any, record: Any) -> bool:
+    kinds = kinds_of(record)
+    return all(
+        any(_means(plain[field.key], choice) for choice in get_args(kinds[field.name]))
+        for field in fields_of(origin_of(record))
+        if field.key in plain and get_origin(kinds[field.name]) is Literal
+    )
+
+
+@functools.lru_cache(CACHED)
+def _members(union: Any) -> tuple[list[Any], list[list[Any]]]:
+    """The records with named fields, and the other members in their order."""
+    order = [*_SCALARS, Any]
+    members = sorted(get_args(union), key=lambda each: (order.index(each) if each in order else -1, repr(each)))
+    records = [each for each in members if is_record(each) and not getattr(each, "__pydantic_root_model__", False)]
+    return records, [[each] for each in members if each not in records]
+
+
+# ---------------------------------------------------------------------------------------- the table
+
+_READERS: list[tuple[Callable[[Any], bool], Callable[[Any, Any], Any]]] = [
+    (lambda kind: get_origin(kind) in (list, tuple, set, frozenset), _read_items),
+    (lambda kind: get_origin(kind) is dict and len(get_args(kind)) == 2, _read_dict),
+    (lambda kind: get_origin(kind) in (Union, UnionType), _read_union),
+    (lambda kind: get_origin(kind) is Literal, _read_choice),
+    (is_alias, lambda plain, kind: _structure(plain, behind(kind))),
+    (is_record, _read_record),
+    (lambda kind: is_model(origin_of(kind)), _read_model),
+    (lambda kind: isinstance(kind, type) and issubclass(kind, Enum), _read_enum),
+]
+"""A later one wins, as among the writers."""
+
+
+def _register() -> None:
+    def among(*classes: type) -> Callable[[Any], bool]:
+        return lambda kind: issubclass(kind, classes)
+
+    def write_member(value: Any) -> Any:
+        return write(value.value) if isinstance(value, Enum) else _write_primitive(value)
+
+    writers: list[tuple[Callable[[Any], bool], Callable[[Any], Any]]] = [
+        (among(object), _write_primitive),
+        (among(list, tuple, set, frozenset), _write_items),
+        (among(dict), _write_dict),
+        (among(date, time), lambda value: value.isoformat()),
+        (among(timedelta), lambda value: value.total_seconds()),
+        (among(Decimal, UUID, PurePath), lambda value: write(str(value))),
+        (is_record, _write_record),
+        (is_model, _write_model),
+        (among(Enum), write_member),
+    ]
+    for handles, writer in writers:
+        _converter.register_unstructure_hook_func(handles, writer)
+    for cls in (str, bytes):  # Its own hooks for these would come first.
+        _converter.register_unstructure_hook(cls, write_member)
+    for native in (Path, type(PurePath())):  # With slashes, which all systems read.
+        _converter.register_unstructure_hook(native, lambda value: write(value.as_posix()))
+    for handles, reader in _READERS:
+        _converter.register_structure_hook_func(handles, reader)
+    for cls in _SCALARS:
+        _converter.register_structure_hook(cls, _read_scalar)
+
+
+_register()

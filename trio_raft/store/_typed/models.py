@@ -1,0 +1,96 @@
+"""pydantic converts its own models, so that their aliases, validators and serializers apply.
+
+House rule: this never imports pydantic.  A program that has a model has done so.
+"""
+
+import functools
+import inspect
+import json
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from trio_raft.store._typed.annotations import CACHED
+from trio_raft.store._typed.misfit import Misfit
+
+_MANY_ERRORS = 100
+_FROM_THE_MODEL = {"gt", "ge", "lt", "le", "min_length", "max_length", "pattern", "expected", "class", "class_name"}
+"""What pydantic puts into its messages and does not take from the value."""
+
+
+@functools.lru_cache(CACHED)
+def adapter_of(model: Any) -> Any:
+    """Raises TypeError."""
+    try:
+        adapter = sys.modules["pydantic"].TypeAdapter(model)
+        adapter.rebuild()
+    except NameError as error:
+        raise TypeError(f"{model.__name__} is not fully defined: {str(error).splitlines()[0]}") from None
+    return adapter
+
+
+def keeps_enums(cls: Any) -> bool:
+    """With ``use_enum_values``, a model replaces each member by its value, but not in a default."""
+    return not getattr(cls, "model_config", {}).get("use_enum_values")
+
+
+def dump_model(value: Any, model: Any) -> Any:
+    """The model's JSON form.  If it has none, as with binary data or an attrs class inside, its Python form."""
+    fields = model.__pydantic_fields__.values()
+    by_alias = all(each.serialization_alias in (None, each.validation_alias) for each in fields)
+    dump = functools.partial(adapter_of(model).dump_python, value, by_alias=by_alias, round_trip=True, warnings=False)
+    try:
+        return dump(mode="json")
+    except ValueError:
+        return dump(mode="python")
+
+
+def read_model(plain: Any, model: Any) -> Any:
+    """Raises Misfit, and what a validator raises."""
+    validate, invalid = _validator(plain, model), sys.modules["pydantic"].ValidationError
+    try:
+        return validate(strict=True)
+    except invalid as error:
+        for each in _errors(error):
+            if _is_coercion(each):
+                raise _misfit(each) from None
+    # Outside of JSON, and behind a validator that runs first, strict mode takes no text as a date, no list as a tuple.
+    try:
+        return validate(strict=False)
+    except invalid as error:
+        raise _misfit(_errors(error)[0]) from None
+
+
+def _validator(plain: Any, model: Any) -> Callable[..., Any]:
+    adapter = adapter_of(model)
+    options = {"by_name": True} if _reads_by_name() else {}
+    try:
+        return functools.partial(adapter.validate_json, json.dumps(plain), **options)
+    except TypeError:
+        return functools.partial(adapter.validate_python, plain, **options)
+
+
+@functools.cache
+def _reads_by_name() -> bool:
+    """From pydantic 2.11 on."""
+    return "by_name" in inspect.signature(sys.modules["pydantic"].TypeAdapter.validate_json).parameters
+
+
+def _errors(invalid: Any) -> Any:
+    is_short = invalid.error_count() < _MANY_ERRORS
+    return invalid.errors(include_url=is_short, include_context=is_short)
+
+
+def _is_coercion(error: Any) -> bool:
+    """Could lax mode accept this only by guessing?"""
+    if error["loc"][-1:] == ("[key]",):
+        return False
+    if error["type"] in ("int_type", "float_type", "bool_type", "string_type"):
+        return True
+    is_number = isinstance(error["input"], int | float)
+    return bool(is_number and error["type"].startswith(("date", "time_type", "model_type")))
+
+
+def _misfit(error: Any) -> Misfit:
+    is_safe = "url" in error and _FROM_THE_MODEL.issuperset(error.get("ctx", ()))  # Only pydantic's own have a URL.
+    return Misfit(error["msg"] if is_safe else f"pydantic refused it ({error['type']})", *error["loc"])
