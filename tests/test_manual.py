@@ -10,7 +10,6 @@ from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT, literal_eval
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from itertools import cycle
 from pathlib import Path
 from typing import Any, cast
 from unittest.mock import AsyncMock, Mock
@@ -75,12 +74,15 @@ def test_no_error_or_event_is_missing(title, module, base):
 
 
 def test_events_have_their_logger_and_level():
-    """Each event stands under its logger.  A row gives one level for all its events, or one for each."""
-    for table in section("errors-and-events", "Events").split("\n### ")[1:]:
-        for names, levels in re.findall(r"^\| (`[^|]+`) \| ([^|]+) \|", table, flags=re.MULTILINE):
-            for name, level in zip(re.findall(r"\w+", names), cycle(levels.split(", "))):
-                event = getattr(events, name)
-                assert (event.logger, logging.getLevelName(event.level)) == (table.split()[0], level.upper()), name
+    """Each event has the level and the logger of its row."""
+    rows = re.findall(
+        r"^\| (`[^|]+`) \| (\w+) \| (\S+) \|$", section("errors-and-events", "Events"), flags=re.MULTILINE
+    )
+    shown = {name: (level.upper(), logger) for names, level, logger in rows for name in re.findall(r"\w+", names)}
+    assert shown.keys() == _first_column("errors-and-events", "Events")
+    for name, level_and_logger in shown.items():
+        event = getattr(events, name)
+        assert (logging.getLevelName(event.level), event.logger) == level_and_logger, name
 
 
 def _first_column(page, title):
