@@ -22,7 +22,7 @@ from store_client import PUTS_IN_COMMIT, key_of
 from trio_raft import Committed, LogIndex, Term
 from trio_raft.store import StoreMachine
 from trio_raft.store._format.commands_v1 import PushV1, PutV1, StoreQuotaV1, StoreUsageV1
-from trio_raft.store._format.commands_v2 import Change, Command, StoreCommitV2
+from trio_raft.store._format.commands_v2 import ChangeV2, Command, StoreCommitV2
 
 MOST_FACTOR = 1.5
 TIMEOUT_SECONDS = 600
@@ -30,7 +30,7 @@ TIMEOUT_SECONDS = 600
 COLUMNS = {"content": "{}", "memory_bytes": "{:,.0f}", "counted_bytes": "{:,.0f}", "ratio": "{:.2f}", "met": "{}"}
 
 # Every name is a new object, as in a command that was decoded.
-CONTENTS: dict[str, Callable[[int, bytes], Change]] = {
+CONTENTS: dict[str, Callable[[int, bytes], ChangeV2]] = {
     "queues of one job": lambda number, value: PushV1(key_of(number), value),
     "jobs in one queue": lambda _number, value: PushV1(key_of(0), value),
     "plain keys": lambda number, value: PutV1(key_of(number), value, None, ""),

@@ -141,6 +141,22 @@ def test_no_module_imports_the_init_of_a_package_that_contains_it():
     assert places(imports_init) == []
 
 
+def test_no_private_class_has_a_public_name():
+    """A reader who searches for ``class Job`` must find the one in the manual."""
+    names = ("", ".abc", ".aio", ".events", ".monitoring", ".recovery", ".store", ".store.raw", ".sync", ".testing")
+    exporters = [importlib.import_module(f"trio_raft{name}") for name in names]
+    public = [(name, getattr(module, name)) for module in exporters for name in module.__all__]
+    public_names = {name for name, _ in public}
+
+    def is_namesake(node, file):
+        if not isinstance(node, ast.ClassDef) or node.name not in public_names:
+            return False
+        module = importlib.import_module("trio_raft." + file.removesuffix(".py").replace("/", "."))
+        return not any(getattr(module, node.name, None) is each for _, each in public)
+
+    assert places(is_namesake) == []
+
+
 def test_no_function_is_too_long():
     def is_too_long(node, _):
         if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):

@@ -50,9 +50,9 @@ from trio_raft._server.elections.transfer import step_down
 from trio_raft._server.jobs import LeadershipScope, hold_leadership, run_while_leading
 from trio_raft._server.listening import is_loopback, listen
 from trio_raft._server.machine.apply import Applier, defines_snapshots
-from trio_raft._server.machine.changes import Changes, Feed
+from trio_raft._server.machine.changes import ChangeFeed, Changes
 from trio_raft._server.machine.expiry import defines_expiry
-from trio_raft._server.machine.history import Expired, History
+from trio_raft._server.machine.history import Expired, MachineHistory
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import (
     ask_machine,
@@ -119,7 +119,7 @@ class Node(Generic[MachineT_co]):
         codec: CommandCodec[Any],
         snapshot_taker: SnapshotTaker,
         *,
-        history: History,
+        history: MachineHistory,
         gatherer: Gatherer,
         verifier: Verifier | None,
     ) -> None:
@@ -680,11 +680,11 @@ class Node(Generic[MachineT_co]):
         after: int | Expired | None = None,
         expiries: bool,
         require_leader: bool = False,
-    ) -> Feed[Committed[CommandT] | Expired]: ...
+    ) -> ChangeFeed[Committed[CommandT] | Expired]: ...
 
     def changes(
         self, *, after: int | Expired | None = None, expiries: bool = False, require_leader: bool = False
-    ) -> Feed[Any]:
+    ) -> ChangeFeed[Any]:
         """Follow the committed commands in order: ``async for entry in node.changes(after=index): ...``.
 
         Each ``entry`` is a ``Committed``, as ``apply`` gets it: index, term, command and time.  ``after`` is the index
@@ -864,7 +864,7 @@ def _assemble(
     codec: CommandCodec[Any],
     client_codecs: CallCodecs | None,
     *,
-    history: History,
+    history: MachineHistory,
     notes: MachineNotes | None,
     is_real: bool,
 ) -> tuple[Node[MachineT], Services]:

@@ -65,7 +65,7 @@ from trio_raft.store._background.tasks import Foreign
 from trio_raft.store._client.blocks import Blocks, for_other_thread, must_be_entered, received
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
 from trio_raft.store._client.renewal import ValueT
-from trio_raft.store._client.values import Duration, Packed, TypeForm, as_seconds, id_of
+from trio_raft.store._client.values import Duration, Packed, TypeForm, as_seconds, held_id
 from trio_raft.store._machine.machine import OwnT, OwnT_co
 from trio_raft.store._store import Expect, take_changes, take_expect
 from trio_raft.store._typed.values import ANY
@@ -378,7 +378,7 @@ class Store(Generic[OwnT_co]):
         timeout: Duration | None = None,
     ) -> ResultT:
         """Apply a command to your own machine, once, and return its result."""
-        propose = self._store.get().value._own.proposal(command, id_of("holding", holding))  # noqa: SLF001
+        propose = self._store.get().value._own.proposal(command, held_id("holding", holding))  # noqa: SLF001
         return cast("ResultT", self._call(timeout, lambda _: propose()))
 
     def query(

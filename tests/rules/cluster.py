@@ -14,7 +14,7 @@ import attrs
 
 from tests.rules.building import PLENTY
 from trio_raft._rules import append_entries, commit, install_snapshot, request_vote
-from trio_raft._rules.append_entries import Outcome, ReadFromStore
+from trio_raft._rules.append_entries import ReadFromStore, ReplyOutcome
 from trio_raft._rules.log import Log, NotInLog
 from trio_raft._rules.progress import InFlight, Mode, Progress, ReplyMismatch
 from trio_raft._rules.request_vote import Tally
@@ -370,11 +370,11 @@ class Node:
             last_index=request.last_index,
             reply=reply,
         )
-        if outcome is Outcome.ADVANCED:
+        if outcome is ReplyOutcome.ADVANCED:
             if not was_pipeline:
                 progress.become_pipeline()
             self._commit()
-        elif outcome is Outcome.REPAIRED:
+        elif outcome is ReplyOutcome.REPAIRED:
             self.cluster.rejections += 1
             if was_pipeline:
                 self.new_channel(message.source)

@@ -26,7 +26,7 @@ from tests.rules.building import (
 )
 from trio_raft._errors import Contradiction
 from trio_raft._rules import append_entries, commit
-from trio_raft._rules.append_entries import BadReply, BadRequest, Outcome, ReadFromStore
+from trio_raft._rules.append_entries import BadReply, BadRequest, ReadFromStore, ReplyOutcome
 from trio_raft._rules.log import NotInLog
 from trio_raft._rules.progress import Mode, Progress
 from trio_raft._rules.state import Role, State
@@ -392,7 +392,7 @@ def mismatch(conflict_index: int, conflict_term: int, *, term: int = 5) -> Appen
     )
 
 
-def handle(state: State, to: Progress, previous: int, last: int, reply: AppendEntriesReply) -> Outcome:
+def handle(state: State, to: Progress, previous: int, last: int, reply: AppendEntriesReply) -> ReplyOutcome:
     return append_entries.handle_reply(
         state, to, prev_log_index=LogIndex(previous), last_index=LogIndex(last), reply=reply
     )
@@ -409,7 +409,7 @@ def leading() -> State:
 def test_handle_reply_success_raises_match_index(before: tuple[int, int], last: int, after: tuple[int, int]) -> None:
     """Success raises match_index to the request's last entry and never lowers it (R6)."""
     to = progress(*before)
-    assert handle(leading(), to, 2, last, success(last)) is Outcome.ADVANCED
+    assert handle(leading(), to, 2, last, success(last)) is ReplyOutcome.ADVANCED
     assert (to.next_index, to.match_index) == after
 
 
@@ -437,7 +437,7 @@ def test_handle_reply_success_raises_match_index(before: tuple[int, int], last: 
 def test_handle_reply_mismatch_skips_the_conflicting_term(previous: int, hint: tuple[int, int], expected: int) -> None:
     """A rejection decrements next_index past a whole conflicting term (R8)."""
     to = progress(previous + 1)
-    assert handle(leading(), to, previous, 7, mismatch(*hint)) is Outcome.REPAIRED
+    assert handle(leading(), to, previous, 7, mismatch(*hint)) is ReplyOutcome.REPAIRED
     assert (to.next_index, to.match_index, to.mode) == (expected, 0, Mode.PROBE)
 
 
@@ -465,7 +465,7 @@ def test_handle_reply_mismatch_around_the_base(previous: int, hint: tuple[int, i
     """If the logs may differ among compacted entries, next_index goes there, and a snapshot is needed (R8, R9)."""
     state = leader(compacted(log_of(1, 1, 1, 4, 4, 5, 5), up_to=4), term=5)
     to = progress(previous + 1)
-    assert handle(state, to, previous, 7, mismatch(*hint)) is Outcome.REPAIRED
+    assert handle(state, to, previous, 7, mismatch(*hint)) is ReplyOutcome.REPAIRED
     assert to.next_index == expected <= previous
     if expected <= 4:
         with pytest.raises(NotInLog):
@@ -475,14 +475,14 @@ def test_handle_reply_mismatch_around_the_base(previous: int, hint: tuple[int, i
 def test_handle_reply_success_below_the_base() -> None:
     """A success counts even if its entries were compacted after the request was sent (R6)."""
     to = progress(2)
-    assert handle(leader(compacted(log_of(1, 1, 4, 5), up_to=3), term=5), to, 1, 2, success(2)) is Outcome.ADVANCED
+    assert handle(leader(compacted(log_of(1, 1, 4, 5), up_to=3), term=5), to, 1, 2, success(2)) is ReplyOutcome.ADVANCED
     assert (to.match_index, to.next_index) == (2, 3)
 
 
 def test_handle_reply_mismatch_stays_above_match_index() -> None:
     """No rejection moves next_index to or below match_index (R6, R8)."""
     to = progress(8, 3)
-    assert handle(leading(), to, 7, 7, mismatch(2, 2)) is Outcome.REPAIRED
+    assert handle(leading(), to, 7, 7, mismatch(2, 2)) is ReplyOutcome.REPAIRED
     assert (to.next_index, to.match_index, to.lost_data) == (4, 3, False)
 
 
@@ -491,7 +491,7 @@ def test_handle_reply_mismatch_ends_a_pipeline() -> None:
     to = progress(4, 3)
     to.become_pipeline()
     to.next_index, to.sent_commit, to.in_flight_bytes = LogIndex(8), LogIndex(3), 10
-    assert handle(leading(), to, 5, 7, mismatch(4, 2)) is Outcome.REPAIRED
+    assert handle(leading(), to, 5, 7, mismatch(4, 2)) is ReplyOutcome.REPAIRED
     assert (to.mode, to.next_index, to.match_index) == (Mode.PROBE, 4, 3)
     assert (to.sent_commit, to.in_flight_bytes) == (0, 0)
 
@@ -500,7 +500,7 @@ def test_handle_reply_mismatch_ends_a_pipeline() -> None:
 def test_handle_reply_rejection_at_match_index_proves_lost_data(previous: int) -> None:
     """A follower that rejects an entry which it had acknowledged has lost data and no longer counts (R6)."""
     to = progress(4, 3)
-    assert handle(leading(), to, previous, 7, mismatch(1, 0)) is Outcome.LOST_DATA
+    assert handle(leading(), to, previous, 7, mismatch(1, 0)) is ReplyOutcome.LOST_DATA
     assert (to.counts_for_quorum, to.match_index, to.next_index) == (False, 0, 1)
 
 
@@ -509,12 +509,12 @@ def test_handle_reply_log_that_is_too_short_proves_lost_data(earlier: bool) -> N
     """So does a log that ends before an entry that the follower acknowledged, also to an earlier leader (R6)."""
     to = progress(8, 0 if earlier else 3)
     to.earlier_match_index = LogIndex(3 if earlier else 0)
-    assert handle(leading(), to, 7, 7, mismatch(4, 0)) is Outcome.REPAIRED
-    assert handle(leading(), to, 7, 7, mismatch(3, 0)) is Outcome.LOST_DATA
+    assert handle(leading(), to, 7, 7, mismatch(4, 0)) is ReplyOutcome.REPAIRED
+    assert handle(leading(), to, 7, 7, mismatch(3, 0)) is ReplyOutcome.LOST_DATA
     assert (to.counts_for_quorum, to.match_index, to.next_index) == (False, 0, 3)
     # The repair goes on although the log is still too short.
     to.knows_loss = True
-    assert handle(leading(), to, 2, 3, mismatch(1, 0)) is Outcome.REPAIRED
+    assert handle(leading(), to, 2, 3, mismatch(1, 0)) is ReplyOutcome.REPAIRED
     assert to.next_index == 1
 
 
@@ -525,10 +525,10 @@ def test_handle_reply_of_a_follower_that_lost_data(knows_loss: bool) -> None:
     to.note_lost_data()
     to.knows_loss = knows_loss
     reply = attrs.evolve(success(7), success=False, rejection=Rejection.NOT_READY)
-    assert handle(leading(), to, 4, 7, reply) is (Outcome.REPAIRED if knows_loss else Outcome.LOST_DATA)
+    assert handle(leading(), to, 4, 7, reply) is (ReplyOutcome.REPAIRED if knows_loss else ReplyOutcome.LOST_DATA)
     assert (to.next_index, to.match_index, to.counts_for_quorum) == (8, 0, False)
     # It has everything, so there is nothing to send at once.
-    assert handle(leading(), to, 7, 7, reply) is (Outcome.NOT_READY if knows_loss else Outcome.LOST_DATA)
+    assert handle(leading(), to, 7, 7, reply) is (ReplyOutcome.NOT_READY if knows_loss else ReplyOutcome.LOST_DATA)
 
 
 def test_handle_reply_of_a_follower_that_lost_data_twice() -> None:
@@ -538,7 +538,7 @@ def test_handle_reply_of_a_follower_that_lost_data_twice() -> None:
     to.knows_loss = True
     to.become_snapshot(LogIndex(6))
     to.snapshot_installed(LogIndex(6))
-    assert handle(leading(), to, 6, 7, mismatch(3, 0)) is Outcome.LOST_DATA
+    assert handle(leading(), to, 6, 7, mismatch(3, 0)) is ReplyOutcome.LOST_DATA
     assert (to.knows_loss, to.match_index, to.next_index) == (False, 0, 3)
 
 
@@ -550,7 +550,7 @@ def test_handle_reply_readmits_after_the_chosen_entry(needed: int, counts: bool)
     to.knows_loss, to.readmission_index = True, LogIndex(needed)
     state = leading()
     state.commit_index = LogIndex(2)
-    assert handle(state, to, 6, 7, success(7)) is (Outcome.ADVANCED if counts else Outcome.LOST_DATA)
+    assert handle(state, to, 6, 7, success(7)) is (ReplyOutcome.ADVANCED if counts else ReplyOutcome.LOST_DATA)
     assert (to.counts_for_quorum, to.match_index) == ((True, 7) if counts else (False, 0))
     assert to.knows_loss is counts
 
@@ -561,7 +561,7 @@ def test_handle_reply_not_ready_changes_no_index(term: int) -> None:
     to = progress(6)
     to.sent_commit = LogIndex(2)
     reply = AppendEntriesReply(term=Term(term), success=False, rejection=Rejection.NOT_READY)
-    assert handle(leading(), to, 5, 7, reply) is Outcome.NOT_READY
+    assert handle(leading(), to, 5, 7, reply) is ReplyOutcome.NOT_READY
     assert (to.next_index, to.match_index, to.sent_commit) == (6, 0, 0)
 
 
@@ -670,7 +670,7 @@ def test_repair_skips_many_terms_at_once(ours: list[int], theirs: list[int], exp
         request = make(led, to, term=99)
         assert isinstance(request, AppendEntries)
         reply = append_entries.answer(following, attrs.evolve(request, entries=[])).reply
-        if handle(led, to, request.prev_log_index, request.prev_log_index, reply) is Outcome.ADVANCED:
+        if handle(led, to, request.prev_log_index, request.prev_log_index, reply) is ReplyOutcome.ADVANCED:
             assert rejections == expected
             return
     pytest.fail("the logs never agreed")
@@ -701,7 +701,7 @@ def test_repair_takes_one_round_trip_per_conflicting_term(logs: tuple[list[int],
         before = to.next_index
         reply = append_entries.answer(following, request).reply
         last = request.prev_log_index + len(request.entries)
-        if handle(led, to, request.prev_log_index, last, reply) is Outcome.ADVANCED:
+        if handle(led, to, request.prev_log_index, last, reply) is ReplyOutcome.ADVANCED:
             break
         assert to.next_index < before
     else:

@@ -22,7 +22,7 @@ from tests.rules.building import (
 )
 from trio_raft._errors import Contradiction
 from trio_raft._rules import append_entries, install_snapshot
-from trio_raft._rules.append_entries import BadReply, BadRequest, Outcome
+from trio_raft._rules.append_entries import BadReply, BadRequest, ReplyOutcome
 from trio_raft._rules.install_snapshot import Installed
 from trio_raft._rules.progress import Mode, Progress
 from trio_raft._rules.state import State
@@ -272,7 +272,7 @@ def test_handle_reply_installed_raises_match_index() -> None:
     assert request == append(5, (4, 4), entries(5, [5, 5]), commit=3, by=state.node_id)
     reply = AppendEntriesReply(term=Term(5), success=True, match_index=LogIndex(6))
     outcome = append_entries.handle_reply(state, to, prev_log_index=LogIndex(4), last_index=LogIndex(6), reply=reply)
-    assert (outcome, to.match_index) == (Outcome.ADVANCED, 6)
+    assert (outcome, to.match_index) == (ReplyOutcome.ADVANCED, 6)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import trio
 import trio_raft
 from tests.support.scenario import Scenario, running_scenario
 from trio_raft._types.messages import Message, RequestVote, RequestVoteReply
-from trio_raft.testing._world.member import Member
+from trio_raft.testing._world.member import SimulatedMember
 
 TIMEOUTS = trio_raft.Timeouts()
 
@@ -172,13 +172,13 @@ async def test_long_log_with_low_term_and_short_log_with_high_term_elect_a_leade
 
 async def test_split_vote_is_resolved(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
     """Servers with equal first timeouts split their votes, and later random timeouts resolve it (paper 5.2)."""
-    environment_of = Member.environment
+    environment_of = SimulatedMember.environment
 
     def alike_at_first(member, observe):
         environment = environment_of(member, observe)
         return attrs.evolve(environment, random=AlikeAtFirst(environment.random.random()))
 
-    monkeypatch.setattr(Member, "environment", alike_at_first)
+    monkeypatch.setattr(SimulatedMember, "environment", alike_at_first)
     for seed in range(5):
         async with running_scenario(4, seed=seed, start=False) as cluster:
             cluster.prepare({f"n{number}": [1] for number in range(1, 5)})

@@ -233,7 +233,9 @@ class Running:
                 last_index=request.prev_log_index + len(request.entries),
                 reply=reply,
             )
-            assert outcome is not append_entries.Outcome.LOST_DATA, "a follower keeps what it has acknowledged (R6)"
+            assert outcome is not append_entries.ReplyOutcome.LOST_DATA, (
+                "a follower keeps what it has acknowledged (R6)"
+            )
             self._advance_commit()
 
     def _follow_configuration(self):

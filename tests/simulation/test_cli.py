@@ -20,7 +20,7 @@ from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._swarm.fault_coverage import FaultCoverage, warnings
 from trio_raft.testing._swarm.mutation_testing import FOCUSED, MutantResult, MutationTest
 from trio_raft.testing._swarm.plan import Overrides
-from trio_raft.testing._swarm.process_pool import Job, JobResult, WorkerProcess, work
+from trio_raft.testing._swarm.process_pool import JobResult, SeedJob, WorkerProcess, work
 from trio_raft.testing._swarm.seed_run import SeedReport, run_seed
 from trio_raft.testing._swarm.summary import Summary
 from trio_raft.testing._world.errors import NodeFailed
@@ -211,7 +211,7 @@ def test_mutant_caught_although_a_control_failed() -> None:
 def test_control_that_failed_once_is_kept() -> None:
     """If two mutants run the same control, a success does not overwrite a failure."""
     test = MutationTest([CAUGHT[0]], range(5, 50), Overrides(), on_caught=lambda _: None)
-    control = Job(seed=5, overrides=Overrides())
+    control = SeedJob(seed=5, overrides=Overrides())
     test.note(control, JobResult(report=broken(5), real_seconds=0.1))
     test.note(control, JobResult(report=make_done(5).report, real_seconds=0.1))
     assert not test.controls[control].ok
@@ -227,7 +227,7 @@ def test_focused_mutant_and_its_control_have_the_same_options(given: Overrides) 
     run = next(jobs)
     test.note(run, JobResult(report=broken(5), real_seconds=0.1))
     assert run.overrides == (given if given.arguments else FOCUSED[name])
-    assert next(jobs) == Job(seed=5, overrides=run.overrides)
+    assert next(jobs) == SeedJob(seed=5, overrides=run.overrides)
     assert ("--faults" in test.results[name].line()) == (not given.arguments)
 
 
@@ -453,7 +453,7 @@ def test_failure_beside_ctrl_c_is_not_hidden(monkeypatch: pytest.MonkeyPatch) ->
 async def test_run_that_never_ends_has_failed() -> None:
     """A worker process that takes too long is killed, and its seed has failed."""
     async with WorkerProcess(seed_seconds=0.001) as worker:
-        done = await worker.run(Job(seed=5, overrides=Overrides()))
+        done = await worker.run(SeedJob(seed=5, overrides=Overrides()))
     assert not done.report.ok
     assert done.report.violation == "seed 5: the run did not finish within 0.001 real seconds"
 
@@ -465,9 +465,9 @@ async def test_process_that_dies_has_failed_its_seed(monkeypatch: pytest.MonkeyP
         opened = trio.lowlevel.open_process
         with monkeypatch.context() as patch:
             patch.setattr(trio.lowlevel, "open_process", functools.partial(open_instead, opened))
-            done = await worker.run(Job(seed=5, overrides=Overrides(seconds=0.5, size=1)))
+            done = await worker.run(SeedJob(seed=5, overrides=Overrides(seconds=0.5, size=1)))
         assert done.report.violation == "seed 5: the process that ran this seed ended with status 3"
-        assert (await worker.run(Job(seed=5, overrides=Overrides(seconds=0.5, size=1)))).report.ok
+        assert (await worker.run(SeedJob(seed=5, overrides=Overrides(seconds=0.5, size=1)))).report.ok
 
 
 async def open_instead(opened: Callable[..., Awaitable[trio.Process]], _: object, **options: object) -> trio.Process:

@@ -12,7 +12,7 @@ from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import StoreIdentity
 from trio_raft.testing import InvariantViolation, NodeFailed, SimDisk, run, running_cluster
 from trio_raft.testing._checks.run_checker import flip_explains
-from trio_raft.testing._world.member import CLUSTER_ID, DIRECTORY, Member
+from trio_raft.testing._world.member import CLUSTER_ID, DIRECTORY, SimulatedMember
 
 FLIPS = 100
 
@@ -32,7 +32,7 @@ def simulated_disk() -> SimDisk:
     return disks[0]
 
 
-def start(member: Member[Remembered]) -> None:
+def start(member: SimulatedMember[Remembered]) -> None:
     """Read the disk as a start does."""
     identity = StoreIdentity(CLUSTER_ID, ServerId(member.id), Incarnation("0"))
     found = member.snapshot_store().open(identity)
@@ -50,7 +50,7 @@ def test_flip_explains_whatever_it_leads_to() -> None:
     intact = simulated_disk()
     draws, kinds = random.Random(1), set[tuple[str, type[Exception]]]()
     for _ in range(FLIPS):
-        member = Member[Remembered]("n1", SMALL, disk=intact.snapshot())
+        member = SimulatedMember[Remembered]("n1", SMALL, disk=intact.snapshot())
         found = member.disk.flip_any_bit(draws)
         assert found is not None
         with pytest.raises((LogCorrupt, SnapshotCorrupt)) as caught:
@@ -59,14 +59,14 @@ def test_flip_explains_whatever_it_leads_to() -> None:
         assert isinstance(error, LogCorrupt | SnapshotCorrupt)
         assert flip_explains(member, error), (found, error)
         kinds.add((found[0].suffix, type(error)))
-        blameless = Member[Remembered]("n1", SMALL, disk=intact.snapshot())
+        blameless = SimulatedMember[Remembered]("n1", SMALL, disk=intact.snapshot())
         assert not flip_explains(blameless, error)
     assert kinds == {(".segment", LogCorrupt), (".snapshot", SnapshotCorrupt), (".notes", LogCorrupt)}
 
 
 def test_flip_excuses_no_other_file_and_no_other_place() -> None:
     """A flipped bit explains no error about another file, or about a distant part of the same file."""
-    member = Member[Remembered]("n1", SMALL, disk=simulated_disk())
+    member = SimulatedMember[Remembered]("n1", SMALL, disk=simulated_disk())
     log, snapshot = (next(path for path in member.disk.paths() if path.suffix == kind) for kind in SUFFIXES)
     member.disk.flip_bit(log, position=700)
     assert flip_explains(member, LogCorrupt(log, offset=512, index=1, problem=""))

@@ -33,7 +33,7 @@ from trio_raft._calls.session_table import Sessions, encode_lifetime, encode_ses
 from trio_raft._server.core.features import MemberFeatures
 from trio_raft._server.core.member_limits import MemberLimits
 from trio_raft._server.core.notes import Notes
-from trio_raft._server.machine.history import History
+from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._storage.log_format import encode_item, encode_segment_header, first_segment_header
 from trio_raft._storage.memory import MemoryLogStore
@@ -135,7 +135,7 @@ def notes_after(write, *args):
 
 
 def write_history(notes):
-    history = History(notes, has_expiry=True)
+    history = MachineHistory(notes, has_expiry=True)
     history.note_restored(2, has_sessions=True)
     history.note_skipped(3)
     history.note_not_applied(4)
@@ -144,7 +144,7 @@ def write_history(notes):
 
 
 def write_machine_notes(notes):
-    machine = MachineNotes(notes, SimpleNamespace(sessions=sessions()), History(has_expiry=True))
+    machine = MachineNotes(notes, SimpleNamespace(sessions=sessions()), MachineHistory(has_expiry=True))
     machine.begin_batch(3, 8)
     machine.note_outcome((2, 1, 3, 0), b"result")
     machine.note_expiry((6, False), (5, 1, 7.5), 4)

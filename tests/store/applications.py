@@ -205,7 +205,7 @@ async def simulate(seed, clusters):
 def run_seed(seed):
     """Raises BrokenPromise and SimulationFailed.  Returns how often each thing happened."""
     clusters, revisions, counts = [], {}, Counter()
-    add, after = _history.History.add, _history.History.after
+    add, after = _history.KeyHistory.add, _history.KeyHistory.after
 
     def noting_add(history, changes):
         # The simulator's checks apply commands to copies, too.
@@ -221,7 +221,7 @@ def run_seed(seed):
 
     with ExitStack() as stack:
         stack.enter_context(mock.patch.object(command_codec, "Shapes", SHAPES))
-        stack.enter_context(mock.patch.multiple(_history.History, add=noting_add, after=noting_after))
+        stack.enter_context(mock.patch.multiple(_history.KeyHistory, add=noting_add, after=noting_after))
         if seed % 2:  # A mirror that is cut off for some seconds must load all keys again.
             stack.enter_context(mock.patch.multiple(_history, HISTORY_BYTES=24 << 10, BLOCK_BYTES=4 << 10))
         applications = run(simulate, seed, clusters, seed=seed)

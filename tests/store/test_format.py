@@ -45,7 +45,7 @@ def test_every_command_and_query_of_format_2_is_read():
     ]
     assert (commands, queries) == (golden_2.COMMANDS, [*golden_2.QUERIES, golden_2.END])
     changes = [change for command in commands for change in getattr(command, "changes", [])]
-    new = set(get_args(v2.Command | v2.Query | v2.Change)) - set(get_args(v1.Command | v1.Query))
+    new = set(get_args(v2.Command | v2.Query | v2.ChangeV2)) - set(get_args(v1.Command | v1.Query))
     assert set(map(type, commands + queries + changes)) >= new
 
 

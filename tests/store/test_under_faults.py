@@ -19,7 +19,7 @@ from trio_raft.store import Lock, StoreMachine
 from trio_raft.store._client.renewal import RELEASE_SECONDS, Holding, _Keeper
 from trio_raft.store._client.watch import Watch
 from trio_raft.store._format import commands_v1
-from trio_raft.store._machine.history import History
+from trio_raft.store._machine.history import KeyHistory
 from trio_raft.store._machine.leases import Leases
 from trio_raft.store._machine.state import State
 from trio_raft.store._store import Store
@@ -90,13 +90,13 @@ def resume_behind_unread_batches(patch: pytest.MonkeyPatch) -> None:
 
 
 def repeat_a_change(patch: pytest.MonkeyPatch) -> None:
-    after = History.after
+    after = KeyHistory.after
 
     def repeating(self, revision, prefix, *more):
         reached, changes = after(self, revision, prefix, *more)
         return reached, changes + changes[-1:] if prefix else changes
 
-    patch.setattr(History, "after", repeating)
+    patch.setattr(KeyHistory, "after", repeating)
 
 
 def hold_on_after_the_lease(patch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from trio_raft.testing import Cluster, ClusterSettings, Latency, SimDisk
 from trio_raft.testing._checks.run_checker import RunChecker
 from trio_raft.testing._final_check import start_on_copy
 from trio_raft.testing._running_cluster import checked_cluster
-from trio_raft.testing._world.member import WIPED, Member
+from trio_raft.testing._world.member import WIPED, SimulatedMember
 
 SETTINGS = ClusterSettings(link=Latency(0.0001), snapshots=trio_raft.Snapshots(), max_clients=4, time_limit=450)
 
@@ -83,7 +83,7 @@ class _Draws(random.Random):
 
 
 @attrs.define(eq=False)
-class _Member(Member):
+class _Member(SimulatedMember):
     scenario: "Scenario" = attrs.field(kw_only=True)
 
     def environment(self, observe):
@@ -143,7 +143,9 @@ class Scenario(Cluster):
         named = [] if member.joins else self._named_members.get(member.id, self.ids)
         members = {name: self.address(name) for name in named}
         join = [] if named else [self.address(name) for name in self.ids if name != member.id]
-        usual = super()._config_of(Member(member.id, self.settings, cluster_id=member.cluster_id, joins=member.joins))
+        usual = super()._config_of(
+            SimulatedMember(member.id, self.settings, cluster_id=member.cluster_id, joins=member.joins)
+        )
         return self.adjust_config(attrs.evolve(usual, members=members, join=join, address=self.address(member.id)))
 
     def _checker_of(self, member):

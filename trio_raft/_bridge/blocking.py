@@ -19,7 +19,7 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, cast
 
 import trio
 
-from trio_raft._bridge.thread import Block, Bridge, Call, bridge_for, refuse_green_threads
+from trio_raft._bridge.thread import Block, Bridge, BridgedCall, bridge_for, refuse_green_threads
 
 T = TypeVar("T")
 ValueT = TypeVar("ValueT")
@@ -35,7 +35,7 @@ def call(bridge: Bridge, function: Callable[[*Ts], Awaitable[T]], /, *arguments:
         raise RuntimeError("this call would block Trio's event loop. Use open_client or trio_raft.store instead")
     running = threading.Lock()
     running.acquire()
-    made = Call(function, arguments, lambda _: running.release())
+    made = BridgedCall(function, arguments, lambda _: running.release())
     try:
         bridge.submit([made])
         running.acquire()
@@ -104,7 +104,7 @@ class Opened(Generic[ValueT]):
     def end(self) -> None:
         """Close soon.  Any thread may call this, at any moment, and again."""
         if os.getpid() == self._process:
-            self.bridge.submit([Call(self._block.leave, (), self._note_left)])
+            self.bridge.submit([BridgedCall(self._block.leave, (), self._note_left)])
 
     def close(self) -> None:
         """Close, and wait for the end of the thread."""
@@ -112,7 +112,7 @@ class Opened(Generic[ValueT]):
             self.end()
             self.bridge.join()
 
-    def _note_left(self, _: Call) -> None:
+    def _note_left(self, _: BridgedCall) -> None:
         atexit.unregister(self.close)
         self.bridge.stop()
 

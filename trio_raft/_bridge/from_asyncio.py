@@ -20,7 +20,7 @@ from typing import Any, TypeVar, TypeVarTuple, cast
 import trio
 
 from trio_raft._bridge.blocking import call_now
-from trio_raft._bridge.thread import Block, Call, bridge_for
+from trio_raft._bridge.thread import Block, BridgedCall, bridge_for
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -31,8 +31,8 @@ class Portal:
 
     def __init__(self, open_one: object = None) -> None:
         self._loop = asyncio.get_running_loop()
-        self._outgoing: list[Call] = []
-        self._finished: list[Call] = []
+        self._outgoing: list[BridgedCall] = []
+        self._finished: list[BridgedCall] = []
         """Filled by Trio's thread."""
         self._ended = asyncio.Event()
         self._bridge = bridge_for(open_one, lambda: self.on_loop(self._ended.set))
@@ -45,11 +45,14 @@ class Portal:
         must_begin: bool = False,
         undo: Callable[[], Awaitable[object]] | None = None,
     ) -> T:
-        """Await ``function(*arguments)`` on Trio.  ``must_begin``: see ``Call``.  ``undo`` follows a lost result."""
+        """Await ``function(*arguments)`` on Trio.
+
+        ``must_begin``: see ``BridgedCall``.  ``undo`` follows a lost result.
+        """
         loop = self._loop
         if asyncio.get_running_loop() is not loop:
             raise RuntimeError("a node or client of trio_raft.aio belongs to the event loop that opened it")
-        call = Call(function, arguments, self._finish, waiter := loop.create_future(), must_begin)
+        call = BridgedCall(function, arguments, self._finish, waiter := loop.create_future(), must_begin)
         if not self._outgoing:
             loop.call_soon(self._hand_over)
         self._outgoing.append(call)
@@ -62,7 +65,7 @@ class Portal:
         self._bridge.cancel(call)
         await self._wait_out(call, cancels)
         if undo is not None and call.error is None:
-            self._bridge.submit([undoing := Call(undo, (), self._finish, waiter)])
+            self._bridge.submit([undoing := BridgedCall(undo, (), self._finish, waiter)])
             await self._wait_out(undoing, cancels)
         raise _to_raise(cancels, None if call.was_cancelled else call.error)
 
@@ -138,7 +141,7 @@ class Portal:
         if cancels and (raised := _to_raise(cancels, error)) is not error:
             raise raised
 
-    async def _wait_out(self, call: Call, cancels: list[asyncio.CancelledError]) -> None:
+    async def _wait_out(self, call: BridgedCall, cancels: list[asyncio.CancelledError]) -> None:
         """Wait for the end of a call, and collect the cancels that come meanwhile."""
         while call.waiter is not None:
             call.waiter = self._loop.create_future()
@@ -155,21 +158,21 @@ class Portal:
             # A cancel that was due before one of the later calls is still in the loop's queue.
             self._loop.call_soon(self._submit, calls)
 
-    def _submit(self, calls: list[Call]) -> None:
+    def _submit(self, calls: list[BridgedCall]) -> None:
         # As on Trio, a call of a cancelled task does not begin.  Otherwise quick calls could outrun a cancel for ever.
         for call in calls:
             if call.waiter.cancelled():
                 call.must_end = True
         self._bridge.submit(calls)
 
-    def _finish(self, call: Call) -> None:
+    def _finish(self, call: BridgedCall) -> None:
         self._finished.append(call)
         if len(self._finished) == 1 or not self._bridge.is_serving:
             self._bridge.after_turn(self._hand_back)
 
     def _hand_back(self) -> None:
         # Once the bridge has stopped, both threads come here.
-        calls: list[Call] = []
+        calls: list[BridgedCall] = []
         with suppress(IndexError):
             while True:
                 calls.append(self._finished.pop())
@@ -225,7 +228,7 @@ class _Body:
         return None
 
 
-def _wake(calls: list[Call]) -> None:
+def _wake(calls: list[BridgedCall]) -> None:
     for call in calls:
         waiter, call.waiter = call.waiter, None
         if not waiter.done():

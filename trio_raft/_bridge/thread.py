@@ -1,6 +1,6 @@
 """A thread that runs Trio, and carries out the calls of other threads.
 
-A ``Call`` is one ``await``.  A ``Block`` is one ``async with``, whose body runs in the other thread.
+A ``BridgedCall`` is one ``await``.  A ``Block`` is one ``async with``, whose body runs in the other thread.
 
 House rule: only this thread touches Trio's objects.  Every call that was submitted is finished exactly once.
 """
@@ -25,12 +25,12 @@ LAST_SECONDS = 1.0
 
 
 @attrs.define(eq=False)
-class Call:
+class BridgedCall:
     """One call from another thread."""
 
     function: Callable[..., Awaitable[Any]]
     arguments: tuple[Any, ...]
-    finish: "Callable[[Call], object]"
+    finish: "Callable[[BridgedCall], object]"
     """Called when the call has ended; usually in Trio's thread."""
     waiter: Any = None
     """For the caller's side."""
@@ -67,7 +67,7 @@ class Bridge(threading.Thread):
         self._token: trio.lowlevel.TrioToken | None = None
         self._is_stopped = False
         self._idle: dict[trio.lowlevel.Task, None] = {}
-        self._next_calls: dict[trio.lowlevel.Task, Call] = {}
+        self._next_calls: dict[trio.lowlevel.Task, BridgedCall] = {}
         self._after_turn: list[Callable[[], object]] = []
         self._after_turn_lot = trio.lowlevel.ParkingLot()
         self.is_replaced = False
@@ -88,12 +88,12 @@ class Bridge(threading.Thread):
         """False once ``stop`` was called."""
         return not self._is_stopped
 
-    def submit(self, calls: Sequence[Call]) -> None:
+    def submit(self, calls: Sequence[BridgedCall]) -> None:
         """Begin these calls in one turn of Trio's event loop."""
         if not self.soon(self._begin, calls):
             self._begin(calls)
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: BridgedCall) -> None:
         """Cancel a call.  It may end with its result all the same."""
         call.must_end = True
         self.soon(lambda: call.scope and call.scope.cancel())
@@ -158,7 +158,7 @@ class Bridge(threading.Thread):
         while self._idle:
             trio.lowlevel.reschedule(self._idle.popitem()[0])
 
-    def _begin(self, calls: Sequence[Call]) -> None:
+    def _begin(self, calls: Sequence[BridgedCall]) -> None:
         for call in calls:
             if self._is_stopped:
                 self._end_cancelled(call)
@@ -169,7 +169,7 @@ class Bridge(threading.Thread):
             else:
                 self.nursery.start_soon(self._work, call)
 
-    async def _work(self, call: Call | None) -> None:
+    async def _work(self, call: BridgedCall | None) -> None:
         """Carry out one call after the other, until one is cancelled."""
         task, idle = trio.lowlevel.current_task(), self._idle
 
@@ -200,7 +200,7 @@ class Bridge(threading.Thread):
             if call is not None:
                 self._end_cancelled(call)
 
-    def _end_cancelled(self, call: Call) -> None:
+    def _end_cancelled(self, call: BridgedCall) -> None:
         call.scope, call.was_cancelled = None, call.must_end
         call.error = trio.ClosedResourceError("the node or client is closed")
         call.error.__cause__ = self._problem

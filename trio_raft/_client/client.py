@@ -21,7 +21,7 @@ from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers, CallCodecs
 from trio_raft._calls.session import SESSION_LIFETIME, Session
-from trio_raft._client.link import Call
+from trio_raft._client.link import PendingCall
 from trio_raft._client.members import COMMAND, QUERY, Members
 from trio_raft._errors import (
     RESULT_LOST,
@@ -165,7 +165,7 @@ class Client(Generic[MachineT_co]):
         began, link = members.clock.now(), members.link
         await trio.lowlevel.checkpoint_if_cancelled()
         while True:
-            call: Call | None = None
+            call: PendingCall | None = None
             try:
                 call = members.submit_now(QUERY, False, data) or await members.submit(QUERY, False, data)
                 link = members.link

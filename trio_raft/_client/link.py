@@ -57,7 +57,7 @@ _NOT_TOLD = "it has not said yet whether it has a leader"
 
 
 @attrs.define(eq=False)
-class Call(Ticket[Any]):
+class PendingCall(Ticket[Any]):
     """A command or a query whose reply is due."""
 
     asks: int = 0
@@ -108,10 +108,10 @@ class Link:
         self._batch_bytes = min(CLIENT_BATCH_BYTES, channel.max_frame_body) if reads_batches else 0
         self._reads_urgent = bool(channel.peer_features & Feature.URGENT_CALLS)
         self._served_at = served_at
-        self._unsent: deque[Call] = deque()
-        self._urgent: deque[Call] = deque()
-        self._sent: dict[int, Call] = {}
-        self._waiting: dict[int, Call] = {}
+        self._unsent: deque[PendingCall] = deque()
+        self._urgent: deque[PendingCall] = deque()
+        self._sent: dict[int, PendingCall] = {}
+        self._waiting: dict[int, PendingCall] = {}
         self._size = 0
         """Bytes of the sent calls."""
         self._cancelled: list[int] = []
@@ -132,7 +132,7 @@ class Link:
 
     # ------------------------------------------------------------------------------------ for callers
 
-    def call(self, asks: int, data: bytes, urgent: bool = False) -> Call | None:
+    def call(self, asks: int, data: bytes, urgent: bool = False) -> PendingCall | None:
         """Queue a call.  None if the link takes no more.  Raises ValueError if it is too large for this member."""
         limit, size = self._channel.max_frame_body, len(data)
         if size > limit:
@@ -140,7 +140,7 @@ class Link:
         if self.problem or self.no_leader:
             return None
         queue = self._urgent if urgent else self._unsent
-        queue.append(call := Call(_NO_INDEX, _NO_TERM, asks=asks, data=data))
+        queue.append(call := PendingCall(_NO_INDEX, _NO_TERM, asks=asks, data=data))
         if len(queue) == 1:
             if self._lone_calls >= LONE_CALLS and not self._sent:
                 self._tasks.send_now()
@@ -148,7 +148,7 @@ class Link:
                 self.work_lot.unpark_all()
         return call
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: PendingCall) -> None:
         """The caller of a query has given up.  If the query waits, or will, the member is told."""
         call.is_abandoned = True
         if self._waiting.get(call.number) is call:
@@ -233,9 +233,9 @@ class Link:
         batch = ClientCalls(first, bytes([call.asks for call in calls]), (), [call.data for call in calls], urgent)
         return encode_frame(batch, request_id=0)
 
-    def _next_calls(self, unsent: deque[Call], factor: int) -> list[Call]:
+    def _next_calls(self, unsent: deque[PendingCall], factor: int) -> list[PendingCall]:
         """Number as many calls as fit into a batch, or else one; within ``factor`` times the limits."""
-        calls: list[Call] = []
+        calls: list[PendingCall] = []
         room, limit = self._batch_bytes, factor * self._channel.max_frame_body
         most = min(MAX_CLIENT_BATCH, factor * MOST_CLIENT_CALLS - len(self._sent))
         if not self._sent:

@@ -22,7 +22,7 @@ import trio
 
 from trio_raft._calls.command_codec import downgraded
 from trio_raft._calls.machine_types import CallCodecs
-from trio_raft._client.link import Call, Link, lineage_behind, why_no_leader
+from trio_raft._client.link import Link, PendingCall, lineage_behind, why_no_leader
 from trio_raft._errors import HandshakeRefused, NoLeader, ProtocolError
 from trio_raft._runtime.environment import Environment, random_id
 from trio_raft._runtime.event_hub import EventHub
@@ -133,7 +133,7 @@ class Members:
 
     # ------------------------------------------------------------------------------------ for callers
 
-    def submit_now(self, asks: int, urgent: bool, data: bytes, _kind: object = None) -> Call | None:
+    def submit_now(self, asks: int, urgent: bool, data: bytes, _kind: object = None) -> PendingCall | None:
         """Make a call.  None if no connection takes it."""
         if self.link is None:
             return None
@@ -142,7 +142,7 @@ class Members:
             data = data[:start] + downgraded(codec, data[start:], [member])
         return self.link.call(asks, data, urgent)
 
-    async def submit(self, asks: int, urgent: bool, data: bytes, _kind: object = None) -> Call:
+    async def submit(self, asks: int, urgent: bool, data: bytes, _kind: object = None) -> PendingCall:
         """Make a call as soon as possible.
 
         Raises NoLeader after ``heartbeat_timeout``, for its caller to ask ``give_up_if_late``; HandshakeRefused,

@@ -246,7 +246,7 @@ class BadReply(ValueError):
     """An invalid reply, which no correct follower sends to this request.  The caller closes the connection."""
 
 
-class Outcome(enum.Enum):
+class ReplyOutcome(enum.Enum):
     """What the leader learned from a reply."""
 
     ADVANCED = "advanced"
@@ -267,7 +267,7 @@ def handle_reply(
     prev_log_index: LogIndex,
     last_index: LogIndex,
     reply: AppendEntriesReply,
-) -> Outcome:
+) -> ReplyOutcome:
     """Update ``next_index`` and ``match_index`` from the reply to one request.
 
     Figure 2, Leaders: "If successful: update nextIndex and matchIndex for follower.  If AppendEntries fails because of
@@ -289,10 +289,10 @@ def handle_reply(
             if not _is_readmitted(progress, min(last_index, state.commit_index)):
                 # It has forgotten its loss, so its disk was replaced again.
                 progress.note_lost_data()
-                return Outcome.LOST_DATA
+                return ReplyOutcome.LOST_DATA
             progress.lost_data = False
         progress.advance(last_index)
-        return Outcome.ADVANCED
+        return ReplyOutcome.ADVANCED
     if reply.rejection is Rejection.NOT_READY:
         return _handle_not_ready(progress, reply, last_index)
     _check_mismatch(state, reply, prev_log_index)
@@ -303,15 +303,15 @@ def handle_reply(
     if prev_log_index <= acknowledged or log_is_too_short:
         progress.note_lost_data()
         progress.next_index = next_index
-        return Outcome.LOST_DATA
+        return ReplyOutcome.LOST_DATA
     progress.next_index = max(next_index, LogIndex(acknowledged + 1))
-    return Outcome.REPAIRED
+    return ReplyOutcome.REPAIRED
 
 
-def _handle_not_ready(progress: Progress, reply: AppendEntriesReply, last_index: LogIndex) -> Outcome:
+def _handle_not_ready(progress: Progress, reply: AppendEntriesReply, last_index: LogIndex) -> ReplyOutcome:
     progress.become_probe()
     if not reply.match_index:
-        return Outcome.NOT_READY
+        return ReplyOutcome.NOT_READY
     # It lost data, and takes the entries without acknowledging them.
     if reply.match_index != last_index:
         raise BadReply(f"says that it has the entries up to {reply.match_index}, but the request ended at {last_index}")
@@ -320,8 +320,8 @@ def _handle_not_ready(progress: Progress, reply: AppendEntriesReply, last_index:
         progress.note_lost_data()
     progress.next_index = LogIndex(last_index + 1)
     if not progress.knows_loss:
-        return Outcome.LOST_DATA
-    return Outcome.REPAIRED if has_more else Outcome.NOT_READY
+        return ReplyOutcome.LOST_DATA
+    return ReplyOutcome.REPAIRED if has_more else ReplyOutcome.NOT_READY
 
 
 def _is_readmitted(progress: Progress, committed: LogIndex) -> bool:

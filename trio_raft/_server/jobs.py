@@ -17,7 +17,7 @@ from typing import Protocol, TypeVar, cast
 import trio
 
 from trio_raft._errors import LeadershipLost, NoLeader, NotLeader, OutcomeUnknown, ProposalDropped
-from trio_raft._server.core.leadership import Job, Leadership
+from trio_raft._server.core.leadership import LeaderJob, Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._server.elections.transfer import renew_leadership
 from trio_raft._server.reads.lease import earlier_lease_lasts, why_no_lease
@@ -32,7 +32,7 @@ _CONSEQUENCES = (OutcomeUnknown, NoLeader, NotLeader, ProposalDropped)
 class LeadershipScope:
     """One leadership of this server, for a job that only the leader may do.  Made by ``Node.leadership``."""
 
-    def __init__(self, server: Server, leadership: Leadership, job: Job, index: LogIndex) -> None:
+    def __init__(self, server: Server, leadership: Leadership, job: LeaderJob, index: LogIndex) -> None:
         self._server = server
         self._leadership = leadership
         self._job = job
@@ -86,7 +86,7 @@ async def hold_leadership(server: Server) -> AsyncIterator[LeadershipScope]:
     """``Node.leadership``."""
     leadership, index = await _wait_to_begin(server)
     # No await from here to the first step of the block, so this server still leads then.
-    job = Job(leadership.term)
+    job = LeaderJob(leadership.term)
     scope = LeadershipScope(server, leadership, job, index)
     try:
         server.jobs.running[job] = None

@@ -31,7 +31,7 @@ from trio_raft._server.core.quarantine import load_quarantine
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import SnapshotIO
 from trio_raft._server.core.snapshot_state import ServerSnapshots
-from trio_raft._server.machine.history import History
+from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.recall import is_recalled
@@ -191,7 +191,7 @@ def _vocabulary_notes(server: Server, stores: Stores) -> Notes:
 
 async def recover_notes(
     server: Server, stores: Stores, instance: StateMachine[Any, Any], machine: MachineInfo, *, has_expiry: bool
-) -> tuple[History, MachineNotes | None]:
+) -> tuple[MachineHistory, MachineNotes | None]:
     """Read a quarantine, vocabularies, the history, and a stored machine's notes.  Raises LogCorrupt, StorageError."""
     state, run_blocking = server.state, server.environment.run_blocking
     await load_quarantine(server, stores.log, stores.directory)
@@ -199,7 +199,7 @@ async def recover_notes(
     if server.vocabularies.is_used:
         # Before any task runs: a server that leads at once must already know the members that are down.
         await server.vocabularies.load(_vocabulary_notes(server, stores), server.environment)
-    history = History(Notes(stores.log, "changes", state.incarnation, stores.directory), has_expiry=has_expiry)
+    history = MachineHistory(Notes(stores.log, "changes", state.incarnation, stores.directory), has_expiry=has_expiry)
     if server.snapshots.newest is not None:
         await run_blocking(Worker.JOURNAL, history.load)
     if machine.applied_index is None:

@@ -98,7 +98,7 @@ def mapping_shape(keys: Shape, items: Shape) -> Shape:
     return Shape(encode, structure, weigh=weigh)
 
 
-class Member(NamedTuple):
+class Alternative(NamedTuple):
     """One alternative of a union."""
 
     name: str
@@ -107,7 +107,7 @@ class Member(NamedTuple):
     shape: Shape
 
 
-def union_shape(members: list[Member]) -> Shape:
+def union_shape(members: list[Alternative]) -> Shape:
     """The type of a value chooses the member, whose name is stored with it, except for primitives."""
     names = [member.name for member in members]
     if len(set(names)) != len(names):
@@ -158,7 +158,7 @@ def union_shape(members: list[Member]) -> Shape:
     return Shape(encode, structure, primitives, weigh=_union_weigher(members))
 
 
-def _union_weigher(members: list[Member]) -> Weigh:
+def _union_weigher(members: list[Alternative]) -> Weigh:
     weighers = {member.name: member.shape.weigh for member in members}
 
     def weigh(plain: Any, budget: Budget) -> None:

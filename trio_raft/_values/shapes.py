@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal, NotRequired, Required, get_args
 import attrs
 
 from trio_raft._values import classes, records
-from trio_raft._values.containers import Member, mapping_shape, sequence_shape, tuple_shape, union_shape
+from trio_raft._values.containers import Alternative, mapping_shape, sequence_shape, tuple_shape, union_shape
 from trio_raft._values.hints import Hint, Resolver, name_of
 from trio_raft._values.library import library_shape
 from trio_raft._values.plain import (
@@ -62,14 +62,14 @@ class Shapes(Resolver):
             self.is_extended = True
             if all(member.kind is not kind for member in members):
                 values = [value for value in literals if type(value) is kind]
-                members.append(Member(kind.__name__, kind, literal_shape(values, self._single(Hint(kind)))))
+                members.append(Alternative(kind.__name__, kind, literal_shape(values, self._single(Hint(kind)))))
         # A single class of commands is a union of one, so that it gets its name.
         is_named = is_root and (classes.is_record(hints[0].origin) or classes.is_typed_dict(hints[0].origin))
         return union_shape(members) if is_named or len(members) > 1 else members[0].shape
 
-    def _member(self, hint: Hint) -> Member:
+    def _member(self, hint: Hint) -> Alternative:
         shape, kind = self._once(hint), dict if hint.origin is Mapping else hint.origin
-        return Member(kind.__name__, dict if classes.is_typed_dict(kind) else kind, shape)
+        return Alternative(kind.__name__, dict if classes.is_typed_dict(kind) else kind, shape)
 
     def _once(self, hint: Hint) -> Shape:
         key = hint, self.takes_loose

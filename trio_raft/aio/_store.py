@@ -36,7 +36,7 @@ from trio_raft.store._background.tasks import Foreign
 from trio_raft.store._client.blocks import AsyncBlocks, for_other_thread, received
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
 from trio_raft.store._client.renewal import ValueT
-from trio_raft.store._client.values import Duration, Packed, TypeForm, id_of
+from trio_raft.store._client.values import Duration, Packed, TypeForm, held_id
 from trio_raft.store._machine.machine import OwnT, OwnT_co
 from trio_raft.store._store import Expect, take_changes, take_expect
 from trio_raft.store._typed.values import ANY
@@ -244,7 +244,7 @@ class Store(Generic[OwnT_co]):
         self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
     ) -> ResultT:
         """Apply a command to your own machine, once, and return its result."""
-        return cast("ResultT", await self._call(self._own.proposal(command, id_of("holding", holding))))
+        return cast("ResultT", await self._call(self._own.proposal(command, held_id("holding", holding))))
 
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT:
         """Return the answer of your own machine's ``query``."""

@@ -38,8 +38,8 @@ from trio_raft.store._client.values import (
     Usage,
     as_seconds,
     as_stamp,
+    held_id,
     holders_of,
-    id_of,
     item_of,
     job_info,
     pack,
@@ -126,7 +126,7 @@ class Store(Generic[OwnT_co]):
         ``atomic=False`` it deletes any number, 1,000 at a time in their order.  Then a key that is put meanwhile may
         stay, and so do the later keys after an error or a cancel.  A note on the error says how many were deleted.
         """
-        prefix, lease, start, deleted = typed("the prefix", prefix, str), id_of("holding", holding), "", 0
+        prefix, lease, start, deleted = typed("the prefix", prefix, str), held_id("holding", holding), "", 0
         while True:
             try:
                 count, following = await self._calls.propose(v2.StoreDeletePrefixV2(prefix, start, bool(atomic), lease))
@@ -422,7 +422,7 @@ class Store(Generic[OwnT_co]):
 
         Raises TypeError if the store was opened without a machine.
         """
-        return cast("ResultT", await self._own.proposal(command, id_of("holding", holding))())
+        return cast("ResultT", await self._own.proposal(command, held_id("holding", holding))())
 
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT:
         """Return the answer of that machine's ``query``, as ``Client.query`` does, or on a member ``Node.query``."""
@@ -448,7 +448,7 @@ class Store(Generic[OwnT_co]):
 
     async def _commit(
         self,
-        changes: Iterable[v2.Change],
+        changes: Iterable[v2.ChangeV2],
         expect: Mapping[str, str | None],
         holding: Lease | None,
         finish: Job | None = None,
@@ -456,7 +456,7 @@ class Store(Generic[OwnT_co]):
         expected: dict[str, bytes] = {}
         for key, revision in expect.items():
             expected[typed("the key", key, str)] = v1.ABSENT if revision is None else as_stamp("expect", revision)
-        command = v2.StoreCommitV2([*changes], expected, id_of("holding", holding), id_of("finish", finish, Job))
+        command = v2.StoreCommitV2([*changes], expected, held_id("holding", holding), held_id("finish", finish, Job))
         result = await self._calls.propose(command)
         if finish is not None:
             finish.is_finished = True
@@ -488,7 +488,7 @@ def _bounded(what: str, duration: Duration, shortest: float) -> float:
 
 def _put(key: str, value: Any, ttl: Duration | None, lease: Lease | None) -> v1.PutV1:
     seconds = None if ttl is None else as_seconds(ttl)
-    return v1.PutV1(typed("the key", key, str), pack(value, key), seconds, id_of("lease", lease))
+    return v1.PutV1(typed("the key", key, str), pack(value, key), seconds, held_id("lease", lease))
 
 
 def _add(key: str, amount: int, ttl: Duration | None) -> v1.AddV1:
@@ -502,7 +502,7 @@ def _push(queue: str, value: Any, delay: Duration) -> v1.PushV1:
     return v2.PushV2(queue, packed, seconds) if seconds else v1.PushV1(queue, packed)
 
 
-def _encoded(change: object) -> v2.Change:
+def _encoded(change: object) -> v2.ChangeV2:
     match change:
         case Put():
             return _put(change.key, change.value, change.ttl, change.lease)

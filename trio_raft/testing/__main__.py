@@ -23,7 +23,7 @@ from trio_raft.testing._deprecated import add_old_flags, with_old_keys
 from trio_raft.testing._faults.fault_plan import FAULTS
 from trio_raft.testing._swarm.fault_coverage import warnings
 from trio_raft.testing._swarm.plan import PROFILES, SECONDS, Overrides, draw_plan
-from trio_raft.testing._swarm.process_pool import CLOCK, Job, JobResult, cores, run_all, work
+from trio_raft.testing._swarm.process_pool import CLOCK, JobResult, SeedJob, cores, run_all, work
 from trio_raft.testing._swarm.seed_run import run_seed
 from trio_raft.testing._swarm.summary import Summary, failure_text
 
@@ -184,14 +184,14 @@ def _run(options: argparse.Namespace) -> int:
     end = float("inf") if options.minutes is None else CLOCK.stopwatch() + 60 * options.minutes
     began = CLOCK.stopwatch()
 
-    def chains() -> Iterator[list[Job]]:
+    def chains() -> Iterator[list[SeedJob]]:
         # At least one seed, however short the time: a run without any seed proves nothing.
         for seed in seeds:
             if seed != seeds.start and CLOCK.stopwatch() >= end:
                 return
-            yield [Job(seed=seed, overrides=summary.overrides)]
+            yield [SeedJob(seed=seed, overrides=summary.overrides)]
 
-    def note(_: Job, done: JobResult) -> bool:
+    def note(_: SeedJob, done: JobResult) -> bool:
         summary.note(done)
         if not done.report.ok and not options.json:
             _say(sys.stderr, f"\r{failure_text(done.report, summary.overrides)}\n")

@@ -37,7 +37,7 @@ from trio_raft.abc import StateMachine
 from trio_raft.testing._linearizability.history import Call, History
 from trio_raft.testing._world.determinism import divide
 from trio_raft.testing._world.errors import Unanswered
-from trio_raft.testing._world.member import Life, Member
+from trio_raft.testing._world.member import Life, SimulatedMember
 from trio_raft.testing._world.settings import ClusterSettings
 
 CommandT = TypeVar("CommandT")
@@ -104,7 +104,7 @@ class Client(Generic[MachineT_co]):
     def __init__(
         self,
         name: str,
-        members: Mapping[str, Member[MachineT_co]],
+        members: Mapping[str, SimulatedMember[MachineT_co]],
         *,
         clock: Clock,
         history: History,
@@ -271,7 +271,7 @@ class Client(Generic[MachineT_co]):
 
     async def _submit(
         self, command: object, progress: _CallProgress, call: Call | None
-    ) -> tuple[Member[MachineT_co], Life[MachineT_co], Ticket[Any]]:
+    ) -> tuple[SimulatedMember[MachineT_co], Life[MachineT_co], Ticket[Any]]:
         """Find a node that accepts the command."""
 
         async def submit(node: Node[MachineT_co]) -> Ticket[Any]:
@@ -288,7 +288,7 @@ class Client(Generic[MachineT_co]):
 
     async def _ask(
         self, question: Callable[[Node[MachineT_co]], Awaitable[ValueT]], progress: _CallProgress
-    ) -> tuple[Member[MachineT_co], Life[MachineT_co], ValueT]:
+    ) -> tuple[SimulatedMember[MachineT_co], Life[MachineT_co], ValueT]:
         """Ask one node after the other until one accepts."""
         while True:
             await self._wait_latency()
@@ -316,7 +316,7 @@ class Client(Generic[MachineT_co]):
         if not self._any_member and node.leader not in (None, node.node_id):
             raise NotLeader(node.node_id, node.leader, node.leader_address)
 
-    def _choose(self) -> Member[MachineT_co]:
+    def _choose(self) -> SimulatedMember[MachineT_co]:
         """Any node, or the one that the last hint named, or else the next one in turn."""
         ids = list(self._members)
         if self._any_member:
@@ -330,7 +330,7 @@ class Client(Generic[MachineT_co]):
         await self._clock.sleep(self._latency.draw(self._random))
 
     async def _deliver_answer(
-        self, member: Member[MachineT_co], life: Life[MachineT_co], progress: _CallProgress
+        self, member: SimulatedMember[MachineT_co], life: Life[MachineT_co], progress: _CallProgress
     ) -> bool:
         """Carry the answer back to the client.  Returns whether it arrives."""
         if not await member.wait_resumed(life):

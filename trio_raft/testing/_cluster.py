@@ -40,7 +40,7 @@ from trio_raft.testing._world.determinism import divide, finish_moment
 from trio_raft.testing._world.disk import SimDisk
 from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorkers, VirtualClock, VirtualWorkers
 from trio_raft.testing._world.errors import TooSlow
-from trio_raft.testing._world.member import CLUSTER_ID, DIRECTORY, WIPED, Member, run_life
+from trio_raft.testing._world.member import CLUSTER_ID, DIRECTORY, WIPED, SimulatedMember, run_life
 from trio_raft.testing._world.network import MemoryNetwork
 from trio_raft.testing._world.own_storage import OwnStorage
 from trio_raft.testing._world.settings import ClusterSettings
@@ -85,8 +85,8 @@ class Cluster(Generic[MachineT_co]):
         self.network = MemoryNetwork(latency=settings.link, generator=divide(settings.seed, "network"))
         """The links between the members; inject network faults here."""
         self.network.has_certificates = True
-        self.members: dict[str, Member[MachineT_co]] = {
-            node_id: Member(node_id, settings, rate=_draw_rate(settings, node_id)) for node_id in self.ids
+        self.members: dict[str, SimulatedMember[MachineT_co]] = {
+            node_id: SimulatedMember(node_id, settings, rate=_draw_rate(settings, node_id)) for node_id in self.ids
         }
         self.history = History(self.clock.now)
         """The operations of all clients, for ``check_linearizable``."""
@@ -128,7 +128,7 @@ class Cluster(Generic[MachineT_co]):
         if timeout.cancelled_caught:
             raise self.too_slow(f"these members did not start within {START_SECONDS:g} s: {ids or self.ids}")
 
-    def _config_of(self, member: Member[MachineT_co]) -> Config:
+    def _config_of(self, member: SimulatedMember[MachineT_co]) -> Config:
         node_id = member.id
         return Config(
             node_id=ServerId(node_id),
@@ -144,10 +144,10 @@ class Cluster(Generic[MachineT_co]):
             max_clients=self.settings.max_clients,
         )
 
-    def _checker_of(self, _member: Member[MachineT_co]) -> RunChecker:
+    def _checker_of(self, _member: SimulatedMember[MachineT_co]) -> RunChecker:
         return self.checker
 
-    async def _start(self, member: Member[MachineT_co]) -> None:
+    async def _start(self, member: SimulatedMember[MachineT_co]) -> None:
         node_id, config, checker = member.id, self._config_of(member), self._checker_of(member)
         transport = WatchedTransport(self.network.transport(node_id), node_id, checker.watch_send)
         # The machine is on, and its process is not stopped.
@@ -171,7 +171,9 @@ class Cluster(Generic[MachineT_co]):
         """
         node_id = f"n{len(self.ids) + 1}"
         self.ids += (node_id,)
-        self.members[node_id] = Member(node_id, self.settings, rate=_draw_rate(self.settings, node_id), joins=True)
+        self.members[node_id] = SimulatedMember(
+            node_id, self.settings, rate=_draw_rate(self.settings, node_id), joins=True
+        )
         self.members[node_id].address = address
         await self.start(node_id)
         return node_id
@@ -197,7 +199,7 @@ class Cluster(Generic[MachineT_co]):
             # The machine runs on: it answers packets for the dead process with a reset.
             self.network.thaw(member.id)
 
-    async def _end(self, ids: Sequence[str], how: str) -> list[Member[MachineT_co]]:
+    async def _end(self, ids: Sequence[str], how: str) -> list[SimulatedMember[MachineT_co]]:
         if self._on_storage:
             # A storage cannot be frozen like a disk, so no task may be about to change it.
             await finish_moment()
@@ -322,7 +324,7 @@ class Cluster(Generic[MachineT_co]):
         self.pause(node_id)
         self._nursery.start_soon(self._unblock, member, member.clock, ends)
 
-    async def _unblock(self, member: Member[MachineT_co], clock: SimulatedClock, ends: float) -> None:
+    async def _unblock(self, member: SimulatedMember[MachineT_co], clock: SimulatedClock, ends: float) -> None:
         await self.clock.sleep_until(ends)
         # Not if another call has blocked the loop since, or if the node was started again.
         if member.clock is clock and not clock.is_blocked:
@@ -439,7 +441,7 @@ class Cluster(Generic[MachineT_co]):
         """The state of each member, one line each."""
         return _describe_members(self.members, self.network)
 
-    def _named(self, ids: Sequence[str]) -> list[Member[MachineT_co]]:
+    def _named(self, ids: Sequence[str]) -> list[SimulatedMember[MachineT_co]]:
         """These members, in the order of their names.  Raises ValueError if none is given or one is unknown."""
         unknown = [node_id for node_id in ids if node_id not in self.members]
         if unknown or not ids:
@@ -556,7 +558,7 @@ class Cluster(Generic[MachineT_co]):
         for member in self.members.values():
             self._nursery.start_soon(self._run_beside, member, program)
 
-    async def _run_beside(self, member: Member[MachineT_co], program: "Program[MachineT_co]") -> None:
+    async def _run_beside(self, member: SimulatedMember[MachineT_co], program: "Program[MachineT_co]") -> None:
         life = member.life
         if life is None or life.node is None or life.is_ending:
             return
@@ -599,7 +601,7 @@ def _draw_rate(settings: ClusterSettings, node_id: str) -> float:
     return 1.0 + settings.drift * (2.0 * divide(settings.seed, "clock", node_id).random() - 1.0)
 
 
-Members = Mapping[str, Member[Any]]
+Members = Mapping[str, SimulatedMember[Any]]
 
 
 def _running_servers(members: Members) -> Iterator[Server]:
@@ -636,7 +638,7 @@ def _describe_members(members: Members, network: MemoryNetwork) -> str:
     return "\n".join(_describe_member(member, members, network) for member in members.values())
 
 
-def _describe_member(member: Member[Any], members: Members, network: MemoryNetwork) -> str:
+def _describe_member(member: SimulatedMember[Any], members: Members, network: MemoryNetwork) -> str:
     server = member.life.server if member.life else None
     if server is None:
         return f"  {member.id}: down" + (f", since: {member.failure}" if member.failure else "")

@@ -39,7 +39,7 @@ from trio_raft.testing._cluster import POLL_SECONDS, Cluster
 from trio_raft.testing._progress_check import check_progress
 from trio_raft.testing._world.disk import SimDisk
 from trio_raft.testing._world.errors import InvariantViolation, SimulationFailed
-from trio_raft.testing._world.member import WIPED, Member
+from trio_raft.testing._world.member import WIPED, SimulatedMember
 from trio_raft.testing._world.own_storage import OwnStorage
 
 CONVERGE_SECONDS = 120.0
@@ -64,7 +64,7 @@ WHOLE_LOG = 1 << 40
 CHECK = "Every disk holds all committed entries (S1, S6, S8)"
 
 AnyCluster = Cluster[Any]
-AnyMember = Member[Any]
+AnyMember = SimulatedMember[Any]
 
 
 async def repair_and_check(cluster: AnyCluster) -> None:

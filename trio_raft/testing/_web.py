@@ -16,7 +16,7 @@ from trio_raft._node import Node
 from trio_raft._runtime.environment import Clock
 from trio_raft.abc import StateMachine
 from trio_raft.testing._world.determinism import Latency, Random
-from trio_raft.testing._world.member import Life, Member
+from trio_raft.testing._world.member import Life, SimulatedMember
 
 MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
 
@@ -42,7 +42,7 @@ class WebServers(Generic[MachineT]):
     """Made by ``Cluster.serve_web``."""
 
     _make_application: Callable[[Node[MachineT]], Application]
-    _members: Mapping[str, Member[MachineT]]
+    _members: Mapping[str, SimulatedMember[MachineT]]
     clock: Clock
     random: Random
     latency: Latency
@@ -98,6 +98,6 @@ class WebServers(Generic[MachineT]):
             raise results[0]
 
 
-async def _is_running(member: Member[Any], life: Life[Any]) -> bool:
+async def _is_running(member: SimulatedMember[Any], life: Life[Any]) -> bool:
     """Wait while the process is paused.  Returns whether it has not ended."""
     return await member.wait_resumed(life) and not life.is_ending

@@ -55,7 +55,7 @@ class Transfer:
 
 
 @attrs.define(eq=False)
-class Job:
+class LeaderJob:
     """Code of the program that may run only while this server leads (``jobs.py``)."""
 
     term: Term
@@ -75,7 +75,7 @@ class Job:
 class Jobs:
     """The jobs of one server."""
 
-    running: dict[Job, None] = attrs.field(factory=dict[Job, None])
+    running: dict[LeaderJob, None] = attrs.field(factory=dict[LeaderJob, None])
     """A job may go on for a while after its leadership."""
     lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where tasks wait until a job may begin."""

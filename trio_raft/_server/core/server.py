@@ -49,7 +49,7 @@ from trio_raft._server.core.features import MemberFeatures
 from trio_raft._server.core.follower_progress import LONGEST_STALL, Follower, new_follower
 from trio_raft._server.core.journal import Journal
 from trio_raft._server.core.leader_link import LeaderLinks
-from trio_raft._server.core.leadership import Job, Jobs, Leadership, Transfer
+from trio_raft._server.core.leadership import Jobs, LeaderJob, Leadership, Transfer
 from trio_raft._server.core.log_time import RESOLUTION, LogClock
 from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.member_limits import MemberLimits
@@ -226,7 +226,7 @@ class Server:
         self.change_lot.unpark_all()
         self.jobs.lot.unpark_all()
 
-    def job_ended(self, job: Job) -> None:
+    def job_ended(self, job: LeaderJob) -> None:
         """All tasks of a job have ended."""
         self.jobs.running.pop(job, None)
         self.jobs.lot.unpark_all()

@@ -43,7 +43,7 @@ from trio_raft._server.core.digests import FRESH_SECONDS, MARK
 from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.expiry import Expiry
-from trio_raft._server.machine.history import History
+from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import defines_both, defines_digest, machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
@@ -97,13 +97,13 @@ class Applier(Generic[CommandT, ResultT]):
         machine: StateMachine[CommandT, ResultT],
         codec: CommandCodec[CommandT],
         *,
-        history: History | None = None,
+        history: MachineHistory | None = None,
         notes: MachineNotes | None = None,
     ) -> None:
         """``notes`` are present if the machine has its own storage."""
         self._server = server
         self._machine = machine
-        self._history = history or History()
+        self._history = history or MachineHistory()
         self._notes = notes
         self._stored_through = LogIndex(0) if notes is None else notes.stored_through
         """The machine had applied the entries up to this one before the start.  They only rebuild the table of sessions

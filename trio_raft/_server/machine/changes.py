@@ -17,7 +17,7 @@ from trio_raft._calls.session_table import Sessions
 from trio_raft._errors import LogCompacted, NoLeader
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import why_no_leader
-from trio_raft._server.machine.history import Expired, History
+from trio_raft._server.machine.history import Expired, MachineHistory
 from trio_raft._types.entry import (
     LogIndex,
     commands_in,
@@ -34,13 +34,13 @@ CommandT = TypeVar("CommandT")
 ChangeT = TypeVar("ChangeT")
 
 
-class Feed(Generic[ChangeT]):
+class ChangeFeed(Generic[ChangeT]):
     """An iterator over changes.  Made by ``Node.changes``.  One task may use it at a time."""
 
     def __init__(
         self,
         server: Server,
-        history: History,
+        history: MachineHistory,
         decode: Callable[[bytes], Any],
         after: int | Expired | None,
         *,
@@ -183,7 +183,7 @@ class Feed(Generic[ChangeT]):
             raise NoLeader(now - since, why_no_leader(server) or f"{server.state.leader} is silent")
 
 
-class Changes(Feed[Committed[CommandT]]):
+class Changes(ChangeFeed[Committed[CommandT]]):
     """An iterator over committed commands.  Made by ``Node.changes``.  One task may use it at a time."""
 
 

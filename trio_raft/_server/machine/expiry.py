@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from trio_raft._errors import ConfigurationError, Rejected, StateMachineError, StorageError, StorageFull
-from trio_raft._server.machine.history import ExpiryPlace, History
+from trio_raft._server.machine.history import ExpiryPlace, MachineHistory
 from trio_raft._server.machine.hooks import declared_signature, hooks_of, outer_signature
 from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
@@ -23,7 +23,7 @@ from trio_raft.abc import Committed, StateMachine
 class Expiry:
     """Calls the ``expire`` of one machine.  Its methods raise StateMachineError and StorageError."""
 
-    def __init__(self, machine: StateMachine[Any, Any], history: History, notes: MachineNotes | None) -> None:
+    def __init__(self, machine: StateMachine[Any, Any], history: MachineHistory, notes: MachineNotes | None) -> None:
         self._machine = machine
         self._expire = expire_of(machine)
         self._history = history

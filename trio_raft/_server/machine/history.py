@@ -40,7 +40,7 @@ ExpiryArguments = tuple[LogIndex, Term, float]
 """The fields of an ``Expired``."""
 
 
-class History:
+class MachineHistory:
     """The recent history of one server's state machine."""
 
     def __init__(self, notes: Notes | None = None, *, has_expiry: bool = False) -> None:

@@ -18,7 +18,7 @@ from trio_raft._calls.session_table import NO_RESULT
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
-from trio_raft._server.machine.history import MOST_EXPIRIES, ExpiryArguments, ExpiryPlace, History
+from trio_raft._server.machine.history import MOST_EXPIRIES, ExpiryArguments, ExpiryPlace, MachineHistory
 from trio_raft._types.entry import LogIndex
 
 SPARE_BYTES = 1 << 20
@@ -30,7 +30,7 @@ _OUTCOME, _EXPIRY, _RANGE = range(3)
 class MachineNotes:
     """The notes about one machine.  Methods that write raise StorageError."""
 
-    def __init__(self, notes: Notes, server: Server, history: History) -> None:
+    def __init__(self, notes: Notes, server: Server, history: MachineHistory) -> None:
         self._notes = notes
         self._server = server
         self._history = history

@@ -1,7 +1,7 @@
 """What the probe and the pipeline share: making an AppendEntries, and learning from its reply."""
 
 from trio_raft._rules import append_entries
-from trio_raft._rules.append_entries import Outcome, ReadFromStore
+from trio_raft._rules.append_entries import ReadFromStore, ReplyOutcome
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
@@ -71,7 +71,7 @@ class Exchange:
 
     def handle_reply(
         self, reply: AppendEntriesReply, *, prev: LogIndex, last: LogIndex, sent_at: float
-    ) -> Outcome | None:
+    ) -> ReplyOutcome | None:
         """Learn from the reply to the request for the entries after ``prev`` up to ``last``.
 
         None if the reply ended the leadership.
@@ -82,18 +82,18 @@ class Exchange:
             return None
         lost_data_before, match_before = progress.lost_data, progress.match_index
         outcome = append_entries.handle_reply(server.state, progress, prev_log_index=prev, last_index=last, reply=reply)
-        if outcome is Outcome.NOT_READY:
+        if outcome is ReplyOutcome.NOT_READY:
             return outcome
         progress.last_append_contact = max(progress.last_append_contact, sent_at)
         self.answered_at = now = self._clock.now()
         follower.note_append_round_trip(now - sent_at)
         if follower.lateness is not None:
             follower.lateness.note_reply(sent_at, now)
-        if outcome is Outcome.LOST_DATA:
+        if outcome is ReplyOutcome.LOST_DATA:
             if not lost_data_before:
                 event = PeerLostData(follower.id, progress.earlier_match_index)
                 server.events.publish_problem(event, host=follower.id)
-        elif outcome is Outcome.ADVANCED and progress.counts_for_quorum:
+        elif outcome is ReplyOutcome.ADVANCED and progress.counts_for_quorum:
             if progress.match_index > match_before:
                 follower.advanced_at = now
             if progress.match_index > server.state.commit_index or self._leadership.transfer is not None:

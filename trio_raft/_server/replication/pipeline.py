@@ -6,7 +6,7 @@ connection) it ends.  The connection is dropped, and the probe continues from ``
 
 import trio
 
-from trio_raft._rules.append_entries import Outcome, ReadFromStore
+from trio_raft._rules.append_entries import ReadFromStore, ReplyOutcome
 from trio_raft._rules.progress import InFlight, Mode
 from trio_raft._runtime.environment import draw_interval, sleep_past_pause
 from trio_raft._server.core.follower_progress import Follower
@@ -199,7 +199,7 @@ class Pipeline:
                         last=answered.last_index,
                         sent_at=answered.sent_at,
                     )
-                    if outcome is not Outcome.ADVANCED or not self._exchange.leads():
+                    if outcome is not ReplyOutcome.ADVANCED or not self._exchange.leads():
                         return
                     if not window.is_open:
                         window.answered(sent_at=answered.sent_at, now=self._exchange.answered_at, in_flight=in_flight)

@@ -11,7 +11,7 @@ from trio_raft._errors import (
     error_text,
     leaves,
 )
-from trio_raft._rules.append_entries import BadReply, Outcome
+from trio_raft._rules.append_entries import BadReply, ReplyOutcome
 from trio_raft._rules.progress import ReplyMismatch
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
@@ -134,9 +134,9 @@ class ReplicateTask:
             last = LogIndex(request.prev_log_index + len(request.entries))
             outcome = self._exchange.handle_reply(reply, prev=request.prev_log_index, last=last, sent_at=sent_at)
             self._server.apply_now()
-            if outcome is Outcome.ADVANCED:
+            if outcome is ReplyOutcome.ADVANCED:
                 return True
-            if outcome is not Outcome.REPAIRED:
+            if outcome is not ReplyOutcome.REPAIRED:
                 return False
         return False
 

@@ -86,7 +86,7 @@ _KIND, _COMMAND = EntryKind.SESSION_COMMAND, ClientAsks.COMMAND
 _NOWHERE = LogIndex(0), Term(0)
 
 
-class Read(Protocol):
+class NodeRead(Protocol):
     """``Node.read``."""
 
     async def __call__(self, function: Callable[[Any], T], *, consistency: Literal["stale"]) -> T:
@@ -97,7 +97,7 @@ class Read(Protocol):
 class ClientService:
     """Serves the clients of one node."""
 
-    def __init__(self, server: Server, codecs: CallCodecs, read: Read) -> None:
+    def __init__(self, server: Server, codecs: CallCodecs, read: NodeRead) -> None:
         self._server = server
         self._codecs = codecs
         self._read = read
@@ -421,7 +421,9 @@ class _Query:
 class _Queries:
     """The queries of one client."""
 
-    def __init__(self, server: Server, codecs: CallCodecs, connection: _Connection, read: Read, bounds: Bounds) -> None:
+    def __init__(
+        self, server: Server, codecs: CallCodecs, connection: _Connection, read: NodeRead, bounds: Bounds
+    ) -> None:
         self._server = server
         self._codec, self._answers = codecs.questions, codecs.answers
         self._connection = connection

@@ -33,7 +33,7 @@ from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import failure_reason
-from trio_raft._server.machine.history import History
+from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.lifetime import is_wrong_thread
 from trio_raft.abc import (
     LogPosition,
@@ -73,11 +73,11 @@ class SnapshotTaker:
         server: Server,
         machine: StateMachine[Any, Any],
         *,
-        history: History | None = None,
+        history: MachineHistory | None = None,
         is_stored: bool = False,
     ) -> None:
         """``is_stored``: does the machine have its own storage?"""
-        self._history = history or History()
+        self._history = history or MachineHistory()
         self._is_stored = is_stored
         self._reads_in: MachineThread | None = None
         """Set once a capture could be read only there.  Not the default: it may hold a lock that ``apply`` needs."""

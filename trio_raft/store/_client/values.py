@@ -283,7 +283,7 @@ def as_seconds(seconds: Duration, what: str = "ttl") -> float:
     )
 
 
-def id_of(what: str, lease: Lease | None, kind: type[Lease] = Lease) -> str:
+def held_id(what: str, lease: Lease | None, kind: type[Lease] = Lease) -> str:
     return "" if lease is None else typed(what, lease, kind).lease_id
 
 

@@ -72,7 +72,7 @@ def outcomes_in(result: Sequence[bytes]) -> list[Any]:
     return [each if each[0].__class__ is bytes else _REFUSALS[each[0]](each[1]) for each in outcomes]
 
 
-def _flat(change: v2.Change) -> tuple[object, ...]:
+def _flat(change: v2.ChangeV2) -> tuple[object, ...]:
     place, fields_of = _LAYOUTS[change.__class__]
     return (place, change.key) if isinstance(change, v1.DeleteV1) else (place, *fields_of(change))
 

@@ -52,7 +52,7 @@ class PushV2(v1.PushV1):
         return super().validate(value_bytes)
 
 
-Change = v1.ChangeV1 | AddV2 | PushV2
+ChangeV2 = v1.ChangeV1 | AddV2 | PushV2
 
 # ---------------------------------------------------------------------------------------------- commands
 
@@ -61,7 +61,7 @@ Change = v1.ChangeV1 | AddV2 | PushV2
 class StoreCommitV2:
     """As ``StoreCommitV1``."""
 
-    changes: list[Change]
+    changes: list[ChangeV2]
     expect: dict[str, bytes]
     holding: str
     finish: str

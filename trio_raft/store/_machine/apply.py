@@ -22,12 +22,12 @@ from trio_raft.store._format.commands_v2 import Command, Query
 from trio_raft.store._format.operations import AFTER_ALL_KEYS, operation_in
 from trio_raft.store._format.records import DELETED, EXPIRED, PUT
 from trio_raft.store._machine.figures import figures_of
-from trio_raft.store._machine.history import Change, without_previous
-from trio_raft.store._machine.jobs import Job, size_of_job
+from trio_raft.store._machine.history import KeyChange, without_previous
+from trio_raft.store._machine.jobs import JobState, size_of_job
 from trio_raft.store._machine.keys import Staged, size_of, tick_at
-from trio_raft.store._machine.leases import LOCK, PLAIN, RELEASED, TAKE, Lease, LineName
+from trio_raft.store._machine.leases import LOCK, PLAIN, RELEASED, TAKE, LeaseState, LineName
 from trio_raft.store._machine.listing import MOST_SCANNED, page, tokens_and_values, under
-from trio_raft.store._machine.numbered_leases import NumberedLease, id_of
+from trio_raft.store._machine.numbered_leases import NumberedLease, owner_id
 from trio_raft.store._machine.raw_answers import answer_raw
 from trio_raft.store._machine.state import State, unpacked
 from trio_raft.store._machine.transactions import Plan
@@ -132,7 +132,7 @@ class PlainStore(StateMachine[Command, Result]):
         for place, push in pushes.items():
             due = 0.0 if state.format == 1 else time + push.delay if isinstance(push, v2.PushV2) else time
             results[place] = job_id = state.new_token()
-            state.jobs.add(Job(push.queue, due, job_id, push.value))
+            state.jobs.add(JobState(push.queue, due, job_id, push.value))
             state.leases.serve(TAKE, push.queue)
         if staged:
             self._write(staged)
@@ -144,7 +144,7 @@ class PlainStore(StateMachine[Command, Result]):
         if keys.owners and (hidden := [*filter(keys.is_hidden, staged)]):
             self._remove_expired(hidden)
         revision = self._state.next_revision()
-        changes: list[Change] = []
+        changes: list[KeyChange] = []
         for key, new in staged.items():
             if new is not None:
                 record, old = keys.put(key, revision, new[0], new[1])
@@ -157,7 +157,7 @@ class PlainStore(StateMachine[Command, Result]):
         if self._state.leases.get(lease).grant is None:
             raise LeaseLost("the lease has no lock or job")
 
-    def _check_conditions(self, command: _Commit) -> Lease | None:
+    def _check_conditions(self, command: _Commit) -> LeaseState | None:
         """Raises LeaseLost and Conflict.  Returns the lease whose job is finished."""
         if command.holding:
             self._check_holding(command.holding)
@@ -188,7 +188,7 @@ class PlainStore(StateMachine[Command, Result]):
         staged[change.key] = msgpack.packb(total), owner
         return total
 
-    def _check_quota(self, staged: Staged, pushes: list[v1.PushV1], finished: Job | None) -> None:
+    def _check_quota(self, staged: Staged, pushes: list[v1.PushV1], finished: JobState | None) -> None:
         state, growth, owned = self._state, 0, 0
         for push in pushes:
             growth += size_of(push.queue, push.value)
@@ -207,7 +207,7 @@ class PlainStore(StateMachine[Command, Result]):
             raise StoreFull(f"the store has {state.size} of {state.quota} bytes. Delete something, or call set_quota")
 
     def _delete_prefix(self, command: v2.StoreDeletePrefixV2, time: float) -> Result:
-        keys, deletes, following = self._state.keys, list[v2.Change](), ""
+        keys, deletes, following = self._state.keys, list[v2.ChangeV2](), ""
         for scanned, key in enumerate(under(command.prefix, keys.from_on(max(command.prefix, command.start)))):
             is_hidden = keys.is_hidden(key)
             if scanned == MOST_SCANNED or (len(deletes) == MOST_ITEMS and not is_hidden):
@@ -220,7 +220,7 @@ class PlainStore(StateMachine[Command, Result]):
         self._commit(v2.StoreCommitV2(deletes, {}, command.holding, ""), time)
         return [len(deletes), following.encode()]
 
-    def _publish(self, changes: list[Change]) -> None:
+    def _publish(self, changes: list[KeyChange]) -> None:
         """These are the changes of the next revision."""
         lengths = self._state.watched_lengths
         if self._state.format == 1:
@@ -240,7 +240,7 @@ class PlainStore(StateMachine[Command, Result]):
             case v2.StoreTransactV2():
                 return self._transact(command)
             case v2.StoreNumberedLeaseV2():
-                if id_of(command.lease) in state.keys.ended_leases:
+                if owner_id(command.lease) in state.keys.ended_leases:
                     raise Conflict(f"the lease {command.lease} has just ended, and its keys are still being deleted")
                 numbered.grant(command.lease, command.ttl, time, state.leases.term)
             case v2.StoreKeepAliveV2():
@@ -276,7 +276,7 @@ class PlainStore(StateMachine[Command, Result]):
     def _grant(self, request: v1.Request, time: float) -> Result:
         if request.lease in self._state.keys.ended_leases:
             raise LeaseLost("the lease was granted before")
-        lease = Lease(request.lease, request.ttl, time + request.ttl, PLAIN, waits=True)
+        lease = LeaseState(request.lease, request.ttl, time + request.ttl, PLAIN, waits=True)
         if isinstance(request, v1.StoreLockV1):
             lease.kind, lease.name, lease.limit, lease.value = LOCK, request.name, request.limit, request.value
         elif isinstance(request, v1.StoreTakeV1):
@@ -290,7 +290,7 @@ class PlainStore(StateMachine[Command, Result]):
         self._state.leases.grant(lease, may_wait=getattr(request, "wait", True))
         return self._grant_of(lease)
 
-    def _grant_of(self, lease: Lease) -> Result:
+    def _grant_of(self, lease: LeaseState) -> Result:
         if lease.grant is None or (job := self._state.leases.job_of(lease)) is None:
             return None if lease.grant is None else [*lease.grant]
         return [job.id, job.value, job.attempts + 1, *([] if lease.renewed is None else [job.error])]
@@ -300,7 +300,7 @@ class PlainStore(StateMachine[Command, Result]):
         lease = leases.by_id.get(command.lease)
         if lease is None:
             with contextlib.suppress(StoreFull):
-                leases.grant(Lease(command.lease, command.ttl, leases.time + min(command.ttl, 60), RELEASED))
+                leases.grant(LeaseState(command.lease, command.ttl, leases.time + min(command.ttl, 60), RELEASED))
         elif lease.kind != RELEASED and (TAKE, lease.name + FAILED) in self._end([lease], outcome, error):
             return [1]
         return None
@@ -316,7 +316,7 @@ class PlainStore(StateMachine[Command, Result]):
             self._end([leases.by_id[taker]])
         if not command.delete:
             jobs.add(
-                again := Job(job.queue.removesuffix(FAILED) or job.queue, time, job.id, job.value, error=job.error)
+                again := JobState(job.queue.removesuffix(FAILED) or job.queue, time, job.id, job.value, error=job.error)
             )
             leases.serve(TAKE, again.queue)
         leases.serve(TAKE, job.queue)
@@ -327,7 +327,7 @@ class PlainStore(StateMachine[Command, Result]):
             raise Conflict(f"the lock {command.name!r} has no holder with the token {as_text(command.token)}")
         self._end(holders)
 
-    def _end(self, leases: list[Lease], outcome: int = v2.UNUSED, error: bytes = b"") -> list[LineName]:
+    def _end(self, leases: list[LeaseState], outcome: int = v2.UNUSED, error: bytes = b"") -> list[LineName]:
         """Returns the lines that were served."""
         state, lines = self._state, list[LineName]()
         for lease in leases:
@@ -403,7 +403,7 @@ class PlainStore(StateMachine[Command, Result]):
     def _watch(self, question: v1.StoreWatchV1) -> Answer:
         history, prefix, without_tail = self._state.history, question.prefix, self._state.keys.without_tail
 
-        def view(change: Change) -> Change:
+        def view(change: KeyChange) -> KeyChange:
             key, record, kind, _ = change
             return key, without_tail(record) if kind == PUT else record, kind, b""
 

@@ -23,17 +23,17 @@ BLOCK_BYTES = 512 << 10
 REVISION_BYTES = 5 << 20
 """A larger revision keeps no previous records, so that it fits into an answer, and displaces little of the history."""
 
-Change = tuple[str, bytes, int, bytes]
+KeyChange = tuple[str, bytes, int, bytes]
 """Key, record, kind, and the previous record or nothing.  The record of a key that is gone has only the revision."""
 
 
-def without_previous(changes: list[Change]) -> list[Change]:
+def without_previous(changes: list[KeyChange]) -> list[KeyChange]:
     return [(key, record, kind, b"") for key, record, kind, _ in changes]
 
 
 @attrs.define
 class _Block:
-    changes: list[Change] = attrs.field(factory=list[Change])
+    changes: list[KeyChange] = attrs.field(factory=list[KeyChange])
     size: int = 0
     keys: list[str] = attrs.field(factory=list[str])
     """Sorted; empty until the block is full."""
@@ -43,7 +43,7 @@ class _Block:
         return not self.keys or (place < len(self.keys) and self.keys[place] < end)
 
 
-class History:
+class KeyHistory:
     """See the top of this module."""
 
     def __init__(self, floor: bytes) -> None:
@@ -53,10 +53,10 @@ class History:
         self._size = 0
         self._size_since_wake = 0
 
-    def changes(self) -> list[Change]:
+    def changes(self) -> list[KeyChange]:
         return [change for block in self._blocks for change in block.changes]
 
-    def add(self, changes: list[Change]) -> bool:
+    def add(self, changes: list[KeyChange]) -> bool:
         """Keep the changes of the next revision.  True if all watches must be woken."""
         self.revision, block, size = changes[0][1][: STAMP.size], self._blocks[-1], 0
         for key, record, _, previous in changes:
@@ -91,13 +91,13 @@ class History:
         return self.floor, first
 
     def after(
-        self, revision: bytes, start: str, end: str, view: Callable[[Change], Change]
-    ) -> tuple[bytes, list[Change]]:
+        self, revision: bytes, start: str, end: str, view: Callable[[KeyChange], KeyChange]
+    ) -> tuple[bytes, list[KeyChange]]:
         """The next changes in a range of keys, and the revision up to which they are complete.  Raises HistoryGone.
 
         Without changes, that is the same revision, unless it is old.  ``view`` makes of a change what is sent.
         """
-        found: list[Change] = []
+        found: list[KeyChange] = []
         size = passed = 0
         for block, first in self._blocks_after(revision):
             passed += block.size

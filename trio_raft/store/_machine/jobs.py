@@ -17,7 +17,7 @@ from trio_raft.store._format.commands_v1 import FAILED
 from trio_raft.store._machine.keys import size_of
 
 
-class Job(NamedTuple):
+class JobState(NamedTuple):
     """Its fields are part of the snapshot format."""
 
     queue: str
@@ -33,7 +33,7 @@ class Job(NamedTuple):
 
 
 _Stored = tuple[Any, ...]
-"""The fields of a job.  The garbage collector skips plain tuples, but would visit each of a million ``Job``s."""
+"""The fields of a job.  The garbage collector skips plain tuples, but would visit each of a million ``JobState``s."""
 
 
 class Jobs:
@@ -54,23 +54,23 @@ class Jobs:
     def __len__(self) -> int:
         return len(self._by_id)
 
-    def get(self, job_id: bytes) -> Job | None:
+    def get(self, job_id: bytes) -> JobState | None:
         stored = self._by_id.get(job_id)
-        return None if stored is None else Job(*stored)
+        return None if stored is None else JobState(*stored)
 
-    def first(self, queue: str) -> Job | None:
+    def first(self, queue: str) -> JobState | None:
         """The waiting job that is due first."""
         stored = next(self._waiting.irange((queue,)), None)
-        return Job(*stored) if stored is not None and stored[0] == queue else None
+        return JobState(*stored) if stored is not None and stored[0] == queue else None
 
     def count(self, queue: str, *, taken: bool = False) -> int:
         jobs = self._taken if taken else self._waiting
         return jobs.bisect_left((queue + "\0",)) - jobs.bisect_left((queue,))
 
-    def from_on(self, queue: str, due: float, job_id: bytes) -> Iterator[Job]:
+    def from_on(self, queue: str, due: float, job_id: bytes) -> Iterator[JobState]:
         """The jobs of a queue in their order, also the taken ones."""
         merged = heapq.merge(*(jobs.irange((queue, due, job_id)) for jobs in (self._waiting, self._taken)))
-        return takewhile(lambda job: job.queue == queue, map(Job._make, merged))
+        return takewhile(lambda job: job.queue == queue, map(JobState._make, merged))
 
     def queues(self, start: str) -> Iterator[str]:
         """The names of the queues that have a job, in order."""
@@ -91,7 +91,7 @@ class Jobs:
     def capture(self) -> list[_Stored]:
         return [*self._waiting, *self._taken]
 
-    def add(self, job: Job) -> None:
+    def add(self, job: JobState) -> None:
         self._by_id[job.id] = stored = tuple(job)
         self._waiting.add(stored)
         self.size += size_of_job(job)
@@ -105,8 +105,8 @@ class Jobs:
         self._taken.add(stored)
         self.takers[job_id] = lease
 
-    def remove(self, job_id: bytes) -> Job:
-        job = Job(*(stored := self._by_id.pop(job_id)))
+    def remove(self, job_id: bytes) -> JobState:
+        job = JobState(*(stored := self._by_id.pop(job_id)))
         (self._waiting if self.takers.pop(job_id, None) is None else self._taken).remove(stored)
         self.size -= size_of_job(job)
         if job.queue.endswith(FAILED):
@@ -116,5 +116,5 @@ class Jobs:
         return job
 
 
-def size_of_job(job: Job) -> int:
+def size_of_job(job: JobState) -> int:
     return size_of(job.queue, job.value) + len(job.error)

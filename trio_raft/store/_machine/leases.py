@@ -21,7 +21,7 @@ from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.commands_v1 import FAILED, SHORTEST_LEASE, Grant, as_text
 from trio_raft.store._log import log_failure
-from trio_raft.store._machine.jobs import Job, Jobs
+from trio_raft.store._machine.jobs import Jobs, JobState
 
 MOST_LEASES = 20_000
 """All of them may end in one step, after an outage."""
@@ -43,7 +43,7 @@ LineName = tuple[int, str]
 
 
 @attrs.define
-class Lease:
+class LeaseState:
     """Its fields are part of the snapshot format."""
 
     id: str
@@ -72,9 +72,9 @@ class Lease:
 
 @attrs.define
 class Line:
-    holders: dict[str, Lease] = attrs.field(factory=dict[str, Lease])
+    holders: dict[str, LeaseState] = attrs.field(factory=dict[str, LeaseState])
     """Only of a lock."""
-    waiting: OrderedDict[str, Lease] = attrs.field(factory=OrderedDict[str, Lease])
+    waiting: OrderedDict[str, LeaseState] = attrs.field(factory=OrderedDict[str, LeaseState])
     due: float | None = None
     """Of the first job, while workers wait for it."""
 
@@ -84,7 +84,7 @@ class Leases:
 
     def __init__(self, notify: Callable[[str], None], new_token: Callable[[], bytes]) -> None:
         """``notify`` gets the id of each lease that is served, is asked, or ends."""
-        self.by_id: dict[str, Lease] = {}
+        self.by_id: dict[str, LeaseState] = {}
         """In the order of their grants."""
         self.jobs = Jobs()
         self.granted = 0
@@ -99,23 +99,23 @@ class Leases:
         self._by_due = SortedList[tuple[float, str]]()
         """The queues whose workers wait for a job that is not due yet."""
 
-    def get(self, lease_id: str) -> Lease:
+    def get(self, lease_id: str) -> LeaseState:
         """Raises LeaseLost."""
         lease = self.by_id.get(lease_id)
         if lease is None or lease.kind == RELEASED:
             raise LeaseLost("the lease has ended")
         return lease
 
-    def holders(self, name: str) -> list[Lease]:
+    def holders(self, name: str) -> list[LeaseState]:
         line = self.lines.get((LOCK, name))
         return [] if line is None else list(line.holders.values())
 
-    def job_of(self, lease: Lease) -> Job | None:
+    def job_of(self, lease: LeaseState) -> JobState | None:
         return self.jobs.get(lease.grant[0]) if lease.kind == TAKE and lease.grant is not None else None
 
     # ------------------------------------------------------------------------------------ leases
 
-    def grant(self, lease: Lease, *, may_wait: bool = True) -> None:
+    def grant(self, lease: LeaseState, *, may_wait: bool = True) -> None:
         """Raises LeaseLost, StoreFull and Conflict."""
         if lease.id in self.by_id:
             raise LeaseLost("the lease was granted or released before")
@@ -134,7 +134,7 @@ class Leases:
         if lease.asked_in:
             self.renew(lease)  # Served at once: its request has just shown that it lives.
 
-    def add(self, lease: Lease) -> None:
+    def add(self, lease: LeaseState) -> None:
         """Also for the leases of a snapshot, after its jobs."""
         self.by_id[lease.id] = lease
         self.count += lease.kind != RELEASED
@@ -147,12 +147,12 @@ class Leases:
         elif lease.kind == TAKE and lease.grant is not None:
             self.jobs.take(lease.grant[0], lease.id)
 
-    def renew(self, lease: Lease) -> None:
+    def renew(self, lease: LeaseState) -> None:
         if lease.renewed is not None:
             lease.renewed, lease.asked_in = self.time, 0
         self._move_end(lease, self.time + lease.ttl)
 
-    def _ask(self, lease: Lease, seconds: float = ANSWER_SECONDS) -> None:
+    def _ask(self, lease: LeaseState, seconds: float = ANSWER_SECONDS) -> None:
         """Let the lease end unless it is renewed within so many seconds."""
         if lease.renewed is None or lease.asked_in == self.term:
             return
@@ -162,12 +162,12 @@ class Leases:
         self._move_end(lease, min(max(self.time + seconds, earliest), lease.renewed + lease.ttl))
         self._notify(lease.id)
 
-    def _move_end(self, lease: Lease, ends: float) -> None:
+    def _move_end(self, lease: LeaseState, ends: float) -> None:
         self._by_end.remove((lease.ends, lease.number, lease.id))
         lease.ends = ends
         self._by_end.add((lease.ends, lease.number, lease.id))
 
-    def end(self, lease: Lease, outcome: int, error: bytes) -> list[LineName]:
+    def end(self, lease: LeaseState, outcome: int, error: bytes) -> list[LineName]:
         """``outcome`` and ``error`` are for its job.  Returns the lines that may have something to give now."""
         del self.by_id[lease.id]
         self.count -= lease.kind != RELEASED
@@ -187,14 +187,14 @@ class Leases:
 
     # ------------------------------------------------------------------------------------ jobs
 
-    def finish(self, lease: Lease) -> Job | None:
+    def finish(self, lease: LeaseState) -> JobState | None:
         """Remove the job of this lease."""
         if lease.kind != TAKE or lease.grant is None:
             return None
         job, lease.grant = self.jobs.remove(lease.grant[0]), None
         return job
 
-    def _after_attempt(self, job: Job, lease: Lease, outcome: int, error: bytes) -> Job:
+    def _after_attempt(self, job: JobState, lease: LeaseState, outcome: int, error: bytes) -> JobState:
         """What becomes of a job whose worker has not finished it."""
         if outcome == v2.CANCELLED and job.cancels < FREE_CANCELS:
             return job._replace(cancels=job.cancels + 1)
@@ -207,7 +207,7 @@ class Leases:
         pause = min(lease.backoff * 2 ** min(job.attempts - 1, 64), max(lease.backoff, LONGEST_BACKOFF))
         return job._replace(due=self.time + pause)
 
-    def _first_due(self, queue: str) -> Job | None:
+    def _first_due(self, queue: str) -> JobState | None:
         job = self.jobs.first(queue)
         return job if job is not None and job.due <= self.time else None
 
@@ -246,7 +246,7 @@ class Leases:
         if line.due is not None:
             self._by_due.add((line.due, queue))
 
-    def _line_of(self, lease: Lease) -> Line:
+    def _line_of(self, lease: LeaseState) -> Line:
         return self.lines.setdefault((lease.kind, lease.name), Line())
 
     # ------------------------------------------------------------------------------------ expiry
@@ -254,7 +254,7 @@ class Leases:
     def next_expiry(self) -> float:
         return min(self._by_end[0][0] if self._by_end else math.inf, self._by_due[0][0] if self._by_due else math.inf)
 
-    def overdue(self) -> list[Lease]:
+    def overdue(self) -> list[LeaseState]:
         """The leases that must end now.  First asks the waiters behind a silent one."""
         for lease in self._ending():
             if lease.asked_in:
@@ -265,7 +265,7 @@ class Leases:
                 self._ask(lease, ANSWER_SECONDS + place // ANSWERS_PER_SECOND)
         return self._ending()
 
-    def _ending(self) -> list[Lease]:
+    def _ending(self) -> list[LeaseState]:
         return [self.by_id[each[2]] for each in self._by_end.irange(maximum=(self.time, self.granted + 1, ""))]
 
     def serve_due_jobs(self) -> None:

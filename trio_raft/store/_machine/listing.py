@@ -11,7 +11,7 @@ from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.commands_v1 import ANSWER_BYTES, MOST_ITEMS, Answer
-from trio_raft.store._machine.leases import LOCK, Lease
+from trio_raft.store._machine.leases import LOCK, LeaseState
 from trio_raft.store._machine.state import State
 
 MOST_SCANNED = 10 * MOST_ITEMS
@@ -40,7 +40,7 @@ def under(prefix: str, names: Iterable[str]) -> Iterator[str]:
     return takewhile(lambda name: name.startswith(prefix), names)
 
 
-def tokens_and_values(holders: Iterable[Lease]) -> Answer:
+def tokens_and_values(holders: Iterable[LeaseState]) -> Answer:
     return [part for each in holders if each.grant for part in (each.grant[0], each.value)]
 
 

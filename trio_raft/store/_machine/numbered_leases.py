@@ -38,7 +38,7 @@ class NumberedLease:
 _FIELDS = attrgetter(*attrs.fields_dict(NumberedLease))
 
 
-def id_of(number: int) -> bytes:
+def owner_id(number: int) -> bytes:
     return number.to_bytes(8, signed=True)
 
 
@@ -58,19 +58,19 @@ class NumberedLeases:
 
     def get(self, number: int) -> NumberedLease:
         """Raises LeaseLost."""
-        if (lease := self.by_id.get(id_of(number))) is None:
+        if (lease := self.by_id.get(owner_id(number))) is None:
             raise LeaseLost(f"there is no lease {number}: it has expired or was revoked")
         return lease
 
     def grant(self, number: int, ttl: int, time: float, term: int) -> None:
         """Raises Conflict and StoreFull."""
-        if id_of(number) in self.by_id:
+        if owner_id(number) in self.by_id:
             raise Conflict(f"the lease {number} exists")
         if len(self.by_id) >= MOST_NUMBERED:
             raise StoreFull(f"the store has {MOST_NUMBERED} numbered leases. Revoke those that you no longer use")
         if not self.by_id:
             self._ticked, self._term, self._downtime, self._resumed = time, term, 0.0, time
-        self.add(NumberedLease(id_of(number), ttl, time - self._downtime))
+        self.add(NumberedLease(owner_id(number), ttl, time - self._downtime))
 
     def renew(self, lease: NumberedLease, time: float) -> None:
         self.remove(lease)

@@ -13,7 +13,7 @@ from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.commands_v1 import Answer
 from trio_raft.store._format.operations import may_write, operation_in
 from trio_raft.store._format.records import number_of
-from trio_raft.store._machine.history import CHANGE_BYTES, Change
+from trio_raft.store._machine.history import CHANGE_BYTES, KeyChange
 from trio_raft.store._machine.listing import MOST_SCANNED
 from trio_raft.store._machine.state import State
 from trio_raft.store._machine.transactions import READ_BYTES, Plan
@@ -76,7 +76,7 @@ def _changes(state: State, question: v2.StoreChangesV2, wait_for: Callable[[str]
 
     room = math.inf if question.at_most is None else question.at_most
 
-    def view(change: Change) -> Change:
+    def view(change: KeyChange) -> KeyChange:
         nonlocal room
         key, record, kind, previous = change
         room -= CHANGE_BYTES + len(key) + len(record) + len(previous) * question.previous

@@ -18,10 +18,10 @@ import msgpack
 from trio_raft import SavedState
 from trio_raft.store._format.commands_v1 import STAMP
 from trio_raft.store._format.records import revision_of
-from trio_raft.store._machine.history import History
-from trio_raft.store._machine.jobs import Job
+from trio_raft.store._machine.history import KeyHistory
+from trio_raft.store._machine.jobs import JobState
 from trio_raft.store._machine.keys import Keys
-from trio_raft.store._machine.leases import TAKE, Lease, Leases
+from trio_raft.store._machine.leases import TAKE, Leases, LeaseState
 from trio_raft.store._machine.numbered_leases import NumberedLease, NumberedLeases
 
 DEFAULT_QUOTA = 512 << 20
@@ -43,7 +43,7 @@ NOT_A_STORE = (
     "propose its contents to a new store"
 )
 
-_FIELDS_OF_LEASE = attrgetter(*attrs.fields_dict(Lease))
+_FIELDS_OF_LEASE = attrgetter(*attrs.fields_dict(LeaseState))
 _FIELDS_IN_FORMAT_1 = 10
 
 _Section = tuple[str, str, Iterable[Any]]
@@ -55,7 +55,7 @@ class State:
     def __init__(self, notify: Callable[[str], None]) -> None:
         self.format = 1
         """A store keeps format 1 until all members know format 2, so that they can read each other's snapshots."""
-        self.keys, self.history, self.leases = Keys(), History(bytes(STAMP.size)), Leases(notify, self.new_token)
+        self.keys, self.history, self.leases = Keys(), KeyHistory(bytes(STAMP.size)), Leases(notify, self.new_token)
         self.jobs = self.leases.jobs
         self.numbered = NumberedLeases()
         self.urls: dict[str, str] = {}
@@ -144,7 +144,7 @@ class State:
         match kind:
             case "store":
                 self.quota, self._tokens, self.leases.granted, self.keys.time, floor = item[:5]
-                self.history = History(floor)
+                self.history = KeyHistory(floor)
                 if self.format > 1:
                     self.keys.begin_tails(item[5])
             case "refused":
@@ -154,9 +154,9 @@ class State:
             case "ended leases":
                 self.keys.end_lease(item)
             case "jobs":
-                self.jobs.add(Job(name, 0.0, *item) if self.format == 1 else Job(*item))
+                self.jobs.add(JobState(name, 0.0, *item) if self.format == 1 else JobState(*item))
             case "leases":
-                self._restore_lease(Lease(*item))
+                self._restore_lease(LeaseState(*item))
             case "uptime":
                 self.numbered.restore_uptime(item)
             case "numbered leases":
@@ -166,10 +166,10 @@ class State:
             case _:
                 raise ValueError(f"the snapshot of the store has the unknown section {kind!r}")
 
-    def _restore_lease(self, lease: Lease) -> None:
+    def _restore_lease(self, lease: LeaseState) -> None:
         if self.format == 1 and lease.kind == TAKE and lease.grant is not None:
             job_id, value, attempt = lease.grant
-            self.jobs.add(Job(lease.name, 0.0, job_id, value, attempt - 1))
+            self.jobs.add(JobState(lease.name, 0.0, job_id, value, attempt - 1))
             lease.grant = job_id, b"", attempt
         self.leases.add(lease)
 
@@ -181,16 +181,16 @@ def _in_format_2(captured: dict[str, Any]) -> Iterator[_Section]:
 
 def _in_format_1(captured: dict[str, Any]) -> Iterator[_Section]:
     """There a taken job is a part of its lease, and the waiting jobs of each queue are a section."""
-    jobs, leases = captured.pop("jobs"), [Lease(*fields) for fields in captured.pop("leases")]
+    jobs, leases = captured.pop("jobs"), [LeaseState(*fields) for fields in captured.pop("leases")]
     takers = {lease.grant[0]: lease for lease in leases if lease.kind == TAKE and lease.grant is not None}
-    for job in map(Job._make, jobs[len(jobs) - len(takers) :]):
+    for job in map(JobState._make, jobs[len(jobs) - len(takers) :]):
         takers[job.id].grant = job.id, job.value, job.attempts + 1
     del jobs[len(jobs) - len(takers) :]
     captured["store"] = [captured["store"][0][:5]]
     captured["history"] = (change[:3] for change in captured["history"])
     yield from _in_format_2(captured)
     yield "leases", "", (_FIELDS_OF_LEASE(lease)[:_FIELDS_IN_FORMAT_1] for lease in leases)
-    for queue, waiting in groupby(map(Job._make, jobs), key=attrgetter("queue")):
+    for queue, waiting in groupby(map(JobState._make, jobs), key=attrgetter("queue")):
         yield "jobs", queue, ((job.id, job.value, job.attempts) for job in waiting)
 
 

@@ -22,7 +22,7 @@ from trio_raft.testing._checks.durable_state import DurableLog
 from trio_raft.testing._checks.invariants import Invariants
 from trio_raft.testing._checks.state_comparison import MakeMachine
 from trio_raft.testing._world.errors import InvariantViolation, NodeFailed, SimulationFailed
-from trio_raft.testing._world.member import DIRECTORY, Life, Member
+from trio_raft.testing._world.member import DIRECTORY, Life, SimulatedMember
 from trio_raft.testing._world.trace import Trace
 from trio_raft.testing._world.watched_transport import Watcher
 
@@ -51,7 +51,7 @@ class RunChecker:
     def __init__(
         self,
         seed: int | str,
-        members: Mapping[str, Member[Any]],
+        members: Mapping[str, SimulatedMember[Any]],
         *,
         make_machine: MakeMachine,
         clock: Clock,
@@ -109,24 +109,24 @@ class RunChecker:
 
     # ------------------------------------------------------------------------------------ lives, messages
 
-    def life_begins(self, member: Member[Any], life: Life[Any]) -> None:
+    def life_begins(self, member: SimulatedMember[Any], life: Life[Any]) -> None:
         """See ``LifeObserver``."""
         self.invariants.watch_machine(member.id, life.machine)
 
-    def life_recovered(self, member: Member[Any], life: Life[Any], server: Server) -> None:
+    def life_recovered(self, member: SimulatedMember[Any], life: Life[Any], server: Server) -> None:
         """See ``LifeObserver``."""
         life.server = server
         self.invariants.observe(member.id, DurableLog(member.disk, DIRECTORY))(server)
         for observer in self.observers:
             observer(member.id, life, server)
 
-    def life_failed(self, member: Member[Any], error: BaseException) -> None:
+    def life_failed(self, member: SimulatedMember[Any], error: BaseException) -> None:
         """See ``LifeObserver``."""
         self.trace.note(member.id, f"fails: {error_text(error)}")
         if not self._is_explained(member, error):
             self.fail(NodeFailed(self._seed, member.id, error))
 
-    def life_ended(self, member: Member[Any]) -> None:
+    def life_ended(self, member: SimulatedMember[Any]) -> None:
         """See ``LifeObserver``."""
         self.invariants.node_closed(member.id)
 
@@ -138,7 +138,7 @@ class RunChecker:
 
     # ----------------------------------------------------------------------------- explaining errors by injected faults
 
-    def _is_explained(self, member: Member[Any], error: BaseException) -> bool:
+    def _is_explained(self, member: SimulatedMember[Any], error: BaseException) -> bool:
         """Whether an injected fault or a removal explains the error, or the test expects it."""
         if isinstance(error, Removed):
             identity = self.invariants.observed(member.id).identity
@@ -169,7 +169,7 @@ class RunChecker:
         return peer is not None and bool(peer.disk_damage)
 
 
-def flip_explains(member: Member[Any], error: LogCorrupt | SnapshotCorrupt) -> bool:
+def flip_explains(member: SimulatedMember[Any], error: LogCorrupt | SnapshotCorrupt) -> bool:
     """Whether a flipped bit is in the part of the file that the error is about.
 
     This part starts at the error's offset; the format and the settings limit its length.  If a damaged length makes a

@@ -27,7 +27,7 @@ from trio_raft.testing._checks.majorities import voter_sets
 from trio_raft.testing._cluster import Cluster
 from trio_raft.testing._faults.fault_plan import AT_THE_END, IN_TURNS, STRIKES, WEIGHTS, FaultPlan
 from trio_raft.testing._world.determinism import Latency, divide
-from trio_raft.testing._world.member import WIPED, Member
+from trio_raft.testing._world.member import WIPED, SimulatedMember
 
 ValueT = TypeVar("ValueT")
 
@@ -226,7 +226,7 @@ class Nemesis:
         """A random selection in random order; everything, if ``count`` is None or too large."""
         return self.random.sample(choices, len(choices) if count is None else min(count, len(choices)))
 
-    def member(self, victim: str) -> Member[Any]:
+    def member(self, victim: str) -> SimulatedMember[Any]:
         """The member with this id."""
         return self.cluster.members[victim]
 

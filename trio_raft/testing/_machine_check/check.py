@@ -30,8 +30,8 @@ from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.state_comparison import DEFINE_EQUALITY, MakeMachine
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts, reorder_sets
 from trio_raft.testing._linearizability.history import shortened
-from trio_raft.testing._machine_check.other_processes import Job, NotRepeatable, Report, is_repeating, repeat
-from trio_raft.testing._machine_check.replica import SHOWN, Outcome, Pieces, Replica, Replicas
+from trio_raft.testing._machine_check.other_processes import Assignment, NotRepeatable, Report, is_repeating, repeat
+from trio_raft.testing._machine_check.replica import SHOWN, ApplyOutcome, Pieces, Replica, Replicas
 from trio_raft.testing._machine_check.restarts import IN_MEMORY, RestartMistake, Restarts, check_threads
 from trio_raft.testing._machine_check.round_trips import command_change, outcome_change, results_travel
 from trio_raft.testing._world.errors import without_libraries
@@ -183,7 +183,7 @@ class _Check:
         self._empty = self.replicas.new().state()
         plain, other, restored = self.replicas.new(), self.replicas.new(clock=1, draws=1), self.replicas.new()
         used = self.replicas.new()
-        results: list[tuple[int, Outcome]] = []
+        results: list[tuple[int, ApplyOutcome]] = []
         restarts = Restarts(self.replicas) if self.replicas.have_files else None
         sees_state = restarts is None or self.replicas.equality_decides
         for number, data in enumerate(self._encoded, start=1):
@@ -228,7 +228,7 @@ class _Check:
             if difference := compare(leader.apply(number, data).parts, follower.apply(number, data).parts, names=names):
                 raise self._fail(number, "check() changes the result", difference, ONLY_LEADER)
 
-    def _check_other_run(self, number: int, data: bytes, plain: Replica, outcome: Outcome, other: Replica) -> None:
+    def _check_other_run(self, number: int, data: bytes, plain: Replica, outcome: ApplyOutcome, other: Replica) -> None:
         """Apply the command in other surroundings.  ``plain`` has applied it."""
         with other.here.entered():
             reorder_sets(other.machine, room=ROOM[number % len(ROOM)])
@@ -240,7 +240,7 @@ class _Check:
         if difference:
             raise self._fail(number, "two runs differ", difference, self._find_cause(number), self._hint)
 
-    def _check_travel(self, number: int, outcome: Outcome) -> None:
+    def _check_travel(self, number: int, outcome: ApplyOutcome) -> None:
         """Only a warning: ``Node.propose`` returns any result as it is, and that may be all that the program uses."""
         travels = self._results_travel or isinstance(outcome.value, Rejected)
         if travels and not self.warning and (difference := outcome_change(self._outcomes, outcome.value)):
@@ -253,7 +253,7 @@ class _Check:
             difference = compare(found, self._empty, names=("in a machine made after it", "in one made before"))
             raise self._fail(number, "it has changed machines that did not apply it", difference, SHARED)
 
-    def _check_results(self, results: Iterable[tuple[int, Outcome]]) -> None:
+    def _check_results(self, results: Iterable[tuple[int, ApplyOutcome]]) -> None:
         """A result is still what it was when ``apply`` returned it."""
         for number, outcome in results:
             now = outcome.parts if isinstance(outcome.value, Exception) else parts(outcome.value, "result")
@@ -289,7 +289,7 @@ class _Check:
     # ------------------------------------------------------------------------------------ snapshots
 
     def _check_snapshots(
-        self, number: int, data: bytes, plain: Replica, outcome: Outcome, replica: Replica
+        self, number: int, data: bytes, plain: Replica, outcome: ApplyOutcome, replica: Replica
     ) -> tuple[Replica, Pieces]:
         """Apply the command to a machine that was restored after the last one.  Returns one that is restored now, and
         its snapshot.
@@ -375,7 +375,7 @@ class _Check:
     def compare_processes(self) -> None:
         """Apply the commands in processes with other hash seeds.  Raises NotRepeatable."""
         temporary = str(self.replicas.directory({}).path) if self.replicas.have_files else None
-        job = Job(self.replicas.make_machine, self._encoded, temporary)
+        job = Assignment(self.replicas.make_machine, self._encoded, temporary)
         for number, reports in enumerate(repeat(job), start=1):
             for other in reports[1:]:
                 names = ("in one process", "in another")

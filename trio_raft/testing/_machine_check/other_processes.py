@@ -61,7 +61,7 @@ class _Reached(SystemExit):
 
 
 @attrs.frozen
-class Job:
+class Assignment:
     """What to apply."""
 
     make_machine: Callable[[], Any]
@@ -84,7 +84,7 @@ class Report:
 # ------------------------------------------------------------------------------------ in the first process
 
 
-def repeat(job: Job) -> Iterator[list[Report]]:
+def repeat(job: Assignment) -> Iterator[list[Report]]:
     """For each command, the reports of all processes.  Raises NotRepeatable."""
     question = json.dumps(
         {

@@ -39,7 +39,7 @@ SHOWN = 300
 
 
 @attrs.frozen
-class Outcome:
+class ApplyOutcome:
     """What ``apply`` did with one command."""
 
     value: Any
@@ -139,7 +139,7 @@ class Replica:
             self.machine = make_machine()
         command_type(self.machine)  # Raises for what is no state machine.
 
-    def apply(self, number: int, data: bytes) -> Outcome:
+    def apply(self, number: int, data: bytes) -> ApplyOutcome:
         """Apply a command, as a node does.  Its number is its index."""
         with self.here.entered():
             try:
@@ -148,10 +148,10 @@ class Replica:
                 result = self.machine.apply(entry)
                 self._expire(entry.time, number)
             except Rejected as rejection:
-                return Outcome(rejection, {"refused": str(rejection)})
+                return ApplyOutcome(rejection, {"refused": str(rejection)})
             except Exception as error:
-                return Outcome(error, {"raised": error_text(error)[:SHOWN]})
-            return Outcome(result, parts(result, "result"))
+                return ApplyOutcome(error, {"raised": error_text(error)[:SHOWN]})
+            return ApplyOutcome(result, parts(result, "result"))
 
     def pass_time(self, index: int, time: float) -> None:
         """Apply an entry that has no command."""

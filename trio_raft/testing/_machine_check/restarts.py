@@ -19,7 +19,7 @@ from trio_raft.testing._machine_check.files import Image
 from trio_raft.testing._machine_check.replica import (
     FIRST_TIME,
     SHOWN,
-    Outcome,
+    ApplyOutcome,
     Pieces,
     Replica,
     Replicas,
@@ -96,7 +96,7 @@ class Restarts:
         again: list[Entry] = [*(_nothing for _ in self._log[1:]), methodcaller("restore", pieces, len(self._log))]
         self._check_crashes(crashes, replica, again, "restore()")
 
-    def _check_transaction(self, outcome: Outcome) -> None:
+    def _check_transaction(self, outcome: ApplyOutcome) -> None:
         if self._steady.in_transaction and self._commits_at_once:
             if not isinstance(outcome.value, Rejected):
                 self._commits_at_once = False
@@ -154,7 +154,7 @@ class Restarts:
             replica.pass_time(index, FIRST_TIME + min(index, len(self._log)))
         for entry in log[index:]:
             outcome = entry(replica)
-            if isinstance(outcome, Outcome) and outcome.failed:
+            if isinstance(outcome, ApplyOutcome) and outcome.failed:
                 problem = f"after a restart at index {index}, apply() raised {outcome.parts['raised']}"
                 raise RestartMistake(problem, TOGETHER) from outcome.value
         return replica

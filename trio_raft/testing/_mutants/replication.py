@@ -7,7 +7,7 @@ import attrs
 
 from trio_raft._calls.tickets import EndedCalls
 from trio_raft._rules import append_entries, commit
-from trio_raft._rules.append_entries import Answer, Outcome
+from trio_raft._rules.append_entries import Answer, ReplyOutcome
 from trio_raft._rules.log import Log
 from trio_raft._rules.progress import Progress
 from trio_raft._rules.state import State
@@ -101,10 +101,10 @@ def match_from_rejection(
 ) -> Any:
     """a leader raises the match index after a rejection"""
     outcome = original(state, progress, prev_log_index=prev_log_index, last_index=last_index, reply=reply)
-    if outcome is not Outcome.REPAIRED:
+    if outcome is not ReplyOutcome.REPAIRED:
         return outcome
     progress.advance(prev_log_index)
-    return Outcome.ADVANCED
+    return ReplyOutcome.ADVANCED
 
 
 @patches(
@@ -129,7 +129,7 @@ def acknowledge_whole_log() -> list[Patch]:
     ) -> Any:
         if reply.success and reply.match_index <= state.log.last_index:
             progress.advance(reply.match_index)
-            return Outcome.ADVANCED
+            return ReplyOutcome.ADVANCED
         return original(state, progress, prev_log_index=prev_log_index, last_index=last_index, reply=reply)
 
     return [wrapped(append_entries, "answer", answer), wrapped(append_entries, "handle_reply", digest)]

@@ -19,7 +19,7 @@ import trio
 import trio.testing
 
 from trio_raft import aio
-from trio_raft._bridge.thread import Block, Bridge, Call
+from trio_raft._bridge.thread import Block, Bridge, BridgedCall
 from trio_raft.store import Store
 from trio_raft.store._background.tasks import Finish
 from trio_raft.store._client.blocks import AsyncBlocks
@@ -36,7 +36,7 @@ LEAVING_SECONDS = 5.0
 def run_now(bridge: Bridge, function: Callable[[], Awaitable[T]]) -> T:
     """Await a quick function in the store's thread, and block meanwhile, even an event loop."""
     ended = threading.Event()
-    bridge.submit([call := Call(function, (), lambda _: ended.set())])
+    bridge.submit([call := BridgedCall(function, (), lambda _: ended.set())])
     ended.wait()
     return cast("T", call.outcome())
 
@@ -54,7 +54,7 @@ class TrioPortal:
         if not leaves:
             await trio.lowlevel.checkpoint_if_cancelled()
         ended = trio.Event()
-        call = Call(function, arguments, lambda _: self.on_loop(ended.set), must_begin=leaves)
+        call = BridgedCall(function, arguments, lambda _: self.on_loop(ended.set), must_begin=leaves)
         self._bridge.submit([call])
         self._let_host_work()
         try:

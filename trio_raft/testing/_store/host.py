@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from trio_raft._bridge.blocking import real_timeout
-from trio_raft._bridge.thread import Bridge, Call
+from trio_raft._bridge.thread import Bridge, BridgedCall
 from trio_raft.store import Store, Timeouts, use_store
 from trio_raft.store._background.tasks import Foreign
 from trio_raft.testing._store.server import Connection, Server
@@ -27,7 +27,7 @@ MOST_TURNS = 50
 
 
 class Host(Bridge):
-    """The thread.  Call its async methods as a ``Call``."""
+    """The thread.  Call its async methods as a ``BridgedCall``."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -132,11 +132,11 @@ class Guest(Bridge):
         self.host, self.ping = host, ping or _ping_of_asyncio()
         super().__init__(note_end)
 
-    def submit(self, calls: Sequence[Call]) -> None:
+    def submit(self, calls: Sequence[BridgedCall]) -> None:
         super().submit(calls)
         self.host.settling.has_news = True
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: BridgedCall) -> None:
         super().cancel(call)
         self.host.settling.has_news = True
 

@@ -15,7 +15,7 @@ import trio
 from trio_raft import StateMachine, sync
 from trio_raft import store as on_trio
 from trio_raft._bridge import blocking, thread
-from trio_raft._bridge.thread import Call
+from trio_raft._bridge.thread import BridgedCall
 from trio_raft.store import Lease, Timeouts, _opening
 from trio_raft.store._client.values import Duration, as_seconds
 from trio_raft.store._format import commands_v2 as v2
@@ -200,24 +200,24 @@ def _has_event_loop() -> bool:
 async def _from_asyncio(host: Host, function: Callable[[], Awaitable[None]]) -> None:
     loop, ended = asyncio.get_running_loop(), asyncio.Event()
 
-    def finish(_: Call) -> None:
+    def finish(_: BridgedCall) -> None:
         with suppress(RuntimeError):  # The loop is closed.
             loop.call_soon_threadsafe(ended.set)
 
-    await _wait(host, Call(function, (), finish), ended.wait)
+    await _wait(host, BridgedCall(function, (), finish), ended.wait)
 
 
 async def _from_trio(host: Host, function: Callable[[], Awaitable[None]], seconds: float) -> None:
     token, ended = trio.lowlevel.current_trio_token(), trio.Event()
 
-    def finish(_: Call) -> None:
+    def finish(_: BridgedCall) -> None:
         with suppress(trio.RunFinishedError):
             token.run_sync_soon(ended.set)
 
-    await _wait(host, Call(function, (), finish), partial(from_trio.wait_for_host, host, ended, seconds))
+    await _wait(host, BridgedCall(function, (), finish), partial(from_trio.wait_for_host, host, ended, seconds))
 
 
-async def _wait(host: Host, call: Call, wait: Callable[[], Awaitable[object]]) -> None:
+async def _wait(host: Host, call: BridgedCall, wait: Callable[[], Awaitable[object]]) -> None:
     host.submit([call])
     try:
         await wait()

@@ -15,7 +15,7 @@ from trio_raft._errors import IncarnationRefused, LeadershipLost
 from trio_raft._runtime.environment import Clock
 from trio_raft._server.jobs import LeadershipScope
 from trio_raft.testing._world.determinism import Random
-from trio_raft.testing._world.member import Life, Member
+from trio_raft.testing._world.member import Life, SimulatedMember
 
 PAUSE_SECONDS = 0.05
 """Average pause between two steps of a job."""
@@ -43,7 +43,7 @@ class JobLog:
 class JobRunner:
     """The program beside one member.  It wants to run a job whenever its member leads."""
 
-    _home: Member[Any]
+    _home: SimulatedMember[Any]
     _log: JobLog
     clock: Clock
     random: Random

@@ -16,7 +16,7 @@ from trio_raft._errors import Rejected
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import Committed, SavedState
 from trio_raft.testing._swarm.lease_lengths import LeaseLengths
-from trio_raft.testing._swarm.workload import Add, KeyedStore, Remove, Set, Swap
+from trio_raft.testing._swarm.workload import KeyedStore, Remove, Set, Swap, Tag
 from trio_raft.testing._world.own_storage import OwnStorage
 
 REGISTER, COUNTER = "register", "counter"
@@ -62,7 +62,7 @@ class Database:
 class LockStore(KeyedStore):
     """Has locks that expire."""
 
-    command_type = Add | Set | Swap | Remove | Acquire | Replace | Count | Poison
+    command_type = Tag | Set | Swap | Remove | Acquire | Replace | Count | Poison
     result_type = int
 
     def __init__(self, leases: LeaseLengths, database: Database | None = None) -> None:

@@ -18,7 +18,7 @@ from trio_raft.testing._checks.majorities import voter_sets
 from trio_raft.testing._cluster import Cluster
 from trio_raft.testing._final_check import required_members
 from trio_raft.testing._swarm.call_bounds import DONE, CallBounds
-from trio_raft.testing._swarm.workload import Add, Look
+from trio_raft.testing._swarm.workload import Look, Tag
 from trio_raft.testing._world.determinism import divide
 from trio_raft.testing._world.errors import SimulationFailed
 
@@ -131,6 +131,6 @@ class LongOutage:
 
     async def _write(self, name: str, propose: Call) -> str:
         value = next(self._numbers)
-        call = partial(propose, Add(KEY, value))
+        call = partial(propose, Tag(KEY, value))
         outcome = self._outcomes[value] = await self._bounds.timed(f"the write of {value} by {name}", call, writes=True)
         return outcome

@@ -20,7 +20,7 @@ import attrs
 
 from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._swarm.plan import Overrides
-from trio_raft.testing._swarm.process_pool import Job, JobResult
+from trio_raft.testing._swarm.process_pool import JobResult, SeedJob
 from trio_raft.testing._swarm.seed_run import SeedReport
 from trio_raft.testing._swarm.summary import failure_text
 
@@ -126,7 +126,7 @@ class MutationTest:
         self, names: Sequence[str], seeds: range, overrides: Overrides, *, on_caught: Callable[[MutantResult], None]
     ) -> None:
         self.results = {name: MutantResult(name) for name in names}
-        self.controls: dict[Job, SeedReport] = {}
+        self.controls: dict[SeedJob, SeedReport] = {}
         """The reports of the runs without a mutant."""
         self._seeds = seeds
         self._overrides = overrides
@@ -134,11 +134,11 @@ class MutationTest:
         self._last: dict[str, SeedReport] = {}
         """Mutant → the report of its last run."""
 
-    def chains(self) -> Iterator[Iterator[Job]]:
+    def chains(self) -> Iterator[Iterator[SeedJob]]:
         """The jobs of each mutant.  The next job depends on the report that ``note`` received."""
         return (self._jobs(result) for result in self.results.values())
 
-    def note(self, job: Job, done: JobResult) -> bool:
+    def note(self, job: SeedJob, done: JobResult) -> bool:
         """Store the report of a job."""
         if job.mutant is None:
             # Two mutants may run the same control at the same time. A failure must not be overwritten by a success.
@@ -148,13 +148,13 @@ class MutationTest:
             self._last[job.mutant] = done.report
         return True
 
-    def _jobs(self, result: MutantResult) -> Iterator[Job]:
+    def _jobs(self, result: MutantResult) -> Iterator[SeedJob]:
         overrides = self._overrides
         if result.name in FOCUSED and overrides in (Overrides(), Overrides(snapshots=True)):
             overrides = FOCUSED[result.name]
             result.options = shlex.join(overrides.arguments)
         for seed in self._seeds:
-            control = Job(seed=seed, overrides=overrides)
+            control = SeedJob(seed=seed, overrides=overrides)
             yield attrs.evolve(control, mutant=result.name)
             result.seeds += 1
             report = self._last[result.name]
@@ -182,7 +182,7 @@ class MutationTest:
         return [result for result in self.results.values() if result.caught_by is None]
 
     @property
-    def failed_controls(self) -> list[Job]:
+    def failed_controls(self) -> list[SeedJob]:
         """Runs of the original code that failed."""
         return sorted((job for job, report in self.controls.items() if not report.ok), key=lambda job: job.seed)
 

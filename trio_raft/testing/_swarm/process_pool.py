@@ -33,7 +33,7 @@ LINE_BYTES = 1 << 26
 
 
 @attrs.frozen(kw_only=True)
-class Job:
+class SeedJob:
     """One seed to run."""
 
     seed: int
@@ -57,7 +57,9 @@ def cores() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
-async def run_all(chains: Iterable[Iterable[Job]], *, processes: int, note: Callable[[Job, JobResult], bool]) -> None:
+async def run_all(
+    chains: Iterable[Iterable[SeedJob]], *, processes: int, note: Callable[[SeedJob, JobResult], bool]
+) -> None:
     """Run several chains of jobs in parallel, and the jobs of each chain in order.
 
     ``note`` is called after each job.  If it returns False, the rest of the chain is skipped.  Cancelled: the worker
@@ -91,7 +93,7 @@ class WorkerProcess:
     async def __aexit__(self, *_: object) -> None:
         await self._end()
 
-    async def run(self, job: Job) -> JobResult:
+    async def run(self, job: SeedJob) -> JobResult:
         """Run one job.  It has failed if the process dies or takes too long.
 
         Cancelled: the process still works on the job.  Leave the ``async with`` block, which kills it.
@@ -162,11 +164,11 @@ def work(questions: TextIO, answers: TextIO) -> None:
         answers.flush()
 
 
-def _structure_job(line: str) -> Job:
+def _structure_job(line: str) -> SeedJob:
     job: dict[str, Any] = json.loads(line)
     overrides = dict(job["overrides"])
     overrides["faults"] = None if overrides["faults"] is None else tuple(overrides["faults"])
-    return Job(seed=job["seed"], overrides=Overrides(**overrides), mutant=job["mutant"])
+    return SeedJob(seed=job["seed"], overrides=Overrides(**overrides), mutant=job["mutant"])
 
 
 def _structure(line: bytes) -> JobResult:
@@ -178,7 +180,7 @@ def _structure(line: bytes) -> JobResult:
     )
 
 
-def _failed(job: Job, violation: str, real_seconds: float) -> JobResult:
+def _failed(job: SeedJob, violation: str, real_seconds: float) -> JobResult:
     report = SeedReport(
         seed=job.seed,
         ok=False,

@@ -33,7 +33,7 @@ from trio_raft.testing._linearizability.models import Model
 from trio_raft.testing._swarm.leader_jobs import Fail
 from trio_raft.testing._swarm.lock_machines import Acquire, Count, LockMachine, Poison, Replace
 from trio_raft.testing._world.determinism import Random, divide
-from trio_raft.testing._world.member import Member
+from trio_raft.testing._world.member import SimulatedMember
 
 CALL_SECONDS = 2.0
 """Virtual seconds after which a program gives up a step."""
@@ -110,7 +110,7 @@ class Programs:
             for member, (step, rate) in itertools.product(members, per_second.items()):
                 nursery.start_soon(self._repeat, member, step, rate / len(members))
 
-    async def _repeat(self, home: Member[Any], step: Step, per_second: float) -> None:
+    async def _repeat(self, home: SimulatedMember[Any], step: Step, per_second: float) -> None:
         random = divide(self._cluster.seed, "program", home.id, step.__name__)
         while True:
             with self._clock.move_on_after(random.expovariate(per_second)):

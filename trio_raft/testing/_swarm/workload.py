@@ -34,7 +34,7 @@ from trio_raft.testing._linearizability.models import (
 )
 from trio_raft.testing._world.determinism import Random
 from trio_raft.testing._world.errors import Unanswered
-from trio_raft.testing._world.member import Member
+from trio_raft.testing._world.member import SimulatedMember
 
 Shape = Literal["lists", "values"]
 
@@ -61,7 +61,7 @@ KEY_REFUSED = "refused"
 
 
 @attrs.frozen
-class Add:
+class Tag:
     """Append ``value`` to the list ``key``."""
 
     key: str
@@ -116,7 +116,7 @@ class Look:
         return tuple(machine.lists.get(self.key, ())) if self.shape == "lists" else machine.values.get(self.key)
 
 
-class KeyedStore(StateMachine[Add | Set | Swap | Remove, bool]):
+class KeyedStore(StateMachine[Tag | Set | Swap | Remove, bool]):
     """A state machine with lists and values by key."""
 
     def __init__(self, tables: dict[str, dict[str, Any]] | None = None) -> None:
@@ -129,16 +129,16 @@ class KeyedStore(StateMachine[Add | Set | Swap | Remove, bool]):
         self.written_at: dict[str, int] = self.tables.setdefault("written at", {})
         """Index of the last command on each key."""
 
-    def apply(self, entry: Committed[Add | Set | Swap | Remove]) -> bool:
+    def apply(self, entry: Committed[Tag | Set | Swap | Remove]) -> bool:
         command = entry.command
         if command.key == KEY_REFUSED:
             raise Rejected(f"{command} is refused on every server")
         self.written_at[command.key] = entry.index
         self.notify(command.key)
-        if isinstance(command, Add | Set):
+        if isinstance(command, Tag | Set):
             self.paddings[command.key] = command.padding[:PADDING_KEPT]
         match command:
-            case Add(key, value):
+            case Tag(key, value):
                 self.lists.setdefault(key, []).append(value)
             case Set(key, value):
                 self.values[key] = value
@@ -288,17 +288,17 @@ class WorkloadClient:
         else:
             self.count("writes")
 
-    def _draw_write(self, key: str, *, long: bool) -> tuple[Add | Set | Swap | Remove, Hashable]:
+    def _draw_write(self, key: str, *, long: bool) -> tuple[Tag | Set | Swap | Remove, Hashable]:
         random, value = self.random, next(self.numbers)
         # Also zeros, because a sector of zeros in the log looks like unwritten space.
         padding = bytes([random.choice(FILLINGS)]) * (self._workload.padding if long else 0)
         kind = random.random()
         if kind < 0.03:
             # The models take this for a write to a key that is never read.
-            refused = Add(KEY_REFUSED, value) if self._workload.shape == "lists" else Set(KEY_REFUSED, value)
+            refused = Tag(KEY_REFUSED, value) if self._workload.shape == "lists" else Set(KEY_REFUSED, value)
             return refused, Append(value) if self._workload.shape == "lists" else Put(value)
         if self._workload.shape == "lists":
-            return Add(key, value, padding), Append(value)
+            return Tag(key, value, padding), Append(value)
         if kind < 0.3:
             expected = self._last.get(key, NOTHING)
             self._last[key] = value
@@ -317,7 +317,7 @@ class LocalReader:
     So it also asks a leader that was deposed and does not know it yet.  A ``Client`` would ask another member.
     """
 
-    _home: Member[Any]
+    _home: SimulatedMember[Any]
     _workload: Workload
     clock: Clock
     random: Random

@@ -63,7 +63,7 @@ class Unit:
 
 
 @attrs.define(eq=False)
-class Write:
+class PendingWrite:
     """The sectors of a file after one write that is not durable yet."""
 
     path: Path
@@ -85,7 +85,7 @@ class Write:
                 self._units.append(Unit(self.path, "sector", self.offset + start, content))
         return self._units
 
-    def split(self) -> Iterator["Write"]:
+    def split(self) -> Iterator["PendingWrite"]:
         """One write for each unit."""
         for unit in self.units():
             length = unit.position if unit.what == "length" else 0
@@ -98,14 +98,14 @@ class File:
 
     durable: bytearray = attrs.Factory(bytearray)
     visible: bytearray = attrs.Factory(bytearray)
-    pending: list[Write] = attrs.Factory(list[Write])
+    pending: list[PendingWrite] = attrs.Factory(list[PendingWrite])
     """In the order of writing.  The next sync makes them durable."""
-    unsyncable: list[Write] = attrs.Factory(list[Write])
+    unsyncable: list[PendingWrite] = attrs.Factory(list[PendingWrite])
     """Writes of one unit each for which a sync has failed.  No later sync makes them durable."""
     flipped: list[int] = attrs.Factory(list[int])
     """Positions of the bytes with a flipped bit."""
 
-    def make_durable(self, writes: list[Write]) -> None:
+    def make_durable(self, writes: list[PendingWrite]) -> None:
         """A sync of these writes has succeeded."""
         written: dict[int, None] = {}
         for write in writes:
@@ -123,7 +123,7 @@ class File:
             self.unsyncable += write.split()
         self.pending = []
 
-    def unsynced_writes(self) -> Iterator[Write]:
+    def unsynced_writes(self) -> Iterator[PendingWrite]:
         """All issued writes that are not durable, oldest first."""
         for write in self.unsyncable + self.pending:
             if is_issued(write.call, write.syncs_before):
@@ -170,7 +170,7 @@ class Barrier:
     """A sync of a file or a directory whose effect is still pending."""
 
     file: File | None = None
-    writes: list[Write] = attrs.Factory(list[Write])
+    writes: list[PendingWrite] = attrs.Factory(list[PendingWrite])
     names: list[NameChange] = attrs.Factory(list[NameChange])
 
 
@@ -622,7 +622,7 @@ class SimDisk:
         overwrite(file.visible, data, offset=offset)
         start = offset - offset % SECTOR_BYTES
         content = bytes(file.visible[start : end + -end % SECTOR_BYTES])
-        file.pending.append(Write(path, start, content, grown, *self._note_change()))
+        file.pending.append(PendingWrite(path, start, content, grown, *self._note_change()))
 
     def _sync(self, barrier: Barrier) -> None:
         if self._call is None:

@@ -66,7 +66,7 @@ class Life(Generic[MachineT]):
 
 
 @attrs.define(eq=False)
-class Member(Generic[MachineT]):
+class SimulatedMember(Generic[MachineT]):
     """An id, its disk, and its current life."""
 
     id: str
@@ -169,25 +169,25 @@ class _StoreWithoutCommitIndex(FileLogStore):
 class LifeObserver(Protocol[MachineT]):
     """Is told what happens to each life."""
 
-    def life_begins(self, member: Member[MachineT], life: Life[MachineT]) -> None:
+    def life_begins(self, member: SimulatedMember[MachineT], life: Life[MachineT]) -> None:
         """Called before the node opens anything."""
         ...
 
-    def life_recovered(self, member: Member[MachineT], life: Life[MachineT], server: Server) -> None:
+    def life_recovered(self, member: SimulatedMember[MachineT], life: Life[MachineT], server: Server) -> None:
         """Called when the node has read its log, before any of its tasks runs."""
         ...
 
-    def life_failed(self, member: Member[MachineT], error: BaseException) -> None:
+    def life_failed(self, member: SimulatedMember[MachineT], error: BaseException) -> None:
         """Called when the node stops with an error, or cannot start."""
         ...
 
-    def life_ended(self, member: Member[MachineT]) -> None:
+    def life_ended(self, member: SimulatedMember[MachineT]) -> None:
         """Called when all tasks of the node have ended."""
         ...
 
 
 async def run_life(
-    member: Member[MachineT],
+    member: SimulatedMember[MachineT],
     config: Config,
     make_machine: Callable[[], MachineT],
     transport: Transport,
