@@ -11,6 +11,7 @@ import os
 # a test's schedule would depend on which other files were collected. The fixture below decides instead.
 os.environ["HYPOTHESIS_NO_PLUGINS"] = "1"
 
+import fcntl
 import functools
 import gc
 import random
@@ -24,8 +25,9 @@ import hypothesis.internal.conjecture.providers
 import pytest
 import trio._core._run
 
+from tests.support.codecs import share_store_codecs
 from tests.support.disk import allocate_segments
-from tests.support.extent import SOAK
+from tests.support.extent import SOAK, extent
 from tests.support.ports import held_ports
 
 ROOT = Path(__file__).parent.parent
@@ -111,7 +113,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def configure_hypothesis(*, has_seed: bool) -> None:
     """Property tests cover only pure code.  Their examples change only with ``--hypothesis-seed``."""
-    settings = {"derandomize": not has_seed, "max_examples": 100, "deadline": None, "database": None}
+    settings = {"derandomize": not has_seed, "max_examples": extent(30, 100), "deadline": None, "database": None}
     hypothesis.settings.register_profile("project", **settings)
     hypothesis.settings.load_profile("project")
     # It would also draw from the constants of all imported modules, which depend on the tests that ran before.
@@ -124,6 +126,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.schedule_seed = secrets.token_hex(4)
     configure_hypothesis(has_seed=config.getoption("--hypothesis-seed", None) is not None)
     allocate_segments()
+    share_store_codecs()
     # A shell lets its background jobs ignore Ctrl-C, and Python then raises no KeyboardInterrupt. Some tests press it.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -160,10 +163,27 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.xdist_group(group))
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
     """Spare the garbage collector the modules and the thousands of test items, which live until the end."""
-    gc.collect()
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.set_threshold(20_000, 4, 4)
+        gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector):
+    """The workers import a file in turn, so that only the first rewrites its assertions.  The others find bytecode."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 @pytest.hookimpl(optionalhook=True, wrapper=True)
