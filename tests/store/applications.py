@@ -21,6 +21,7 @@ from trio_raft.store import Delete, Push, Put, StoreMachine, use_store
 from trio_raft.store._background.mirror import CURRENT_SECONDS
 from trio_raft.store._client.values import unpack
 from trio_raft.store._format.commands_v1 import STAMP, as_text
+from trio_raft.store._format.records import PUT
 from trio_raft.store._machine import history as _history
 from trio_raft.testing import run, running_cluster
 from trio_raft.testing._faults.nemesis import Nemesis
@@ -49,10 +50,10 @@ class Applications(Simulation):
             with trio.CancelScope() as scope:
                 self.steps.append(scope)
                 while not self.is_ending:
-                    await self._run_application(f"{host}.{next(self._numbers)}", store)
+                    await self.run_application(f"{host}.{next(self._numbers)}", store)
                     self.counts["deploys"] += 1
 
-    async def _run_application(self, name, store):
+    async def run_application(self, name, store):
         async def send(job):
             with self._at_most(CONCURRENCY, name, "concurrency"):
                 await trio.sleep(self.draw.choice([0, 0.3, 2]))
@@ -122,8 +123,8 @@ class Applications(Simulation):
         finally:
             del self.mirrors[name]
 
-    async def check_that_all_resumes(self, store):
-        began, programs = trio.current_time(), len(self.cluster.ids) + len(CLIENTS)
+    async def check_that_all_resumes(self, store, programs):
+        began = trio.current_time()
 
         def missing(present, locks):
             are_equal = [each.is_current and each == present for each in self.mirrors.values()]
@@ -150,7 +151,7 @@ class Applications(Simulation):
             for key, record, kind in changes:
                 if key.startswith("flags/"):
                     state = {**state, key.removeprefix("flags/"): unpack(record[STAMP.size :])}
-                    if kind != _history.PUT:
+                    if kind != PUT:
                         del state[key.removeprefix("flags/")]
             states[revision] = state
         last = {}
@@ -194,7 +195,7 @@ async def simulate(seed, clusters):
             await cluster.start()
             await cluster.wait_leader()
             async with cluster.open_client("last") as client, use_store(client) as store:
-                await applications.check_that_all_resumes(store)
+                await applications.check_that_all_resumes(store, len(cluster.ids) + len(CLIENTS))
             applications.is_ending = True
             for scope in applications.steps:
                 scope.cancel()
@@ -202,7 +203,7 @@ async def simulate(seed, clusters):
     return applications
 
 
-def run_seed(seed):
+def run_seed(seed, simulate=simulate):
     """Raises BrokenPromise and SimulationFailed.  Returns how often each thing happened."""
     clusters, revisions, counts = [], {}, Counter()
     add, after = _history.KeyHistory.add, _history.KeyHistory.after

@@ -21,6 +21,7 @@ from trio_raft.store import (
     use_store,
 )
 from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format.records import EXPIRED, PUT
 from trio_raft.store._machine import apply as _machine
 from trio_raft.store._machine import history as _history
 from trio_raft.store._opening import _retry
@@ -221,7 +222,7 @@ def test_a_mass_expiry_hides_at_once_and_removes_in_portions():
         position = answer[0]
         changes += zip(answer[1::3], answer[3::3], strict=True)
     assert len(changes) == len(set(changes)) == 12_001
-    assert [kind for key, kind in changes if key == "11/999"] == [_history.EXPIRED, _history.PUT]
+    assert [kind for key, kind in changes if key == "11/999"] == [EXPIRED, PUT]
 
 
 def test_a_release_removes_its_keys_in_a_revision_of_their_own():
@@ -232,7 +233,7 @@ def test_a_release_removes_its_keys_in_a_revision_of_their_own():
     driver.apply(v1.StoreReleaseV1("lease", 60.0, was_used=True))
     after, _, *items = driver.machine.query(v1.StoreListV1("", "", 10))
     assert (items, after > before) == ([], True)
-    assert driver.machine.query(v1.StoreWatchV1("", before, wait=False)) == [after, "k", after, _history.EXPIRED]
+    assert driver.machine.query(v1.StoreWatchV1("", before, wait=False)) == [after, "k", after, EXPIRED]
 
 
 async def test_a_restore_between_two_pages_mixes_no_states():
