@@ -1,34 +1,38 @@
 """Sphinx settings for the manual.  The build needs no network."""
 
-import trio_raft.events
-import trio_raft.store
+import gc
+import sys
+from pathlib import Path
+
+import trio_raft
+
+sys.path.insert(0, str(Path(__file__).parent / "_ext"))
+# Sphinx keeps most of what it allocates, so frequent collections only cost time.
+gc.set_threshold(200_000)
 
 project = "trio_raft"
 release = trio_raft.__version__
 
-extensions = ["myst_parser", "sphinx.ext.autodoc"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "api_pages", "name_links", "narrow_screens"]
 # Anchors as in a repository browser, so that one link works in both places.
 myst_heading_anchors = 3
 highlight_language = "text"
+# They would turn the -- of a flag in a docstring into a dash.
+smartquotes = False
 
 autodoc_default_options = {"members": True, "undoc-members": True}
 autodoc_member_order = "bysource"
 autodoc_preserve_defaults = True
+autodoc_use_type_comments = False
+add_module_names = False
 python_maximum_signature_line_length = 100
 python_use_unqualified_type_names = True
+toc_object_entries_show_parents = "hide"
 
+html_theme = "furo"
+html_title = f"trio_raft {release}"
+html_static_path = ["_static"]
+html_css_files = ["manual.css"]
 html_show_copyright = False
-html_theme_options = {"description": "Raft consensus for Trio", "page_width": "1200px"}
-
-
-def skip_second_names(app, _what, name, member, _skip, _options):
-    """Document a class once, although several modules export it: in the first of these."""
-    for home in (trio_raft.events, trio_raft, trio_raft.store):
-        if isinstance(member, type) and name in home.__all__ and getattr(home, name) is member:
-            return app.env.temp_data["autodoc:module"] != home.__name__
-    return None
-
-
-def setup(app):
-    """Sphinx calls this."""
-    app.connect("autodoc-skip-member", skip_second_names)
+html_copy_source = False
+pygments_dark_style = "github-dark"

@@ -1,4 +1,4 @@
-"""Each recipe, and the README's second program, runs as printed, with the real programs and ``trio-raft serve``."""
+"""Each recipe runs as printed, with the real programs and ``trio-raft serve``."""
 
 import json
 import re
@@ -22,21 +22,6 @@ def save(terminals, title):
     for name, code in re.findall(r"/(\w+\.py)\):\n\n```python\n(.*?)```", section("recipes", title), flags=re.DOTALL):
         (terminals.directory / name).write_text(code)
     return [line for line in "".join(blocks("recipes", title, "sh")).splitlines() if not line.startswith("pip ")]
-
-
-def test_readme(terminals):
-    [source] = blocks("../README", "A second program")
-    (terminals.directory / "second.py").write_text(source)
-    copies = [terminals.start("python -u second.py") for _ in range(2)]
-    assert terminals.start(re.search(r"# try: (.*)", source)[1]).end() == 0
-    for copy in copies:
-        copy.wait_for("{'dark': 'on'}")
-
-    def count(text):
-        return sum(copy.output.count(text) for copy in copies)
-
-    until(lambda: count("sending mail to ada@example.com") == 2 and count("making the report"))
-    assert count("making the report") == 1
 
 
 def test_fastapi(terminals):

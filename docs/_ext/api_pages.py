@@ -1,0 +1,74 @@
+"""The directive ``reference``, which documents public names, and a warning for each name that no page has.
+
+``.. reference:: MODULE`` documents the whole module.  With names as its content, or with ``:subclasses-of: CLASS``, it
+documents only those; ``:module:`` then adds the module's own docstring.
+"""
+
+from collections.abc import Iterator
+from typing import Any, ClassVar
+
+from docutils import nodes
+from docutils.parsers.rst import directives
+from public_names import exports, homes
+from sphinx.application import Sphinx
+from sphinx.environment import BuildEnvironment
+from sphinx.util import logging
+from sphinx.util.docutils import SphinxDirective
+from sphinx.util.typing import ExtensionMetadata, OptionSpec
+
+
+class Reference(SphinxDirective):
+    """Expands to autodoc's directives."""
+
+    required_arguments = 1
+    has_content = True
+    option_spec: ClassVar[OptionSpec] = {"module": directives.flag, "subclasses-of": directives.unchanged_required}
+
+    def run(self) -> list[nodes.Node]:
+        return self.parse_text_to_nodes("\n\n".join(self._paragraphs(self.arguments[0])))
+
+    def _paragraphs(self, module: str) -> Iterator[str]:
+        exported = [name for name in exports() if name.rpartition(".")[0] == module]
+        chosen = [f"{module}.{name}" for line in self.content for name in line.split()]
+        if "subclasses-of" in self.options:
+            base = exports()[f"{module}.{self.options['subclasses-of']}"]
+            chosen = [name for name in exported if base in getattr(exports()[name], "__mro__", ())]
+            chosen.sort(key=lambda name: exports()[name] is not base)
+        yield ".. highlight:: python"
+        if not chosen or "module" in self.options:
+            yield f".. automodule:: {module}\n   :no-members:"
+        else:
+            yield f".. currentmodule:: {module}\n\nImport these names from ``{module}``."
+        if not chosen and (shared := [name for name in exported if homes()[name] != name]):
+            links = ", ".join(f":py:obj:`~{homes()[name]}`" for name in shared)
+            yield f"This module also exports {links}."
+        yield from map(_directive, chosen or [name for name in exported if homes()[name] == name])
+
+
+def _directive(name: str) -> str:
+    value, short = exports()[name], name.rpartition(".")[2]
+    if hasattr(value, "__supertype__"):
+        return f".. autoclass:: {short}"
+    if not isinstance(value, type):
+        return f".. {'autofunction' if hasattr(value, '__code__') else 'autodata'}:: {short}"
+    has_public_base = any(value.__base__ is other for other in exports().values())
+    kind = "autoexception" if issubclass(value, BaseException) else "autoclass"
+    return f".. {kind}:: {short}" + ("\n   :show-inheritance:" if has_public_base else "")
+
+
+def warn_of_missing_names(_app: Sphinx, env: BuildEnvironment) -> None:
+    for name in sorted({homes()[name] for name in exports()} - env.domains.python_domain.objects.keys()):
+        logging.getLogger(__name__).warning("%s is on no page in docs/api", name, type="api_pages")
+
+
+def limit_sidebar(_app: Sphinx, _page: str, _template: str, context: dict[str, Any], _document: object) -> None:
+    """The sidebar shows only titles.  Without a depth, Sphinx first copies every member's entry, for every page."""
+    toctree = context["toctree"]
+    context["toctree"] = lambda **options: toctree(**options | {"maxdepth": 2})
+
+
+def setup(app: Sphinx) -> ExtensionMetadata:
+    app.add_directive("reference", Reference)
+    app.connect("env-check-consistency", warn_of_missing_names)
+    app.connect("html-page-context", limit_sidebar, priority=400)  # Before the theme.
+    return {"parallel_read_safe": True}

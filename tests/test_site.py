@@ -1,0 +1,112 @@
+"""The Sphinx extensions in docs/_ext: names link to the right objects, and no public name is left out."""
+
+import re
+import runpy
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.manual import DOCS
+
+meaning = runpy.run_path(str(DOCS / "_ext" / "public_names.py"))["meaning"]
+
+
+@pytest.mark.parametrize(
+    ("code", "page", "target"),
+    [
+        ("NoLeader", "runbook", "NoLeader"),
+        ("DiskSlow", "runbook", "events.DiskSlow"),
+        ("Store.lock", "runbook", "store.Store.lock"),
+        ('await store.put("a", 1)', "runbook", "store.Store.put"),
+        ("open_store", "runbook", "store.open_store"),
+        ("Config.timeouts", "runbook", "Config.timeouts"),
+        ("heartbeat_timeout", "runbook", "Timeouts.heartbeat_timeout"),
+        ("add_member", "runbook", "Node.add_member"),
+        ("lock.check()", "runbook", "store.Lease.check"),
+        ("check_machine", "runbook", "testing.check_machine"),
+        ("trio_raft.sync", "runbook", "sync"),
+        ("trio_raft.aio.Node", "runbook", "aio.Node"),
+        ("trio_raft.aio.LeaseLost", "runbook", "store.LeaseLost"),
+        ("cluster_id", "settings", "Config.cluster_id"),
+        ("Put", "store", "store.Put"),
+        ("Put", "testing", "testing.Put"),
+    ],
+)
+def test_name_has_its_meaning(code, page, target):
+    """Trio's style comes first, then the page's subject; a shared class has one home."""
+    assert meaning(code, page) == f"trio_raft.{target}"
+
+
+@pytest.mark.parametrize(
+    ("code", "page"),
+    [
+        *((word, "store") for word in ("name", "status", "lock", "recover", "list()", "bytes", "trio_raft")),
+        ("trio-raft status", "status"),
+        ("store.yaml", "deployment"),
+        ("threading.Lock", "store"),
+        ("max_clients=1", "store"),
+        ("cluster_id", "etcd"),  # several classes have it
+        ("Client", "upgrading"),  # trio_raft or trio_raft.testing
+        ("Add(1)", "without-trio"),  # the tutorial's class
+        ("disk_full", "status"),  # a problem's code
+        ("applied_index", "monitoring"),  # a metric
+        ("leader_address", "errors-and-events"),  # a field of NotLeader
+        ("start()", "etcd"),  # tooz's method
+        ("Outcome", "architecture"),  # a private class
+    ],
+)
+def test_other_code_has_no_meaning(code, page):
+    """Plain words, ambiguous names and other people's names get no link."""
+    assert meaning(code, page) is None
+
+
+PAGE = """\
+# About `NoLeader`
+
+`NoLeader`, [`RaftError`](https://example.org), `status`, `Rejected`, `trio_raft.store.raw`, the logger
+`trio_raft.store.raw`.
+
+| setting | default | meaning |
+|---|---|---|
+| `replication_stall_timeout` | 10 | seconds |
+
+```python
+if x:
+    y()
+```
+
+```{eval-rst}
+.. reference:: trio_raft
+
+   RaftError NoLeader
+
+.. reference:: trio_raft.store.raw
+   :module:
+
+   Transaction
+
+.. reference:: trio_raft.testing
+
+   Operation
+```
+"""
+
+
+@pytest.mark.slow
+def test_a_page_is_built(tmp_path):
+    """Only prose links, and only to what is documented. The build warns of the public names that are not."""
+    pytest.importorskip("furo", reason="needs the extra docs")
+    (tmp_path / "index.md").write_text(PAGE)
+    command = [sys.executable, "-m", "sphinx", "-q", "-c", DOCS, tmp_path, tmp_path / "out"]
+    ended = subprocess.run(command, capture_output=True, text=True, check=True, timeout=100)
+    html = (tmp_path / "out" / "index.html").read_text(encoding="utf-8")
+    prose = html.partition('class="sig ')[0]
+    assert re.findall(r'class="name-link[^>]* title="([^"]+)"', prose) == ["trio_raft.NoLeader", "trio_raft.store.raw"]
+    # The annotations of Transaction name a private alias Operation.
+    assert not re.search(r'title="trio_raft\.testing[\w.]*\.Operation"', html)
+    assert re.findall(r'class="column-label">([^<]+)', html) == ["default: ", "meaning: "]
+    assert re.findall(r"--indent:(\d+)ch", prose) == ["0", "4"]
+    missing = re.findall(r"(\S+) is on no page", ended.stderr)
+    assert "trio_raft.Rejected" in missing
+    assert "trio_raft.NoLeader" not in missing
