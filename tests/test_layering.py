@@ -40,6 +40,9 @@ KEEP_EXCEPTIONS = (
 # trio_raft/__init__.py imports none of these, so they can use its names without a cycle.
 USE_PUBLIC_NAMES = ("__main__.py", "_cli/", "_etcd/", "aio/", "monitoring/", "store/", "sync.py", "testing/")
 
+# msgpack and sqlite3 have no class for two of their errors.  The swarm's own queries have no names that could mislead.
+READ_ERROR_TEXTS = ("_values/unpacking.py", "_server/machine/lifetime.py", "testing/_swarm/outside.py")
+
 LONGEST_BODY = 70
 
 
@@ -155,6 +158,22 @@ def test_no_private_class_has_a_public_name():
         return not any(getattr(module, node.name, None) is each for _, each in public)
 
     assert places(is_namesake) == []
+
+
+def test_no_decision_searches_the_text_of_an_error():
+    """A text may quote a name that a user chose.  ``store/_client/refusals.py`` matches whole messages instead."""
+
+    def is_text(node):
+        calls = (each for each in ast.walk(node) if isinstance(each, ast.Call))
+        return any(re.fullmatch(r"(str|repr|\w*text\w*)\((error|refusal|failure)\)", ast.unparse(c)) for c in calls)
+
+    def searches(node, _):
+        if isinstance(node, ast.Compare):
+            return isinstance(node.ops[0], ast.In | ast.NotIn) and is_text(node.comparators[0])
+        method = getattr(getattr(node, "func", None), "attr", "")
+        return method in ("search", "match", "find", "startswith", "endswith") and is_text(node)
+
+    assert places(searches, but=READ_ERROR_TEXTS) == []
 
 
 def test_no_function_is_too_long():

@@ -14,6 +14,7 @@ from trio_raft._calls.machine_types import (
     Answers,
     Host,
     Machine,
+    StoreHooks,
     command_type,
     declared_command_type,
     latest_state_version,
@@ -32,7 +33,7 @@ from trio_raft._values import classes
 from trio_raft._values.hints import Hint, Resolver
 from trio_raft.abc import StateMachine
 
-__all__ = ["Answers", "Guest", "GuestCalls", "GuestT", "Host", "declarations"]
+__all__ = ["Answers", "Guest", "GuestCalls", "GuestT", "Host", "StoreHooks", "declarations"]
 
 GuestT = TypeVar("GuestT")
 """In the host's types of commands and queries, it stands for that of the guest."""

@@ -32,7 +32,14 @@ from trio_raft._calls.leader_calls import (
     Result,
     TransferLeadership,
 )
-from trio_raft._calls.machine_types import Answers, CallCodecs, command_type, latest_state_version, result_type
+from trio_raft._calls.machine_types import (
+    Answers,
+    CallCodecs,
+    StoreHooks,
+    command_type,
+    latest_state_version,
+    result_type,
+)
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._calls.session import SESSION_LIFETIME, Session
 from trio_raft._calls.tickets import Ticket
@@ -871,9 +878,9 @@ def _assemble(
     """The node and its tasks, which do not run yet.  ``is_real``: False with an environment of the caller's."""
     codec.prepare_decoding()
     server.features.use(codec)
-    server.stalls.has_own_machine = not vars(type(machine)).get("_is_plain_store")
-    if replay_seconds := getattr(type(machine), "_store_replay_seconds", None):
-        server.snapshots.replay_seconds = replay_seconds(server.config.snapshots)
+    if isinstance(machine, StoreHooks):
+        server.stalls.has_own_machine = not machine._is_plain_store()  # noqa: SLF001
+        server.snapshots.replay_seconds = machine._store_replay_seconds(server.config.snapshots)  # noqa: SLF001
     snapshot_taker = SnapshotTaker(server, machine, history=history, is_stored=notes is not None)
     extra_tasks: list[ExtraTask] = []
     measure_disk = None if stores.directory is None else partial(disk_use, stores.directory)

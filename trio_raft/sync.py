@@ -14,7 +14,6 @@ end of the block raises LeaseLost.
 import contextvars
 import inspect
 import os
-import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import timedelta
@@ -64,6 +63,7 @@ from trio_raft.store import (
 from trio_raft.store._background.tasks import Foreign
 from trio_raft.store._client.blocks import Blocks, for_other_thread, must_be_entered, received
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
+from trio_raft.store._client.refusals import is_other_limit
 from trio_raft.store._client.renewal import ValueT
 from trio_raft.store._client.values import Duration, Packed, TypeForm, as_seconds, held_id
 from trio_raft.store._machine.machine import OwnT, OwnT_co
@@ -496,7 +496,7 @@ async def _try(enter: Callable[[], Awaitable[T]]) -> T:
     try:
         return await enter()
     except Conflict as error:
-        if re.search(r"has the limit \d+, not \d+$", str(error)):  # No wait would help.
+        if is_other_limit(error):  # No wait would help.
             raise
         raise _nothing_came(0) from error
 

@@ -1,6 +1,7 @@
 """The types of commands and results that a state machine declares."""
 
 import inspect
+from abc import abstractmethod
 from typing import Any, ClassVar, ForwardRef, Protocol, TypeVar, cast, get_type_hints
 
 import attrs
@@ -8,6 +9,7 @@ import attrs
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import ConfigurationError
+from trio_raft._settings.config import Snapshots
 from trio_raft._values.hints import Hint
 from trio_raft.abc import StateMachine
 
@@ -35,6 +37,21 @@ class Host:
     """Of the host's questions and answers.  They depend on the guest, so no annotation can say them."""
     guest_outcomes: ClassVar[tuple[Any, Any]]
     """The types of the guest's results and answers."""
+
+
+class StoreHooks:
+    """What a node and a client ask only of the store's machine.  Programs subclass that, so the names are private."""
+
+    _clients_follow_restores: ClassVar[bool]
+    """May a client go on with a cluster that was restored from a backup, and has lost writes?"""
+
+    @abstractmethod
+    def _is_plain_store(self) -> bool:
+        """False if the machine has code of the program, which may block the event loop."""
+
+    @abstractmethod
+    def _store_replay_seconds(self, settings: Snapshots) -> float:
+        """A snapshot is due when the entries since the last one took so long to apply."""
 
 
 def result_type(machine: Machine) -> Any:

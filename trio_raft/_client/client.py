@@ -19,7 +19,7 @@ import trio
 from trio_raft._calls.arguments import CONSTANTS, Encoded
 from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.command_key import CommandKey
-from trio_raft._calls.machine_types import Answers, CallCodecs
+from trio_raft._calls.machine_types import Answers, CallCodecs, StoreHooks
 from trio_raft._calls.session import SESSION_LIFETIME, Session
 from trio_raft._client.link import PendingCall
 from trio_raft._client.members import COMMAND, QUERY, Members
@@ -255,7 +255,7 @@ async def open_client(
         environment = client_environment()
     transport = transport or await own_transport(config, environment)
     # Only the store's callers are known to notice lost writes.  Other programs rely on staying with one cluster.
-    follows_restores = getattr(machine, "_clients_follow_restores", False)
+    follows_restores = issubclass(machine, StoreHooks) and machine._clients_follow_restores  # noqa: SLF001
     connection = Members(config, transport, environment, codecs, follows_restores=follows_restores)
     client = Client[MachineT](connection, codecs)
     async with _beside(connection.run):

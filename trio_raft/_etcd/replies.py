@@ -9,7 +9,8 @@ from typing import TypeAlias
 import attrs
 import trio
 
-from trio_raft.store import Conflict, InvalidArgument, LeaseLost, NoLeader, OutcomeUnknown, RaftError, StoreFull
+from trio_raft.store import Conflict, LeaseLost, NoLeader, OutcomeUnknown, RaftError, StoreFull
+from trio_raft.store._errors import UpgradeNeeded
 
 Send: TypeAlias = Callable[[bytes], Awaitable[None]]
 """Sends one message of a stream as one HTTP chunk."""
@@ -101,6 +102,5 @@ def refusal_for(error: Exception) -> Refusal:
     for kind, code, text in _ERRORS:
         if isinstance(error, kind):
             return Refusal(code, text)
-    awaits_upgrade = isinstance(error, InvalidArgument) and "needs format 2" in str(error)
-    is_callers = isinstance(error, ValueError) and not awaits_upgrade
+    is_callers = isinstance(error, ValueError) and not isinstance(error, UpgradeNeeded)
     return Refusal(Code.INVALID_ARGUMENT if is_callers else Code.UNAVAILABLE, f"trio-raft: {error}")

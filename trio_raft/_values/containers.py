@@ -12,8 +12,9 @@ from trio_raft._values.plain import (
     PRIMITIVES,
     UPGRADE,
     Budget,
-    OtherCode,
+    NotInUnion,
     Shape,
+    UnknownClass,
     Weigh,
     weightless,
 )
@@ -145,13 +146,15 @@ def union_shape(members: list[Alternative]) -> Shape:
             tag, fields = value
             if tag not in tagged:
                 require(tag, str)
-                raise OtherCode(
+                raise UnknownClass(
                     f"the command has the class {tag!r}, but this node knows only {', '.join(tagged)}. {UPGRADE}. If "
-                    f"the class was renamed or removed, put it back. {OTHER_PROGRAM}"
+                    f"the class was renamed or removed, put it back. {OTHER_PROGRAM}",
+                    tag,
+                    tagged,
                 )
             return tagged[tag](fields, None)
         if kind not in plain:
-            raise ValueError(f"{kind.__name__} is not a member of the union")
+            raise NotInUnion(f"{kind.__name__} is not a member of the union", kind.__name__, tagged)
         return plain[kind](value, None)
 
     primitives = frozenset(kind for member in members for kind in member.shape.primitives)

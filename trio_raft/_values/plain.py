@@ -17,6 +17,7 @@ from typing import Any
 
 import attrs
 
+from trio_raft._errors import leaves
 from trio_raft._values.strict import Numbers, Structure, require, require_integer, strict_converter
 
 _LOWEST, _HIGHEST = -(1 << 63), (1 << 64) - 1
@@ -36,6 +37,27 @@ OTHER_PROGRAM = "Or this is the data directory of another program"
 
 class OtherCode(ValueError):
     """The command is valid, but other code wrote it.  The text is complete; the path of the field is not needed."""
+
+
+class NotInUnion(ValueError):
+    """A stored value is none of the alternatives of its union."""
+
+    def __init__(self, text: str, found: str, known: Collection[str]) -> None:
+        super().__init__(text)
+        self.found, self.known = found, known
+        """The name of the value's class, and those of the union's classes."""
+
+    @staticmethod
+    def behind(error: BaseException) -> "NotInUnion | None":
+        """The one with which decoding a command has stopped a node, if any."""
+        causes = [error]
+        for _ in range(3):  # Down to the node's failures, to the codec's error, and to what the codec found.
+            causes = [leaf for each in causes if each.__cause__ is not None for leaf in leaves(each.__cause__)]
+        return next((cause for cause in causes if isinstance(cause, NotInUnion)), None)
+
+
+class UnknownClass(NotInUnion, OtherCode):
+    """The value names a class that the union does not have."""
 
 
 class Exhausted(Exception):

@@ -37,3 +37,7 @@ class InvalidArgument(Rejected, ValueError):
     """An argument is beyond its limits, a counter cannot be added to, or a value does not fit its type."""
 
     __module__ = _PUBLIC
+
+
+class UpgradeNeeded(InvalidArgument):
+    """A member knows only store format 1, which cannot do this.  The caller raises it, so no session stores it."""

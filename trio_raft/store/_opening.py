@@ -2,7 +2,6 @@
 
 import math
 import os
-import re
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from functools import partial
@@ -24,8 +23,10 @@ from trio_raft import (
     open_node,
 )
 from trio_raft._settings import variables
+from trio_raft._values.plain import NotInUnion
 from trio_raft.store._client.calls import RETRY_SECONDS, Calls, Send
 from trio_raft.store._client.renewal import Holding
+from trio_raft.store._format.commands_v1 import StoreCommitV1
 from trio_raft.store._format.own import OwnMachineCommand
 from trio_raft.store._machine.machine import OwnT, StoreMachine, class_for_clients
 from trio_raft.store._machine.state import NOT_A_STORE
@@ -63,9 +64,10 @@ async def open_store(
             yield store
     except StateMachineError as error:
         # The error advises an upgrade, which would not help.
-        if f"the class '{OwnMachineCommand.__name__}'" in str(error):
+        unknown = NotInUnion.behind(error)
+        if unknown and unknown.found == OwnMachineCommand.__name__:
             error.add_note("This store also holds the state of a machine of yours. Pass it as machine=")
-        elif machine is not None and re.search(r"knows only StoreCommitV1|not a member of the union", str(error)):
+        elif unknown and machine is not None and StoreCommitV1.__name__ in unknown.known:
             error.add_note(f"Perhaps {NOT_A_STORE}")
         raise
 

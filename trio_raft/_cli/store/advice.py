@@ -9,6 +9,7 @@ import re
 
 from trio_raft._cli.runner import Failure
 from trio_raft._errors import RaftError, Rejected
+from trio_raft.store._errors import UpgradeNeeded
 
 _FOR_THE_SHELL = {
     r"or call set_quota\Z": "or raise the quota: trio-raft quota SIZE",
@@ -20,11 +21,11 @@ _FOR_THE_SHELL = {
 
 
 def for_the_shell(refusal: Rejected) -> RaftError:
-    text = str(refusal)
-    if text.startswith("this call needs format 2"):
+    if isinstance(refusal, UpgradeNeeded):
         # Not InvalidArgument, whose exit status blames the caller.
         problem = "a member runs trio_raft 0.3 or older, which cannot do this"
         return Failure("UpgradeNeeded", f"{problem}. Upgrade all members; trio-raft status shows their versions")
+    text = str(refusal)
     for pattern, replacement in _FOR_THE_SHELL.items():
         text = re.sub(pattern, replacement, text)
     return type(refusal)(text)

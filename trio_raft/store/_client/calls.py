@@ -13,8 +13,9 @@ import trio
 
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft.store._client.batcher import Batcher
+from trio_raft.store._client.refusals import needs_format_2
 from trio_raft.store._client.writes import Writes
-from trio_raft.store._errors import InvalidArgument, LeaseLost
+from trio_raft.store._errors import LeaseLost, UpgradeNeeded
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.batches import batch_of, outcomes_in, pack_commit
 from trio_raft.store._format.operations import Transaction, pack_operation
@@ -138,13 +139,12 @@ class Calls:
         try:
             return await send(call)
         except ValueError as error:
-            # The leader, or a member that cannot decode it, has refused it before the log, and names its class.
-            if isinstance(error, Rejected) or "V2" not in str(error):
+            if not needs_format_2(error, call):
                 raise
             self._format_1_until = trio.current_time() + FORMAT_1_SECONDS
             if (older := v2.as_v1(call)) is None:
                 problem = "this call needs format 2 of the store. Upgrade all members to trio_raft 0.4 or later"
-                raise InvalidArgument(f"{problem} ({error})") from None
+                raise UpgradeNeeded(f"{problem} ({error})") from None
         return await send(older)
 
     async def require_format_2(self) -> None:
@@ -155,12 +155,13 @@ class Calls:
 
     async def _upgrade(self) -> None:
         """Try to change the cluster to format 2, with a commit that changes nothing else."""
+        commit = v2.StoreCommitV2([], {}, "", "")
         try:
-            await self._propose(v2.StoreCommitV2([], {}, "", ""))
+            await self._propose(commit)
             self._has_format_2 = True
         except (RaftError, ValueError, trio.ClosedResourceError) as error:
             self._is_upgrading = False
-            if "V2" in str(error):
+            if needs_format_2(error, commit):
                 self._format_1_until = trio.current_time() + FORMAT_1_SECONDS
 
     # ------------------------------------------------------------------------------------ batches

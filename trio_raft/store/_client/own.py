@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 from trio_raft import Client, Node
 from trio_raft._guest import Answers, GuestCalls
 from trio_raft.store._client.calls import Calls
+from trio_raft.store._client.refusals import is_unknown_class
 from trio_raft.store._format.own import LocalQuery, OwnMachineCommand, OwnMachineQuery
 
 __all__ = ["AnswerT", "Answers", "CommandT", "QuestionT", "ResultT"]
@@ -23,7 +24,7 @@ def _name_missing_machine() -> Iterator[None]:
     try:
         yield
     except ValueError as error:
-        if any(f"class '{kind.__name__}'" in str(error) for kind in (OwnMachineCommand, OwnMachineQuery)):
+        if any(is_unknown_class(error, kind) for kind in (OwnMachineCommand, OwnMachineQuery)):
             raise ValueError(
                 "a member runs the store without your machine, as trio-raft serve does. Start every member with "
                 f"open_store(config, machine=...) ({str(error).partition(';')[0]:.200})"

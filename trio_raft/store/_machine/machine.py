@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
-from trio_raft import ConfigurationError, StateMachine
-from trio_raft._guest import Guest, GuestT, declarations
+from trio_raft import ConfigurationError, Snapshots, StateMachine
+from trio_raft._guest import Guest, GuestT, StoreHooks, declarations
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.commands_v1 import Answer
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
@@ -23,18 +23,14 @@ _classes: dict[type[Any], list[tuple[dict[str, Any], type["StoreMachine"]]]] = {
 """By the class of the own machine.  The simulator compares only machines of the same class."""
 
 
-class StoreMachine(PlainStore, Generic[OwnT_co]):
+class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
     """The replicated state of a store.  You need it only for ``open_node`` and the simulator: see ``use_store``.
 
     ``machine``: your own state machine, as for ``open_store``.
     """
 
-    _is_plain_store = True
-    """Read by ``open_node`` from this class alone: a subclass has code of the program, which may block."""
-    _store_replay_seconds = staticmethod(replay_seconds)
-    """Read by ``open_node``."""
     _clients_follow_restores = True
-    """Read by ``open_client``.  Callers learn what a restore has lost from HistoryGone, LeaseLost and Conflict."""
+    """Callers learn what a restore has lost from HistoryGone, LeaseLost and Conflict."""
 
     own: OwnT_co
     """That machine, if there is one."""
@@ -48,6 +44,12 @@ class StoreMachine(PlainStore, Generic[OwnT_co]):
         if machine is not None:
             raise TypeError("a subclass of StoreMachine takes no machine")
         super().__init__()
+
+    def _is_plain_store(self) -> bool:
+        return type(self) is StoreMachine
+
+    def _store_replay_seconds(self, settings: Snapshots) -> float:
+        return replay_seconds(settings)
 
 
 def _declared(own: Any) -> dict[str, Any]:
