@@ -12,6 +12,8 @@ from types import FrameType
 import pytest
 
 import trio_raft.testing
+from trio_raft._etcd.gateway import Gateway
+from trio_raft.store import StoreMachine, use_store
 
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "trio_raft"
@@ -35,7 +37,7 @@ class Counter(trio_raft.StateMachine[int, int]):
 
 
 async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster) -> None:
-    """Commands on the leader, on a follower and of a client pass through every function that the routes name."""
+    """Commands on the leader, on a follower, of a client, a store and the gateway pass through the routes."""
     route = re.findall(
         r"^\| \d+ \| `([^`]+)`: `([^`]+)` \|", ARCHITECTURE.read_text(encoding="utf-8"), flags=re.MULTILINE
     )
@@ -58,6 +60,15 @@ async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster)
             for _ in range(2):
                 await follower.propose(1)
             await client.propose(1)
+        finally:
+            sys.setprofile(None)
+    async with raft_cluster(StoreMachine) as cluster, use_store(await cluster.wait_leader()) as store:
+        gateway = Gateway(store, "http://n1:2379")
+        sys.setprofile(note_call)
+        try:
+            await store.put("key", 1)
+            for request in (b'{"key": "YQ=="}', b'{"key": "YQ==", "prev_kv": true}'):
+                assert (await gateway.respond("POST", "/v3/kv/put", request)).status == 200
         finally:
             sys.setprofile(None)
     assert len(route) > 10
