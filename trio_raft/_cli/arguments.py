@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from trio_raft._settings.mistakes import shown
-from trio_raft._settings.units import as_seconds
+from trio_raft._settings.units import ABOUT_M, as_seconds, as_seconds_leniently, is_ambiguous
 
 Command = Callable[[argparse.Namespace], int]
 
@@ -30,12 +30,18 @@ class Verbs(Protocol):
     ) -> argparse.ArgumentParser: ...
 
 
-def duration(text: str) -> float:
+def duration(text: str, read: Callable[[str], float] = as_seconds) -> float:
     """Seconds, or a text with a unit."""
     with suppress(ValueError):
-        if 0 < (seconds := float(as_seconds(text))) < math.inf:
+        if 0 < (seconds := float(read(text))) < math.inf:
             return seconds
-    raise argparse.ArgumentTypeError(f"must be a positive time such as 10, 500ms or 2min, not {shown(text)}")
+    advice = f"; {ABOUT_M}" if is_ambiguous(text) else ""
+    raise argparse.ArgumentTypeError(f"must be a positive time such as 10, 500ms or 2min, not {shown(text)}{advice}")
+
+
+def lenient_duration(text: str) -> float:
+    """Only for the flags that release 0.4.0 has: they take ``1M`` for a minute, with a warning."""
+    return duration(text, as_seconds_leniently)
 
 
 def add_location(parser: argparse.ArgumentParser, directory: str, *, config: str = "the data directory") -> None:

@@ -3,6 +3,8 @@
 House rule: what cannot be read stays as it is.  The class of settings refuses it, with all its other mistakes.
 """
 
+import functools
+import logging
 import re
 from datetime import timedelta
 from fractions import Fraction
@@ -30,9 +32,34 @@ _BYTES: dict[str, int] = {"b": 1, "byte": 1, "bytes": 1} | {
 
 _AMOUNT = re.compile(r"(\d{1,20}(?:\.\d{1,20})?|\.\d{1,20})\s*([a-zµμ]+)\s*")
 
+ABOUT_M = "M may be minutes or months: write m, or days such as '30d'"
+
 
 def as_seconds(value: float | timedelta | str) -> float:
-    """A duration in seconds."""
+    """A duration in seconds.  An ambiguous one cannot be read."""
+    return cast("float", value) if is_ambiguous(value) else _seconds(value)
+
+
+def as_seconds_leniently(value: float | timedelta | str) -> float:
+    """Only for the flags and settings that release 0.4.0 has: they take ``M`` for minutes, and log a warning."""
+    seconds = _seconds(value)
+    if is_ambiguous(value) and seconds is not value:
+        _warn_once(value, seconds)
+    return seconds
+
+
+def is_ambiguous(duration: object) -> bool:
+    """Does it have the unit ``M``, which many programs take for months?"""
+    return isinstance(duration, str) and re.search(r"\d\s*M(?![A-Za-z])", duration) is not None
+
+
+@functools.lru_cache(64)
+def _warn_once(text: str, seconds: float) -> None:
+    # Not ``warnings.warn``, which stops a program that treats warnings as errors.  A log without handlers is stderr.
+    logging.getLogger("trio_raft").warning("the duration %.40r is read as %g seconds, but %s", text, seconds, ABOUT_M)
+
+
+def _seconds(value: float | timedelta | str) -> float:
     if isinstance(value, timedelta):
         return value.total_seconds()
     amounts = _amounts(value)

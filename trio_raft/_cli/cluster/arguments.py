@@ -3,7 +3,7 @@
 import argparse
 from collections.abc import Callable
 
-from trio_raft._cli.arguments import Verbs, add_location, duration, lazily
+from trio_raft._cli.arguments import Verbs, add_location, lazily, lenient_duration
 from trio_raft._cli.serve.arguments import DEFAULTS
 from trio_raft._errors import ConfigurationError
 from trio_raft._settings.names import check_address, check_id
@@ -24,7 +24,7 @@ _JOIN = "Start the new server with an empty directory and the setting join, befo
 def add_cluster_commands(verbs: Verbs) -> None:
     status = _add(verbs, "status", "show all members, and each problem with its remedy", timeout=False)
     text = f"how long the node may be silent (default: {STATUS_TIMEOUT}s)"
-    status.add_argument("--timeout", type=duration, default=STATUS_TIMEOUT, metavar="TIME", help=text)
+    status.add_argument("--timeout", type=lenient_duration, default=STATUS_TIMEOUT, metavar="TIME", help=text)
     _add_member(verbs)
     transfer = _add(verbs, "transfer", "transfer the leadership to another member")
     transfer.add_argument(
@@ -69,7 +69,7 @@ def _add(verbs: Verbs, verb: str, text: str, *, more: str = "", timeout: bool = 
     parser.add_argument("--json", action="store_true", help=f"print {objects} instead of text")
     if timeout:
         text = "how long to wait for the result (default: 10min)"
-        parser.add_argument("--timeout", type=duration, default=WORK_TIMEOUT, metavar="TIME", help=text)
+        parser.add_argument("--timeout", type=lenient_duration, default=WORK_TIMEOUT, metavar="TIME", help=text)
     return parser
 
 

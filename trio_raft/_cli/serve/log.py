@@ -2,6 +2,8 @@
 
 import json
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 
 from trio_raft._cli.console import escape_as_json
@@ -9,6 +11,26 @@ from trio_raft._errors import one_line
 from trio_raft._runtime.event_hub import LONGEST_LINE
 
 logger = logging.getLogger("trio_raft.serve")
+
+
+@contextmanager
+def holding_warnings() -> Iterator[None]:
+    """Log the library's warnings only after the block, which reads the settings and so chooses the log's format."""
+    held: list[logging.LogRecord] = []
+
+    def hold(record: logging.LogRecord) -> bool:
+        held.append(record)
+        return False
+
+    library = logging.getLogger("trio_raft")
+    library.addFilter(hold)
+    try:
+        yield
+    finally:
+        library.removeFilter(hold)
+        for record in held:
+            if library.isEnabledFor(record.levelno):
+                library.handle(record)
 
 
 def start_logging(log_format: str, level: str, node_id: str) -> None:

@@ -14,7 +14,7 @@ import trio
 from trio_raft import Config, Node
 from trio_raft._cli.console import prepare_signals
 from trio_raft._cli.runner import exit_status
-from trio_raft._cli.serve.log import logger, start_logging
+from trio_raft._cli.serve.log import holding_warnings, logger, start_logging
 from trio_raft._cli.serve.settings import KINDS, TO_BE_A_MEMBER, Settings, read_settings
 from trio_raft._cli.serve.sockets import listening
 from trio_raft._errors import ConfigurationError, RaftError, Removed, StateMachineError
@@ -37,8 +37,9 @@ _OTHER_CODE = (
 def serve(options: argparse.Namespace) -> int:
     flags = {path: text for path in KINDS if (text := getattr(options, path)) is not None}
     flags |= {path: ",".join(flags[path]) for path in ("members", "join") if path in flags}
-    settings = read_settings(options.config, os.environ, flags, snapshots=SNAPSHOTS)
-    start_logging(settings.log_format, settings.log_level, settings.config.node_id)
+    with holding_warnings():
+        settings = read_settings(options.config, os.environ, flags, snapshots=SNAPSHOTS)
+        start_logging(settings.log_format, settings.log_level, settings.config.node_id)
     prepare_signals()
     # See "Tuning" in docs/performance.md.
     gc.collect()

@@ -3,8 +3,15 @@
 import argparse
 from contextlib import suppress
 
-from trio_raft._cli.arguments import Verbs, add_location, duration, keep_cluster_id_abbreviation, lazily
-from trio_raft._settings.units import as_seconds
+from trio_raft._cli.arguments import (
+    Verbs,
+    add_location,
+    duration,
+    keep_cluster_id_abbreviation,
+    lazily,
+    lenient_duration,
+)
+from trio_raft._settings.units import as_seconds_leniently
 from trio_raft._settings.variables import DEFAULT_ADDRESS, DEFAULT_CLUSTER
 
 DEFAULT_TIMEOUT = 5
@@ -33,7 +40,7 @@ def add_key_commands(verbs: Verbs) -> None:
     for parser in (listing, watch):
         parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only the keys with this prefix")
     _add_value(put)
-    put.add_argument("--ttl", type=duration, metavar="TIME", help="the key expires after this time")
+    put.add_argument("--ttl", type=lenient_duration, metavar="TIME", help="the key expires after this time")
     conditions, scope = put.add_mutually_exclusive_group(), delete.add_mutually_exclusive_group()
     for group in (conditions, scope):
         group.add_argument("--expect", metavar="REVISION", help="only if the key has this revision")
@@ -58,7 +65,7 @@ def add_lock(verbs: Verbs) -> None:
     parser.set_defaults(command=lazily("store.lock", "run"), group="lock", json=False)
     parser.add_argument("name", metavar="NAME", help="the name of the lock")
     parser.add_argument(
-        "--ttl", type=duration, default=10.0, metavar="TIME", help="the TTL of the lock's lease (default: 10s)"
+        "--ttl", type=lenient_duration, default=10.0, metavar="TIME", help="the TTL of the lock's lease (default: 10s)"
     )
     parser.add_argument(
         "--limit", type=int, default=1, metavar="N", help="how many may hold the lock at once (default: 1)"
@@ -160,21 +167,21 @@ def _add_connection(parser: argparse.ArgumentParser) -> None:
     group.add_argument("--insecure", action="store_true", help="allow addresses other than loopback without TLS")
     group.add_argument(
         "--timeout",
-        type=duration,
+        type=lenient_duration,
         metavar="TIME",
         help=f"how long to wait for each answer (default: {DEFAULT_TIMEOUT}s)",
     )
 
 
 def _period(text: str) -> float:
-    # M could be meant as months.
-    if text.endswith("M") or not 1 <= (seconds := duration(text)) <= 10_000 * 86400:
+    read = duration if text.endswith("M") else lenient_duration  # Release 0.4.0 takes "1M30s".
+    if not 1 <= (seconds := read(text)) <= 10_000 * 86400:
         raise argparse.ArgumentTypeError("must be from 1s to 10000d, in the units s, m, h or d")
     return seconds
 
 
 def _duration_or_zero(text: str) -> float:
     with suppress(ValueError):
-        if float(as_seconds(text)) == 0:
+        if float(as_seconds_leniently(text)) == 0:
             return 0.0
-    return duration(text)
+    return lenient_duration(text)

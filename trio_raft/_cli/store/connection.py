@@ -8,7 +8,7 @@ from typing import TypeVar
 import attrs
 import trio
 
-from trio_raft._cli.arguments import duration
+from trio_raft._cli.arguments import lenient_duration
 from trio_raft._cli.console import prepare_signals
 from trio_raft._cli.store.advice import for_the_shell
 from trio_raft._cli.store.arguments import DEFAULT_TIMEOUT
@@ -89,7 +89,7 @@ async def connect(options: argparse.Namespace, *, limit_writes: bool = False) ->
     cluster_id = options.cluster_id or store_cluster_id()
     tls, insecure = store_security(options.tls, insecure=options.insecure)
     try:
-        timeout = options.timeout or duration(read_variable("timeout") or str(DEFAULT_TIMEOUT))
+        timeout = options.timeout or lenient_duration(read_variable("timeout") or str(DEFAULT_TIMEOUT))
     except argparse.ArgumentTypeError as error:
         raise ConfigurationError(variable_of("timeout"), str(error)) from None
     timeouts = Timeouts(replication_stall_timeout=max(timeout, Timeouts().replication_stall_timeout))

@@ -271,12 +271,13 @@ def as_seconds(seconds: Duration, what: str = "ttl") -> float:
     if isinstance(seconds, timedelta):
         return seconds.total_seconds()
     given = cast("object", seconds)
-    if isinstance(given, str) and re.search(r"\dM\b", given):
-        raise InvalidArgument(
-            f"{what} is {given[:40]!r}, but M may be minutes or months: write m, or days such as '30d'"
-        )
-    if isinstance(given, str) and (parsed := cast("object", units.as_seconds(given))) is not given:
-        return cast("float", parsed)
+    if isinstance(given, str):
+        # Release 0.4.0 takes "1 M" and "1M30s".
+        read = units.as_seconds if re.search(r"\dM\b", given) else units.as_seconds_leniently
+        if (parsed := cast("object", read(given))) is not given:
+            return cast("float", parsed)
+        if units.is_ambiguous(given):
+            raise InvalidArgument(f"{what} is {given[:40]!r}, but {units.ABOUT_M}")
     found = repr(given[:40]) if isinstance(given, str) else type(given).__name__
     raise TypeError(
         f"{what} must be a number of seconds, a timedelta, or a text with a unit, such as '5s' or '1d', not {found}"
