@@ -97,6 +97,12 @@ def test_no_data_is_run_as_code():
     assert places(uses("compile|__import__|eval|exec")) == []
 
 
+def test_annotations_are_read_in_one_place():
+    """From Python 3.14 on, each of these may raise whatever an annotation of the program raises."""
+    readers = r".*\.(__annotations__|get_annotations|get_type_hints)|inspect\.(getfullargspec|signature)"
+    assert places(uses(readers), but=("_values/annotations.py",)) == []
+
+
 def test_files_are_used_only_where_a_simulated_disk_can_replace_them():
     assert places(uses(FILE_WRITES), but=USE_REAL_FILES) == []
     assert places(uses(FILE_READS), but=USE_REAL_FILES + READ_REAL_FILES) == []

@@ -15,6 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from fractions import Fraction
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from pathlib import Path
 from typing import (
     Annotated,
@@ -68,6 +70,14 @@ class Mode(enum.StrEnum):
 class Access(enum.Flag):
     READ = 1
     WRITE = 2
+
+
+class Style(enum.Enum):
+    NORMAL = (Colour.RED, 0)
+
+
+Untyped = attrs.make_class("Untyped", {"anything": attrs.field(), "day": attrs.field(type=date)})
+Endless = list["Endless"]
 
 
 class Point(NamedTuple):
@@ -259,6 +269,18 @@ FORMS = [
     (Decimal, Decimal("1.10"), "1.10"),
     (UUID, ID, str(ID)),
     (Path, Path("/a/b"), "/a/b"),
+    (bytearray, bytearray(b"\xff"), b"\xff"),
+    (Fraction, Fraction(-1, 3), "-1/3"),
+    (int | Decimal | Fraction, Fraction(2), "2/1"),
+    (IPv4Address | IPv6Address | str, IPv6Address("fe80::1%eth0"), "fe80::1%eth0"),
+    (IPv4Address | IPv4Network, IPv4Address("192.0.2.1"), "192.0.2.1"),
+    (IPv4Address | IPv4Network, IPv4Network("192.0.2.1/32"), "192.0.2.1/32"),
+    (IPv4Network | IPv4Interface, IPv4Interface("192.0.2.1/24"), "192.0.2.1/24"),
+    (dict[IPv6Network, IPv6Interface], {IPv6Network("::/64"): IPv6Interface("::1/64")}, {"::/64": "::1/64"}),
+    (Colour | None, None, None),
+    (Mode | None, None, None),
+    (Style, Style.NORMAL, ["red", 0]),
+    (Untyped, Untyped([1], date(2030, 1, 2)), {"anything": [1], "day": "2030-01-02"}),
     (tuple[int, str], (1, "a"), [1, "a"]),
     (tuple[()], (), []),
     (tuple[Mode, ...], (Mode.FAST,), ["fast"]),
@@ -381,6 +403,12 @@ def test_new_fields_are_ignored_and_missing_ones_get_their_defaults(value):
         (Decimal, 0.1, "expected Decimal, found float"),
         (timedelta, 1e300, "no valid timedelta"),
         (UUID, SECRET, "no valid UUID"),
+        (bytearray, 5, "expected bytearray, found int"),
+        (Fraction, 0.5, "expected Fraction, found float"),
+        *((Fraction, text, "no valid Fraction") for text in (SECRET, "1/0", "1e999999999")),
+        (IPv4Address, 1, "expected IPv4Address, found int"),
+        (IPv4Address, SECRET, "no valid IPv4Address"),
+        (IPv4Network, "192.0.2.1/24", "no valid IPv4Network"),
         (Mail, [SECRET], "expected Mail, found list"),
         (Mail, {}, "to: it is missing"),
         (Options, {}, "since: it is missing"),
@@ -422,6 +450,10 @@ def test_a_read_names_the_field_but_not_the_value(kind, plain, problem):
         (str, Path(SECRET), "it: its PosixPath would come back as str"),
         (str, Mode.FAST, "it: its Mode would come back as str"),
         (date, NOON, "it: it is no valid date"),
+        (bytes, bytearray(1), "it: its bytearray would come back as bytes"),
+        (bytearray, bytearray(2 << 20), "it: the value has more than 1048576 bytes"),
+        (Fraction, 1, "it: its int would come back as Fraction"),
+        (IPv4Address, IPv4Interface("192.0.2.1/24"), "it: it is no valid IPv4Address"),
         (list[int], (1,), "it: its tuple would come back as list"),
         (dict[str, int], OrderedDict(a=1), "it: its OrderedDict would come back as dict"),
         (dict[str, int], {1: 1}, "it: its keys would come back changed"),
@@ -505,6 +537,31 @@ def test_an_unsupported_field_is_a_type_error():
         stored(holder(list[complex])([]))
     with pytest.raises(TypeError, match=r"annotations of Holder.*'Missing'"):
         check_value_type(list[holder("Missing")])
+    with pytest.raises(TypeError, match="annotations of Nested have no end"):
+        check_value_type(type("Nested", (holder(Any),), {"__annotations__": {"it": Endless}}))
+
+
+def test_a_local_class_means_itself_by_its_name():
+    @dataclass
+    class Mail:
+        answer: Mail | None
+
+    assert read(stored(Mail(Mail(None))), Mail) == Mail(Mail(None))
+
+
+def test_a_model_may_have_attrs_classes_in_collections_that_only_pydantic_knows():
+    class Branch(pydantic.BaseModel, arbitrary_types_allowed=True):
+        accounts: OrderedDict[str, Account]
+
+    branch = Branch(accounts=OrderedDict(a=Account("ann")))
+    assert read(stored(branch), Branch) == branch
+
+
+def test_an_older_pydantic_is_named(monkeypatch):
+    model = pydantic.create_model("Model", number=(int, 1))
+    monkeypatch.delattr(pydantic.TypeAdapter, "rebuild")
+    with pytest.raises(TypeError, match=r"Model needs pydantic 2\.10 or newer"):
+        stored(model())
 
 
 def test_threads_may_meet_a_new_class_at_once():

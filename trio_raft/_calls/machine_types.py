@@ -2,7 +2,7 @@
 
 import inspect
 from abc import abstractmethod
-from typing import Any, ClassVar, ForwardRef, Protocol, TypeVar, cast, get_type_hints
+from typing import Any, ClassVar, ForwardRef, Protocol, TypeVar, cast
 
 import attrs
 
@@ -10,6 +10,7 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import ConfigurationError
 from trio_raft._settings.config import Snapshots
+from trio_raft._values.annotations import hints_of
 from trio_raft._values.hints import Hint
 from trio_raft.abc import StateMachine
 
@@ -123,10 +124,7 @@ def query_types(machine: Machine) -> tuple[Any, Any]:
         return Any, Any  # The machine uses this name for something else.
     owner = next(cls for cls in _class_of(machine).origin.__mro__ if "query" in vars(cls))
     base = next(base for base in _class_of(machine).bases() if base.origin is owner)
-    try:
-        hints = get_type_hints(machine.query)
-    except NameError:
-        hints = dict(machine.query.__annotations__)  # They may name classes that are defined in a function.
+    hints = hints_of(machine.query)  # With quotes if they name classes that are defined in a function.
     answer = hints.pop("return", Any)
     return _placed(base.inside(next(iter(hints.values()), Any))), _placed(base.inside(answer))
 

@@ -23,6 +23,7 @@ import msgpack
 from trio_raft._calls.command_codec import EXACT, CommandCodec, basic_form
 from trio_raft._calls.rejection_codec import decode_rejection, encode_rejection
 from trio_raft._errors import Rejected
+from trio_raft._values.annotations import annotations_of
 from trio_raft._values.classes import is_typed_dict
 from trio_raft._values.hints import Hint, Resolver, name_of
 from trio_raft._values.plain import Budget
@@ -152,7 +153,7 @@ def _may_be_json(hint: Hint) -> bool:
         for member in Resolver().members(hint):
             kind, parts = member.origin, member.arguments
             if is_typed_dict(kind):
-                parts = [member.field(key, kind.__annotations__[key]) for key in kind.__required_keys__]
+                parts = [member.field(key, annotations_of(kind)[key]) for key in kind.__required_keys__]
                 kind = dict
             if kind is Any or (any(issubclass(each, kind) for each in json_types) and all(map(_may_be_json, parts))):
                 return True

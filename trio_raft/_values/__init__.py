@@ -1,5 +1,6 @@
 """The program's values as plain data that msgpack can encode, and back.
 
+* ``annotations.py``: reads annotations, on every version of Python.
 * ``hints.py``: what an annotation means.
 * ``classes.py``: the fields of a class, and instances without their constructor.
 * ``defaults.py``: whether the default of a field is the same on every server.

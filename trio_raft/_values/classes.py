@@ -12,6 +12,7 @@ from typing import Any, cast
 import attrs
 
 from trio_raft._errors import fields_of
+from trio_raft._values.annotations import annotations_of, field_type
 
 _HASH_CACHE = "_attrs_cached_hash"
 _classes: "weakref.WeakValueDictionary[tuple[str, str], type]" = weakref.WeakValueDictionary()
@@ -65,10 +66,10 @@ def declared_fields(kind: Any) -> list[Field]:
     if is_model(kind):
         return [_model_field(name, field) for name, field in kind.model_fields.items()]
     if is_named_tuple(kind):
-        hints = next(base for base in kind.__mro__ if "_fields" in base.__dict__).__annotations__
+        hints = annotations_of(next(base for base in kind.__mro__ if "_fields" in base.__dict__))
         defaults = {name: _constant(value) for name, value in kind._field_defaults.items()}
         return [Field(name, hints.get(name, Any), name, defaults.get(name)) for name in kind._fields]
-    return [_dataclass_field(field) for field in dataclasses.fields(kind)]
+    return [_dataclass_field(kind, field) for field in dataclasses.fields(kind)]
 
 
 def _constant(value: Any) -> Callable[[dict[str, Any]], Any]:
@@ -87,21 +88,21 @@ def _attrs_field(kind: Any, field: Any) -> Field:
             return convert.converter(value, *[instance] * convert.takes_self, *[field] * convert.takes_field)
         return value if convert is None else convert(value)
 
-    parameter = field.alias if field.init else None
+    parameter, annotation = field.alias if field.init else None, field_type(kind, field.name, field.type)
     if field.default is attrs.NOTHING:
-        return Field(field.name, field.type, parameter, None)
+        return Field(field.name, annotation, parameter, None)
     factory = field.default.factory if type_of(field.default) is attrs.Factory else None
     converter = field.converter.converter if hasattr(field.converter, "takes_field") else field.converter
-    return Field(field.name, field.type, parameter, default, _present(factory, converter))
+    return Field(field.name, annotation, parameter, default, _present(factory, converter))
 
 
-def _dataclass_field(field: Any) -> Field:
+def _dataclass_field(kind: Any, field: Any) -> Field:
     def default(_: dict[str, Any]) -> Any:
         return field.default_factory() if field.default is dataclasses.MISSING else field.default
 
     is_required = field.default is field.default_factory is dataclasses.MISSING
-    parameter = field.name if field.init else None
-    return Field(field.name, field.type, parameter, None if is_required else default, _present(field.default_factory))
+    parameter, annotation = field.name if field.init else None, field_type(kind, field.name, field.type)
+    return Field(field.name, annotation, parameter, None if is_required else default, _present(field.default_factory))
 
 
 def _model_field(name: str, field: Any) -> Field:

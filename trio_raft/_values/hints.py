@@ -9,8 +9,22 @@ import sys
 import types
 import typing
 from collections import abc
-from typing import Annotated, Any, ForwardRef, NamedTuple, NewType, TypeVar, Union, cast, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    ForwardRef,
+    NamedTuple,
+    NewType,
+    NotRequired,
+    Required,
+    TypeVar,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+)
 
+from trio_raft._values.annotations import annotations_of, evaluated
 from trio_raft._values.classes import find_class, is_model, type_of
 
 _ABSTRACT: dict[Any, tuple[Any, ...]] = {abc.Sequence: (list, tuple), abc.Set: (frozenset, set)}
@@ -70,7 +84,7 @@ class Hint(NamedTuple):
 
     def field(self, name: str, kind: Any) -> "Hint":
         """The annotation of a field of this class, placed in the base class that declares it."""
-        declaring = [base for base in self.bases() if name in getattr(base.origin, "__annotations__", ())]
+        declaring = [base for base in self.bases() if name in annotations_of(base.origin)]
         if issubclass(self.origin, dict):
             declaring.reverse()  # A TypedDict repeats the annotations of its bases.
         hint = (declaring[0] if declaring else self).inside(kind)
@@ -85,27 +99,67 @@ class Hint(NamedTuple):
             if isinstance(get_origin(base) or base, type):
                 yield from self.inside(base).bases()
 
-    def unquoted(self) -> "Hint":
-        """The annotation that this one quotes; itself if it has no quotes.  Raises TypeError."""
+    def typed_keys(self) -> "dict[str, Hint]":
+        """The annotations of this TypedDict, without quotes.  Raises TypeError."""
+        return {name: self.field(name, each).unquoted() for name, each in annotations_of(self.origin).items()}
+
+    def requires(self, name: str, key: "Hint") -> bool:
+        """Must every value of this TypedDict have this key?  The class does not see a qualifier in quotes."""
+        qualifier = (key.arguments[0] if key.origin is Annotated else key).origin
+        return qualifier is Required or (name in self.origin.__required_keys__ and qualifier is not NotRequired)
+
+    def aliased(self) -> "Hint":
+        """What this alias of a ``type`` statement names.  Raises TypeError."""
+        try:
+            return self.inside(self.origin.__value__)
+        except (NameError, AttributeError) as error:  # Python evaluates it only now.
+            raise _unresolved(self.origin.__name__, error) from None
+
+    def unwrapped(self) -> "Hint | None":
+        """What a type variable, ``Self`` or a qualifier such as ``Final`` stands for.  None if that is not known."""
+        origin = self.origin
+        if isinstance(origin, TypeVar):
+            return self.bound()
+        if origin is cast("Any", typing).Self:
+            return dict(self.variables).get(origin)
+        is_qualifier = origin in (Annotated, typing.Final, Required, NotRequired) or str(origin).endswith(".ReadOnly")
+        return next(iter(self.arguments), None) if is_qualifier else None
+
+    def unquoted(self, *, owner_first: bool = False) -> "Hint":
+        """The annotation that this one quotes; itself if it has no quotes.  Raises TypeError.
+
+        ``owner_first``: the owner's name means the owner, even if its module has something else of that name.
+        """
         if not isinstance(self.kind, str | ForwardRef):
             return self
         text, owner = self.kind if isinstance(self.kind, str) else self.kind.__forward_arg__, self.owner
         module: Any = getattr(self.kind, "__forward_module__", None) or getattr(owner, "__module__", "")
+        # As in ``get_type_hints``, the module comes first: the default of a field ``date`` must not hide that class.
         names = {**getattr(owner, "__dict__", {}), **vars(sys.modules["builtins"])}
         names |= getattr(sys.modules.get(module), "__dict__", {})
         names |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
-        names.setdefault(getattr(owner, "__name__", ""), owner)
+        if (own_name := getattr(owner, "__name__", "")) not in names or owner_first:
+            names[own_name] = owner
         place = getattr(owner, "__qualname__", "").rpartition(".")[0]
-        holder = type("Holder", (), {"__annotations__": {"it": text}})
         while True:
             try:
-                return self._replace(kind=typing.get_type_hints(holder, {}, names, include_extras=True)["it"])
+                return self._replace(kind=evaluated(text, names))
             except (NameError, AttributeError, SyntaxError) as error:
                 # It may be a class that is defined in the same function.
                 name = getattr(error, "name", "")
                 if name in names or (found := find_class(module, f"{place}.{name}")) is None:
-                    raise TypeError(f"cannot resolve {text!r}: {error}; define it at the top of the module") from None
+                    raise _unresolved(text, error) from None
                 names[name] = found
+
+
+def _unresolved(text: str, error: Exception) -> TypeError:
+    return TypeError(f"cannot resolve {text!r}: {error}; define it at the top of the module")
+
+
+def is_alias(kind: Any) -> bool:
+    """Is it the alias of a ``type`` statement, with or without arguments?"""
+    # By name, because typing_extensions has its own.
+    return bool(type_of(get_origin(kind) or kind).__name__ == "TypeAliasType")
 
 
 class Resolver:
@@ -155,19 +209,14 @@ def _behind(hint: Hint) -> list[Hint]:
     origin = hint.origin
     if isinstance(origin, Hint):
         return [origin]
-    if isinstance(origin, TypeVar):
-        return [hint.bound()]
-    if origin is cast("Any", typing).Self:
-        return [meant for variable, meant in hint.variables if variable is origin]
+    if inner := hint.unwrapped():
+        return [inner]
     if origin in _PATHS:
         return [Hint(_PATHS[origin])]
     if name_of(origin) in _PYDANTIC_MARKERS and origin.__module__.startswith("pydantic."):
         return [Hint(_PYDANTIC_MARKERS[origin.__name__])]
-    # By name, because typing_extensions has its own.
-    if type(origin).__name__ == "TypeAliasType":
-        return [hint.inside(origin.__value__)]
-    if origin in (Annotated, typing.Final, typing.Required, typing.NotRequired) or str(origin).endswith(".ReadOnly"):
-        return hint.arguments[:1]
+    if is_alias(origin):
+        return [hint.aliased()]
     return [
         hint._replace(kind=concrete[(item, ...) if concrete is tuple else item])
         for item in get_args(hint.kind)

@@ -7,7 +7,7 @@ import datetime
 import enum
 import types
 from collections.abc import Mapping
-from typing import Annotated, Any, Literal, NotRequired, Required, get_args
+from typing import Any, Literal, get_args
 
 import attrs
 
@@ -164,16 +164,6 @@ class Shapes(Resolver):
 
     def _typed_dict(self, hint: Hint) -> Shape:
         self.is_extended = self.has_classes = True
-        kind, parts, required = hint.origin, records.Parts(), list[str]()
-        for name, annotation in kind.__annotations__.items():
-            field = hint.field(name, annotation).unquoted()
-            parts[name] = self._of(field)
-            if is_required_key(kind, name, field):
-                required.append(name)
-        return records.typed_dict_shape(kind, parts, required)
-
-
-def is_required_key(kind: Any, name: str, field: Hint) -> bool:
-    """Must every value of this TypedDict have this key?  The class does not see a qualifier that stands in quotes."""
-    qualifier = (field.arguments[0] if field.origin is Annotated else field).origin
-    return qualifier is Required or (name in kind.__required_keys__ and qualifier is not NotRequired)
+        keys = hint.typed_keys()
+        required = [name for name, key in keys.items() if hint.requires(name, key)]
+        return records.typed_dict_shape(hint.origin, {name: self._of(key) for name, key in keys.items()}, required)

@@ -26,7 +26,6 @@ from trio_raft._values.hints import Hint, Resolver
 from trio_raft._values.library import library_shape
 from trio_raft._values.plain import BULK, PRIMITIVES, SCALARS, has_plain_values
 from trio_raft._values.records import OTHER_ATTRIBUTES
-from trio_raft._values.shapes import is_required_key
 
 Term = list[Any]
 
@@ -172,8 +171,8 @@ class _Describer(Resolver):
         if isinstance(kind, enum.EnumType):
             return _enum_term(hint.kind)
         if classes.is_typed_dict(kind):
-            keys = {name: hint.field(name, each).unquoted() for name, each in kind.__annotations__.items()}
-            required = [name for name, key in keys.items() if is_required_key(kind, name, key)]
+            keys = hint.typed_keys()
+            required = [name for name, key in keys.items() if hint.requires(name, key)]
             return ["class", kind.__name__, {name: self._of(key) for name, key in keys.items()}, required, {}]
         if classes.is_record(kind):
             return self._record(hint)

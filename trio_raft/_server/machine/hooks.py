@@ -10,10 +10,12 @@ import inspect
 import logging
 import weakref
 from contextlib import suppress
+from types import NoneType
 from typing import Any
 
 import attrs
 
+from trio_raft._values.annotations import evaluated_signature, signature_of
 from trio_raft.abc import StateMachine
 
 
@@ -84,17 +86,15 @@ def _method(machine: StateMachine[Any, Any], name: str) -> Any:
 def outer_signature(method: Any) -> inspect.Signature:
     """How the method must be called: a decorator may supply further arguments.  Compiled code may take any."""
     try:
-        return inspect.signature(method, follow_wrapped=False)
+        return signature_of(method, follow_wrapped=False)
     except ValueError:
         return _ANY_ARGUMENTS
 
 
 def declared_signature(method: Any) -> inspect.Signature:
     """The signature inside the decorators."""
-    with suppress(Exception):  # Annotations may name what only a type checker knows.
-        return inspect.signature(method, eval_str=True)
     try:
-        return inspect.signature(method)
+        return evaluated_signature(method)
     except ValueError:
         return _ANY_ARGUMENTS
 
@@ -124,7 +124,7 @@ def _takes(machine: StateMachine[Any, Any], name: str, argument: str) -> bool:
     is_foreign = first is None or (not is_named and first.annotation in (str, bytes, bool))
     if is_foreign and not _can_call(machine, name, None) and argument not in signature.parameters:
         return False
-    if not is_named or signature.return_annotation not in (None, "None", signature.empty):
+    if not is_named or signature.return_annotation not in (NoneType, signature.empty):
         advice = f"If that is intended, declare it as {name}(self, {argument}) -> None"
         _warn(machine, name, f"is called by the node with a {argument}, as StateMachine.{name}. {advice}")
     return True

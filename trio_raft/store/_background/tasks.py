@@ -19,6 +19,7 @@ import attrs
 import trio
 
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
+from trio_raft._values.annotations import signature_of
 from trio_raft.store._client.renewal import Holding, Lease, Lock
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._log import logger
@@ -255,7 +256,7 @@ def check_function(function: object) -> None:
     if not callable(inner):
         raise TypeError(f"the function must be callable, not {type(inner).__name__}: pass it without calling it")
     try:
-        signature = inspect.signature(inner, follow_wrapped=False)
+        signature = signature_of(inner, follow_wrapped=False)
     except (TypeError, ValueError):
         return  # Some built-in functions and mocks have none.
     try:

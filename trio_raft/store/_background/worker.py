@@ -1,6 +1,5 @@
 """``Store.worker``: each of its tasks takes one job after the other."""
 
-import inspect
 import re
 import typing
 from collections.abc import Awaitable, Callable
@@ -9,6 +8,7 @@ from typing import Any
 
 import attrs
 
+from trio_raft._values.annotations import evaluated_signature
 from trio_raft.store._background.tasks import Background, Foreign, is_about_lost_lease
 from trio_raft.store._client.renewal import Job
 from trio_raft.store._log import logger
@@ -51,17 +51,10 @@ def annotated_value_type(function: Callable[[Any], object] | Foreign) -> Any:
     """``Mail`` for ``def send(job: Job[Mail])``.  Otherwise that would get a dict, although its types say not."""
     inner = function.function if isinstance(function, Foreign) else function
     try:
-        hint = _first_annotation(inner)
+        parameters = evaluated_signature(inner, {"Job": Job}).parameters  # Only a type checker may import Job.
     except (TypeError, ValueError):
         return ANY  # Some built-in functions and mocks have no signature.
-    if isinstance(hint, str):
-        try:
-            hint = _first_annotation(inner, eval_str=True, locals={"Job": Job})
-        except Exception as error:  # An annotation may name what only a type checker imports.
-            if re.search(r"\bJob\[", hint):
-                raise TypeError(f"cannot resolve the function's annotations: {error}. Pass value_type") from None
+    hint = next((each.annotation for each in parameters.values()), None)
+    if isinstance(hint, str) and re.search(r"\bJob\[", hint):
+        raise TypeError(f"cannot resolve the function's annotation {hint!r}. Pass value_type")
     return typing.get_args(hint)[0] if typing.get_origin(hint) is Job else ANY
-
-
-def _first_annotation(function: Callable[[Any], object], **options: Any) -> Any:
-    return next((each.annotation for each in inspect.signature(function, **options).parameters.values()), None)

@@ -1,16 +1,17 @@
-"""The hooks with which cattrs converts typed values.  It writes by a value's class, and reads by the reader's kind.
+"""A writer and a reader for each type.  A value is written by its class, and read by the reader's kind.
 
-These replace the hooks of cattrs, which coerce (``"no"`` is true), quote the value in errors, and go on after the first
-error of a million.
+cattrs is of no use here.  Its hooks coerce (``"no"`` is true), quote the value in errors, and go on after the first
+error of a million; and which of them wins over a hook of ours depends on its version.
 
-House rule: all hooks are registered at import, and look up the hooks of their parts only when they run.  So classes may
-refer to themselves, and threads share nothing but caches.
+House rule: a writer or reader looks up those of its parts only when it runs.  So classes may refer to themselves, and
+threads share nothing but caches.
 """
 
 import functools
 import itertools
 import json
 import math
+import re
 import traceback
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -18,20 +19,21 @@ from contextvars import ContextVar
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from fractions import Fraction
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from pathlib import Path, PosixPath, PurePath, PurePosixPath
-from types import NoneType, UnionType
+from types import GenericAlias, NoneType, UnionType
 from typing import Any, Literal, Union, cast, get_args, get_origin
 from uuid import UUID
 
 import attrs
-import cattrs
 
-from trio_raft.store._typed.annotations import (
+from trio_raft._values.hints import is_alias
+from trio_raft.store._typed.kinds import (
     CACHED,
     behind,
     class_of,
     fields_of,
-    is_alias,
     is_model,
     is_record,
     kinds_of,
@@ -43,14 +45,15 @@ from trio_raft.store._typed.misfit import Misfit, at, expected
 from trio_raft.store._typed.models import dump_model, read_model
 
 PRIMITIVES = frozenset([NoneType, bool, int, float, str, bytes])
-
-_converter = cattrs.BaseConverter()
-_structure: Callable[[Any, Any], Any] = _converter.structure
-write: Callable[[Any], Any] = _converter.unstructure
-"""The plain form of a value that is not too deep.  Raises Misfit."""
+_ADDRESSES = IPv4Address, IPv6Address, IPv4Network, IPv6Network, IPv4Interface, IPv6Interface
 
 _unions: ContextVar[dict[tuple[int, Any], Any]] = ContextVar("unions")
 """What was read as a union, so that trying the members of nested unions does not take exponential time."""
+
+
+def write(value: Any) -> Any:
+    """The plain form of a value that is not too deep.  Raises Misfit."""
+    return _writer_of(class_of(value))(value)
 
 
 def read(plain: Any, kind: Any, known: dict[str, Any] | None = None) -> Any:
@@ -63,7 +66,11 @@ def read(plain: Any, kind: Any, known: dict[str, Any] | None = None) -> Any:
 
 
 def is_readable(kind: Any) -> bool:
-    return kind is Any or kind in _SCALARS or any(handles(kind) for handles, _ in _READERS)
+    return _reader_of(kind) is not _read_for_pydantic
+
+
+def _structure(plain: Any, kind: Any) -> Any:
+    return _reader_of(kind)(plain, kind)
 
 
 def fields_in(record: Any) -> dict[str, Any]:
@@ -87,6 +94,10 @@ def _write_primitive(value: Any) -> Any:
     if kind is str and not value.isascii() and value.encode(errors="ignore").decode() != value:
         raise Misfit("a text must not contain a lone surrogate")
     return value
+
+
+def _write_member(value: Any) -> Any:
+    return write(value.value)
 
 
 def _write_items(value: Any) -> list[Any]:
@@ -157,18 +168,27 @@ def _datetime(text: str) -> datetime:
     return datetime.fromisoformat(text)
 
 
+def _fraction(plain: str | int) -> Fraction:
+    if not re.fullmatch(r"-?\d+([/.]\d+)?", str(plain), re.ASCII):
+        raise ValueError("an exponent could make a number of any size")
+    return Fraction(plain)
+
+
 _SCALARS: dict[Any, tuple[tuple[type, ...], Callable[[Any], Any]]] = {
     NoneType: ((NoneType,), lambda _: None),
     bool: ((bool,), bool),
     int: ((int,), int),
     float: ((int, float), float),
     bytes: ((bytes,), bytes),
+    bytearray: ((bytes,), bytearray),
     timedelta: ((int, float), lambda seconds: timedelta(seconds=seconds)),
     Decimal: ((str, int), Decimal),
     date: ((str,), date.fromisoformat),
     datetime: ((str,), _datetime),
     time: ((str,), time.fromisoformat),
     UUID: ((str,), UUID),
+    Fraction: ((str, int), _fraction),
+    **{kind: ((str,), kind) for kind in _ADDRESSES},
     str: ((str,), str),
     **{kind: ((str,), kind) for kind in (Path, PosixPath, PurePath, PurePosixPath)},
 }
@@ -176,8 +196,6 @@ _SCALARS: dict[Any, tuple[tuple[type, ...], Callable[[Any], Any]]] = {
 
 
 def _read_scalar(plain: Any, kind: Any) -> Any:
-    if kind not in _SCALARS:  # cattrs sends an enum here if it is also a str or a number.
-        return _read_enum(plain, kind)
     forms, parse = _SCALARS[kind]
     if type(plain) not in forms:
         raise expected(kind, plain)
@@ -306,6 +324,14 @@ def _fields_with_attrs(model: Any) -> dict[str, Any]:
     return found
 
 
+def _read_for_pydantic(plain: Any, kind: Any) -> Any:
+    """A type that only the model around it knows.  Its items may be attrs classes nevertheless."""
+    shape = class_of(plain), len(get_args(kind))
+    if shape in ((list, 1), (dict, 2)):
+        return _structure(plain, GenericAlias(shape[0], get_args(kind)))
+    return plain
+
+
 def _read_union(plain: Any, kind: Any) -> Any:
     if class_of(plain) not in (list, dict):
         return _choose(plain, kind)
@@ -372,49 +398,47 @@ def _members(union: Any) -> tuple[list[Any], list[list[Any]]]:
     return records, [[each] for each in members if each not in records]
 
 
-# ---------------------------------------------------------------------------------------- the table
+# ---------------------------------------------------------------------------------------- the tables
+
+
+def _among(*classes: type) -> Callable[[Any], bool]:
+    return lambda kind: isinstance(kind, type) and issubclass(kind, classes)
+
+
+_WRITERS: list[tuple[Callable[[Any], bool], Callable[[Any], Any]]] = [
+    (_among(Enum), _write_member),
+    (_among(str, bytes), _write_primitive),
+    (_among(Path, type(PurePath())), lambda value: write(value.as_posix())),  # With slashes, which all systems read.
+    (is_model, _write_model),
+    (is_record, _write_record),
+    (_among(Decimal, UUID, PurePath, *_ADDRESSES), lambda value: write(str(value))),
+    (_among(Fraction), lambda value: f"{value.numerator}/{value.denominator}"),  # In a union, "2" would be a Decimal.
+    (_among(bytearray), bytes),
+    (_among(timedelta), lambda value: value.total_seconds()),
+    (_among(date, time), lambda value: value.isoformat()),
+    (_among(dict), _write_dict),
+    (_among(list, tuple, set, frozenset), _write_items),
+]
 
 _READERS: list[tuple[Callable[[Any], bool], Callable[[Any, Any], Any]]] = [
-    (lambda kind: get_origin(kind) in (list, tuple, set, frozenset), _read_items),
-    (lambda kind: get_origin(kind) is dict and len(get_args(kind)) == 2, _read_dict),
-    (lambda kind: get_origin(kind) in (Union, UnionType), _read_union),
-    (lambda kind: get_origin(kind) is Literal, _read_choice),
-    (is_alias, lambda plain, kind: _structure(plain, behind(kind))),
-    (is_record, _read_record),
+    (lambda kind: kind is Any, lambda plain, _: plain),
+    (lambda kind: kind in _SCALARS, _read_scalar),
+    (_among(Enum), _read_enum),
     (lambda kind: is_model(origin_of(kind)), _read_model),
-    (lambda kind: isinstance(kind, type) and issubclass(kind, Enum), _read_enum),
+    (is_record, _read_record),
+    (is_alias, lambda plain, kind: _structure(plain, behind(kind))),
+    (lambda kind: get_origin(kind) is Literal, _read_choice),
+    (lambda kind: get_origin(kind) in (Union, UnionType), _read_union),
+    (lambda kind: get_origin(kind) is dict and len(get_args(kind)) == 2, _read_dict),
+    (lambda kind: get_origin(kind) in (list, tuple, set, frozenset), _read_items),
 ]
-"""A later one wins, as among the writers."""
 
 
-def _register() -> None:
-    def among(*classes: type) -> Callable[[Any], bool]:
-        return lambda kind: issubclass(kind, classes)
-
-    def write_member(value: Any) -> Any:
-        return write(value.value) if isinstance(value, Enum) else _write_primitive(value)
-
-    writers: list[tuple[Callable[[Any], bool], Callable[[Any], Any]]] = [
-        (among(object), _write_primitive),
-        (among(list, tuple, set, frozenset), _write_items),
-        (among(dict), _write_dict),
-        (among(date, time), lambda value: value.isoformat()),
-        (among(timedelta), lambda value: value.total_seconds()),
-        (among(Decimal, UUID, PurePath), lambda value: write(str(value))),
-        (is_record, _write_record),
-        (is_model, _write_model),
-        (among(Enum), write_member),
-    ]
-    for handles, writer in writers:
-        _converter.register_unstructure_hook_func(handles, writer)
-    for cls in (str, bytes):  # Its own hooks for these would come first.
-        _converter.register_unstructure_hook(cls, write_member)
-    for native in (Path, type(PurePath())):  # With slashes, which all systems read.
-        _converter.register_unstructure_hook(native, lambda value: write(value.as_posix()))
-    for handles, reader in _READERS:
-        _converter.register_structure_hook_func(handles, reader)
-    for cls in _SCALARS:
-        _converter.register_structure_hook(cls, _read_scalar)
+@functools.lru_cache(CACHED)
+def _writer_of(cls: Any) -> Callable[[Any], Any]:
+    return next((writer for handles, writer in _WRITERS if handles(cls)), _write_primitive)
 
 
-_register()
+@functools.lru_cache(CACHED)
+def _reader_of(kind: Any) -> Callable[[Any, Any], Any]:
+    return next((reader for handles, reader in _READERS if handles(kind)), _read_for_pydantic)

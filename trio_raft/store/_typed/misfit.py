@@ -7,7 +7,7 @@ That rules out the messages of validators and parsers.
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from trio_raft.store._typed.annotations import class_of, name_of
+from trio_raft.store._typed.kinds import class_of, name_of
 
 T = TypeVar("T")
 

@@ -4,13 +4,13 @@ House rule: this never imports pydantic.  A program that has a model has done so
 """
 
 import functools
-import inspect
 import json
 import sys
 from collections.abc import Callable
 from typing import Any
 
-from trio_raft.store._typed.annotations import CACHED
+from trio_raft._values.annotations import signature_of
+from trio_raft.store._typed.kinds import CACHED
 from trio_raft.store._typed.misfit import Misfit
 
 _MANY_ERRORS = 100
@@ -21,8 +21,11 @@ _FROM_THE_MODEL = {"gt", "ge", "lt", "le", "min_length", "max_length", "pattern"
 @functools.lru_cache(CACHED)
 def adapter_of(model: Any) -> Any:
     """Raises TypeError."""
+    pydantic = sys.modules["pydantic"]
+    if not hasattr(pydantic.TypeAdapter, "rebuild"):
+        raise TypeError(f"{model.__name__} needs pydantic 2.10 or newer, not {pydantic.VERSION}")
     try:
-        adapter = sys.modules["pydantic"].TypeAdapter(model)
+        adapter = pydantic.TypeAdapter(model)
         adapter.rebuild()
     except NameError as error:
         raise TypeError(f"{model.__name__} is not fully defined: {str(error).splitlines()[0]}") from None
@@ -73,7 +76,7 @@ def _validator(plain: Any, model: Any) -> Callable[..., Any]:
 @functools.cache
 def _reads_by_name() -> bool:
     """From pydantic 2.11 on."""
-    return "by_name" in inspect.signature(sys.modules["pydantic"].TypeAdapter.validate_json).parameters
+    return "by_name" in signature_of(sys.modules["pydantic"].TypeAdapter.validate_json).parameters
 
 
 def _errors(invalid: Any) -> Any:

@@ -16,9 +16,11 @@ from enum import Enum
 from types import GenericAlias
 from typing import Any
 
+from trio_raft._values.hints import Hint
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format.commands_v1 import VALUE_BYTES
-from trio_raft.store._typed.annotations import (
+from trio_raft.store._typed.converter import PRIMITIVES, fields_in, is_readable, read, write
+from trio_raft.store._typed.kinds import (
     CACHED,
     class_of,
     is_model,
@@ -28,7 +30,6 @@ from trio_raft.store._typed.annotations import (
     reachable,
     resolve,
 )
-from trio_raft.store._typed.converter import PRIMITIVES, fields_in, is_readable, read, write
 from trio_raft.store._typed.misfit import Misfit, at
 from trio_raft.store._typed.models import adapter_of, keeps_enums
 
@@ -95,7 +96,7 @@ def _kind_of(value_type: Any) -> Any:
 
 @functools.lru_cache(CACHED)
 def _checked(value_type: Any) -> Any:
-    if not isinstance(kind := resolve(value_type, {}), Hashable):
+    if not isinstance(kind := resolve(Hint(value_type)), Hashable):
         raise TypeError(f"value_type must be a type, such as list[int], not {name_of(kind)}")
     for part, place in reachable(kind, into_models=False):
         if is_model(part):
@@ -123,8 +124,10 @@ def _parts(value: Any) -> Iterable[tuple[Any, Any]]:
 def _size(value: Any, depth: int, known: dict[int, tuple[Any, int]]) -> int:
     """At most the bytes that the value takes.  Raises Misfit beyond the limits, which bounds all later steps."""
     cls = class_of(value)
-    if cls in PRIMITIVES:
-        size = 1 + len(value) if cls in (str, bytes) else 1
+    if cls in (str, bytes, bytearray):
+        size = 1 + len(value)
+    elif cls in PRIMITIVES:
+        size = 1
     elif id(value) in known:  # A small value may have one part at countless places.
         size = known[id(value)][1]
     elif not depth:

@@ -30,6 +30,7 @@ import attrs
 import trio
 
 from trio_raft._errors import error_text
+from trio_raft._values.annotations import signature_of
 from trio_raft.testing._checks.value_comparison import Parts
 
 HASH_SEEDS = ("1", "2", "3")
@@ -128,7 +129,7 @@ def _find_caller(module: ModuleType, name: str) -> Callable[[], Any] | None:
     found = _find(module, outer)
     if not local or not inspect.isfunction(found):
         return None
-    needed = [each for each in inspect.signature(found).parameters.values() if each.default is each.empty]
+    needed = [each for each in signature_of(found).parameters.values() if each.default is each.empty]
     return None if needed else found
 
 

@@ -1,6 +1,5 @@
 """One state machine under ``check_machine``: calls it as a node does, and describes its state."""
 
-import inspect
 import math
 import weakref
 from collections.abc import Callable, Collection, Iterable
@@ -18,6 +17,7 @@ from trio_raft._server.machine.expiry import expire_of
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import next_expiry_of
 from trio_raft._types.entry import LogIndex, Term
+from trio_raft._values.annotations import signature_of
 from trio_raft.abc import Committed
 from trio_raft.testing._checks.state_comparison import (
     AnyMachine,
@@ -208,7 +208,7 @@ class StoredReplica(Replica):
     def resume(self, crashed: "StoredReplica") -> int:
         """The index after which a node goes on.  It makes up for an ``expire`` that has no index to store."""
         self._changed_at = applied = self.started_at or 0
-        if hooks_of(self.machine).expiry and "index" not in inspect.signature(self.machine.expire).parameters:
+        if hooks_of(self.machine).expiry and "index" not in signature_of(self.machine.expire).parameters:
             self.expiries = list(crashed.expiries)
         done = [index for index, time, changed in self.expiries if changed <= applied and time < self._next_expiry]
         return max([applied, *done])
@@ -249,7 +249,7 @@ def _needs_path(make_machine: Callable[..., AnyMachine]) -> bool:
     for arguments in ((), ("path",)):
         with suppress(TypeError, ValueError):
             # A decorator may supply the arguments of the function that it wraps.
-            inspect.signature(make_machine, follow_wrapped=False).bind(*arguments)
+            signature_of(make_machine, follow_wrapped=False).bind(*arguments)
             return bool(arguments)
     return False
 

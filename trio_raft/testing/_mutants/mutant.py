@@ -19,6 +19,7 @@ from typing import Any
 
 import attrs
 
+from trio_raft._values.annotations import signature_of
 from trio_raft.testing._world.errors import NO_NODE_FAILS
 
 Patch = AbstractContextManager[None]
@@ -132,7 +133,7 @@ def returning(value: object) -> Callable[..., object]:
 def _check_arguments(original: object, faulty: Any) -> None:
     """Raise TypeError unless ``faulty`` takes the arguments of the original: a run would fail for the wrong reason."""
     if inspect.isfunction(original):
-        parameters = inspect.signature(original).parameters.values()
+        parameters = signature_of(original).parameters.values()
         named = {each.name: None for each in parameters if each.kind is each.KEYWORD_ONLY}
         others = [each for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
-        inspect.signature(faulty).bind(*others, **named)
+        signature_of(faulty).bind(*others, **named)

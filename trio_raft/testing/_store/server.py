@@ -4,7 +4,6 @@ There is no node, because its heartbeats would make an hour take 36,000 steps.
 """
 
 import functools
-import inspect
 import math
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
@@ -22,6 +21,7 @@ from trio_raft._runtime.environment import TrioClock, unix_time
 from trio_raft._runtime.topics import listeners
 from trio_raft._server.machine.expiry import expire_of
 from trio_raft._types.entry import LogIndex, Term
+from trio_raft._values.annotations import signature_of
 from trio_raft.store import StoreMachine
 from trio_raft.store._background.mirror import CONFIRM_SECONDS
 from trio_raft.store._client.renewal import Holding
@@ -66,7 +66,7 @@ class Server:
         """The first connection that names a class adds a machine of it."""
         if self._whole is self.machine:
             try:
-                inspect.signature(kind).bind()
+                signature_of(kind).bind()
             except TypeError:
                 advice = "Make a fixture that yields trio_raft.testing.MemoryStore(machine=...) from a with block"
                 raise ConfigurationError("machine", f"{kind.__name__}() needs arguments. {advice}") from None

@@ -2,6 +2,8 @@
 
 House rule: the other modules see only *kinds*, which ``resolve`` makes.  A kind is hashable, and has no quotes, type
 variables or qualifiers.  A collection always has its arguments.
+
+What is the same for commands is in ``_values/hints.py``.
 """
 
 import dataclasses
@@ -9,11 +11,16 @@ import functools
 import sys
 import typing
 from collections import abc
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from types import GenericAlias, NoneType, UnionType
-from typing import Annotated, Any, Literal, NewType, TypeVar, Union, cast, get_args, get_origin
+from typing import Any, Literal, NewType, TypeVar, Union, cast, get_args, get_origin
 
 import attrs
+
+from trio_raft._values.annotations import annotations_of, field_type
+from trio_raft._values.classes import is_typed_dict
+from trio_raft._values.hints import Hint, is_alias
 
 CACHED = 1024
 """So many types are remembered."""
@@ -61,11 +68,6 @@ def is_record(kind: Any) -> bool:
     )
 
 
-def is_alias(kind: Any) -> bool:
-    # By name, because typing_extensions has its own.
-    return bool(class_of(origin_of(kind)).__name__ == "TypeAliasType")
-
-
 def name_of(kind: Any) -> str:
     """A kind as errors show it."""
     origin, arguments = origin_of(kind), get_args(kind)
@@ -78,34 +80,29 @@ def name_of(kind: Any) -> str:
     return f"{name}[{', '.join(map(name_of, arguments))}]" if arguments else name
 
 
-def resolve(hint: Any, variables: dict[Any, Any]) -> Any:
-    """The kind that an annotation means.  ``variables``: the kinds that its type variables stand for."""
-    origin, arguments = origin_of(hint), get_args(hint)
-    if isinstance(origin, TypeVar) or origin is cast("Any", typing).Self:
-        return variables[hint] if hint in variables else resolve(_unless_named(hint), {})
+def resolve(hint: Hint) -> Any:
+    """The kind that an annotation means.  Raises TypeError."""
+    if hint.owner is not None:  # Otherwise there is no place in which to look up quoted names.
+        hint = hint.unquoted(owner_first=True)
+    origin = hint.origin
+    if isinstance(origin, TypeVar):
+        return resolve(hint._replace(owner=origin).bound())
     if isinstance(origin, NewType):
-        return resolve(origin.__supertype__, variables)
-    if origin is Annotated or getattr(origin, "_name", "") in ("Final", "Required", "NotRequired", "ReadOnly"):
-        return resolve(arguments[0], variables) if arguments else Any
+        return resolve(Hint(origin.__supertype__, origin))
+    if meant := hint.unwrapped():
+        return resolve(meant)
+    if origin in (object, typing.Self, typing.Final):
+        return Any
     if origin is cast("Any", abc).Callable:
         return origin  # Its arguments are a list.
-    if origin is Literal or not (arguments or isinstance(origin, type)):
-        return NoneType if hint is None else hint
-    inner = tuple(resolve(each, variables) for each in arguments)
+    if origin is Literal or not (hint.arguments or isinstance(origin, type)):
+        return NoneType if origin is None else hint.kind
+    inner = tuple(map(resolve, hint.arguments))
     if origin in (Union, UnionType):
         return cast("Any", Union)[inner]
     if collection := _COLLECTIONS.get(origin):
-        return GenericAlias(collection, inner if hasattr(hint, "__args__") else _BARE.get(collection, (Any,)))
-    return GenericAlias(origin, inner) if inner else Any if hint is object else hint
-
-
-def _unless_named(variable: Any) -> Any:
-    if not isinstance(variable, TypeVar):
-        return Any
-    if getattr(variable, "has_default", bool)():
-        return cast("Any", variable).__default__
-    bound = cast("Any", Union)[variable.__constraints__ or variable.__bound__ or Any]
-    return _evaluated(variable, {"bound": bound})["bound"]
+        return GenericAlias(collection, inner if hasattr(hint.kind, "__args__") else _BARE.get(collection, (Any,)))
+    return GenericAlias(origin, inner) if inner else hint.kind
 
 
 @functools.lru_cache(CACHED)
@@ -133,14 +130,8 @@ def fields_of(cls: Any) -> list[Field]:
         ]
     if hasattr(cls, "_field_defaults"):
         return [Field(name, name, name not in cls._field_defaults) for name in cls._fields]
-    # ``__required_keys__`` is wrong where annotations are quoted.
-    marks = {
-        name: getattr(get_origin(hint), "_name", "") for name, hint in _evaluated(cls, cls.__annotations__).items()
-    }
-    return [
-        Field(name, name, mark == "Required" or (mark != "NotRequired" and name in cls.__required_keys__))
-        for name, mark in marks.items()
-    ]
+    with _naming(cls):
+        return [Field(name, name, Hint(cls).requires(name, key)) for name, key in Hint(cls).typed_keys().items()]
 
 
 @functools.lru_cache(CACHED)
@@ -148,54 +139,48 @@ def kinds_of(record: Any) -> dict[str, Any]:
     """The kind of each field of a record, by its name.  Raises TypeError."""
     cls = origin_of(record)
     if is_model(cls):
-        return {name: resolve(each.annotation, {}) for name, each in cls.__pydantic_fields__.items()}
-    kinds = dict.fromkeys((field.name for field in fields_of(cls)), Any)
-    for base, variables in _bases(record):
-        declared = {each.name: each.type or Any for each in getattr(base, "__attrs_attrs__", ()) if not each.inherited}
-        declared = declared if "__attrs_attrs__" in vars(base) else getattr(base, "__annotations__", {})
-        # A TypedDict repeats the annotations of its bases, without their arguments.
-        is_repeated = [name for name in declared if issubclass(base, dict) and kinds.get(name) is not Any]
-        hints = _evaluated(base, {name: declared[name] for name in kinds if name in declared.keys() - is_repeated})
-        kinds |= {name: resolve(hint, variables | {typing.Self: record}) for name, hint in hints.items()}
-    return kinds
+        return {name: resolve(Hint(each.annotation)) for name, each in cls.__pydantic_fields__.items()}
+    names = [field.name for field in fields_of(cls)]
+    with _naming(cls):
+        hints = Hint(record).typed_keys() if is_typed_dict(cls) else _declared(Hint(record))
+        return {name: resolve(hints[name]) if name in hints else Any for name in names}
 
 
-def _bases(record: Any) -> list[tuple[Any, dict[Any, Any]]]:
-    """The base classes and then the class itself, each with what its type variables stand for."""
-    found, cls = {origin_of(record): _variables_of(record)}, origin_of(record)
-    for child in (classes := [cls]):
-        bases: Any = child.__dict__.get("__orig_bases__", ()) + child.__bases__
-        for base in bases:
-            if isinstance(origin := origin_of(base), type) and origin not in found:
-                found[origin] = _variables_of(resolve(base, found[child]))
-                classes.append(origin)
-    return [(base, found[base]) for base in reversed(classes if issubclass(cls, dict) else cls.__mro__)]
+def _declared(record: Hint) -> dict[str, Hint]:
+    """The annotations of a class and its bases, each placed in the class that declares it."""
+    bases = {base.origin: base for base in reversed([*record.bases()])}
+    found: dict[str, Hint] = {}
+    for cls in reversed(record.origin.__mro__):
+        for name, annotation in _own_annotations(cls).items():
+            hint = bases.get(cls, Hint(cls)).inside(annotation)
+            found[name] = hint._replace(variables=(*hint.variables, (typing.Self, record)))
+    return found
 
 
-def _variables_of(kind: Any) -> dict[Any, Any]:
-    return dict(zip(getattr(origin_of(kind), "__parameters__", ()), get_args(kind), strict=False))
+def _own_annotations(cls: Any) -> dict[str, Any]:
+    if "__attrs_attrs__" not in vars(cls):
+        return annotations_of(cls)
+    # A field of attrs may have its type as an argument, or have none.
+    return {each.name: field_type(cls, each.name, each.type or Any) for each in attrs.fields(cls) if not each.inherited}
 
 
 @functools.lru_cache(CACHED)
 def behind(alias: Any) -> Any:
-    """The kind that a ``type`` statement names."""
-    origin = origin_of(alias)
-    return resolve(_evaluated(origin, {"value": origin.__value__})["value"], _variables_of(alias))
+    """The kind that a ``type`` statement names.  Raises TypeError."""
+    with _naming(origin_of(alias)):
+        return resolve(Hint(alias).aliased())
 
 
-def _evaluated(owner: Any, hints: dict[str, Any]) -> dict[str, Any]:
-    """These annotations without quotes.  ``owner``: the class or alias in which they stand."""
-    if not hints:
-        return {}
-    # As in ``get_type_hints``, the module comes first: the default of a field ``date`` must not hide that class.
-    names = {**getattr(owner, "__dict__", {}), **vars(sys.modules["builtins"])}
-    names |= getattr(sys.modules.get(owner.__module__), "__dict__", {})
-    names |= {each.__name__: each for each in (owner, *getattr(owner, "__type_params__", ()))}
+@contextmanager
+def _naming(owner: Any) -> Generator[None, None, None]:
+    """Let a TypeError say whose annotations are wrong."""
     try:
-        return typing.get_type_hints(type("Holder", (), {"__annotations__": hints}), {}, names, include_extras=True)
-    except (NameError, AttributeError, SyntaxError) as error:
-        problem = f"cannot resolve the annotations of {owner.__name__}: {error}"
-        raise TypeError(f"{problem}. Define or import that at the top of the module") from None
+        yield
+    except TypeError as error:
+        raise TypeError(f"in the annotations of {owner.__name__}: {error}") from None
+    except RecursionError:
+        advice = "An alias that contains itself needs a type statement or TypeAliasType"
+        raise TypeError(f"the annotations of {owner.__name__} have no end. {advice}") from None
 
 
 def reachable(kind: Any, *, into_models: bool) -> Iterator[tuple[Any, str]]:
