@@ -878,9 +878,9 @@ def _assemble(
     """The node and its tasks, which do not run yet.  ``is_real``: False with an environment of the caller's."""
     codec.prepare_decoding()
     server.features.use(codec)
-    if isinstance(machine, StoreHooks):
-        server.stalls.has_own_machine = not machine._is_plain_store()  # noqa: SLF001
-        server.snapshots.replay_seconds = machine._store_replay_seconds(server.config.snapshots)  # noqa: SLF001
+    if isinstance(store := cast("object", machine), StoreHooks):
+        server.stalls.has_own_machine = not store._is_plain_store()  # noqa: SLF001
+        server.snapshots.replay_seconds = store._store_replay_seconds(server.config.snapshots)  # noqa: SLF001
     snapshot_taker = SnapshotTaker(server, machine, history=history, is_stored=notes is not None)
     extra_tasks: list[ExtraTask] = []
     measure_disk = None if stores.directory is None else partial(disk_use, stores.directory)

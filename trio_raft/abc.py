@@ -471,7 +471,7 @@ class LogStore(abc.ABC, Generic[PlanT, ReadPlanT, UpkeepT]):
         """The slice is done: update the store's state."""
 
     def mark_upgraded(self) -> None:
-        """From the next plan on, entries may have format 2, which earlier releases cannot read (``docs/formats.md``).
+        """From the next plan on, entries may have log format 2, which older releases cannot read (``docs/formats.md``).
 
         Optional: make a mark durable before those entries, so that an earlier release refuses the store.  Called on the
         event loop, while no plan is executed.
@@ -512,7 +512,7 @@ class SnapshotMeta:
     has_sessions: bool = False
     """Does the state begin with the table of client sessions?"""
     upgraded: bool = False
-    """Does it have format 2, which earlier releases refuse (``docs/formats.md``)?"""
+    """Does it have log format 2, which earlier releases refuse (``docs/formats.md``)?"""
     lineage: str = ""
     """Tells ``snapshot restore`` whose clients the new cluster may serve.  A store of your own need not keep it."""
 

@@ -255,7 +255,8 @@ async def open_client(
         environment = client_environment()
     transport = transport or await own_transport(config, environment)
     # Only the store's callers are known to notice lost writes.  Other programs rely on staying with one cluster.
-    follows_restores = issubclass(machine, StoreHooks) and machine._clients_follow_restores  # noqa: SLF001
+    kind = cast("type[object]", machine)
+    follows_restores = issubclass(kind, StoreHooks) and kind._clients_follow_restores  # noqa: SLF001
     connection = Members(config, transport, environment, codecs, follows_restores=follows_restores)
     client = Client[MachineT](connection, codecs)
     async with _beside(connection.run):

@@ -115,7 +115,7 @@ class LeaseInfo:
 class RawStore:
     """These calls have the guarantees and errors of ``Store``, also when cancelled.
 
-    Those that write, and ``changes``, raise InvalidArgument while a member knows only format 1 of the store.
+    Those that write, and ``changes``, raise InvalidArgument while a member knows only store format 1.
     """
 
     def __init__(self, store: Store[Any]) -> None:

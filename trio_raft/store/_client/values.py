@@ -150,7 +150,7 @@ class JobInfo:
     attempts: int
     """Attempts used in this queue, not counting one in progress."""
     due: float
-    """Log time, in seconds since 1970, from which it may be delivered; 0 if it was pushed in format 1."""
+    """Log time, in seconds since 1970, from which it may be delivered; 0 if it was pushed in store format 1."""
     is_taken: bool
     error: str
     """Why its last attempt failed, cut to 1,000 bytes; empty if none has."""
