@@ -97,7 +97,7 @@ def test_packages_list_their_modules() -> None:
     """The docstring of each inner package names all of its modules, so that a reader finds them in a useful order."""
     missing = [
         f"{module.relative_to(PACKAGE)}"
-        for package in PACKAGE.rglob("_*/__init__.py")
+        for package in [*PACKAGE.rglob("_*/__init__.py"), PACKAGE / "store" / "__init__.py"]
         for module in sorted(package.parent.glob("*.py"))
         if module != package and not re.search(rf"\b{module.stem}\b", package.read_text(encoding="utf-8"))
     ]

@@ -62,9 +62,9 @@ from trio_raft.store import (
 )
 from trio_raft.store._background.tasks import Foreign
 from trio_raft.store._client.blocks import Blocks, for_other_thread, must_be_entered, received
+from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
 from trio_raft.store._client.refusals import is_other_limit
-from trio_raft.store._client.renewal import ValueT
 from trio_raft.store._client.values import Duration, Packed, TypeForm, as_seconds, held_id
 from trio_raft.store._machine.machine import OwnT, OwnT_co
 from trio_raft.store._store import Expect, take_changes, take_expect

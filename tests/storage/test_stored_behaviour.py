@@ -15,7 +15,7 @@ from tests.golden.store_runs import RUNS, Player
 RECORDING = Path(__file__).parents[1] / "golden" / "store_2" / "runs.json.xz"
 
 LIMITS = {
-    "_commands": {
+    "_format.commands_v1": {
         "KEY_BYTES": 1 << 10,
         "VALUE_BYTES": 1 << 20,
         "LOCK_VALUE_BYTES": 4 << 10,
@@ -24,7 +24,7 @@ LIMITS = {
         "SHORTEST_LEASE": 5,
         "LONGEST_TTL": 1e9,
     },
-    "_commands_v2": {
+    "_format.commands_v2": {
         "PACKED_VALUE_BYTES": (1 << 20) + 5,
         "ERROR_BYTES": 1000,
         "MOST_ATTEMPTS": 1_000_000,
@@ -32,18 +32,19 @@ LIMITS = {
         "BATCH_BYTES": 12_000,
         "SHORTEST_NUMBERED": 2,
     },
-    "_history": {
+    "_machine.history": {
         "CHANGE_BYTES": 1 << 10,
         "HISTORY_BYTES": 64 << 20,
         "BLOCK_BYTES": 512 << 10,
         "REVISION_BYTES": 5 << 20,
     },
-    "_leases": {"MOST_LEASES": 20_000, "ANSWERS_PER_SECOND": 2000, "FREE_CANCELS": 20, "LONGEST_BACKOFF": 3600},
-    "_numbered_leases": {"MOST_NUMBERED": 20_000, "OUTAGE_SECONDS": 3, "GRACE_SECONDS": 60},
-    "_operations": {"DEEPEST": 32},
-    "_records": {"NUMBERS_PER_TERM": 1_000_000},
-    "_state": {"DEFAULT_QUOTA": 512 << 20, "MOST_URLS": 256},
-    "_transactions": {"READ_BYTES": 4 << 20, "CONVERSION_FACTOR": 16},
+    "_machine.leases": {"MOST_LEASES": 20_000, "ANSWERS_PER_SECOND": 2000},
+    "_machine.jobs": {"FREE_CANCELS": 20, "LONGEST_BACKOFF": 3600},
+    "_machine.numbered_leases": {"MOST_NUMBERED": 20_000, "OUTAGE_SECONDS": 3, "GRACE_SECONDS": 60},
+    "_format.operations": {"DEEPEST": 32},
+    "_format.records": {"NUMBERS_PER_TERM": 1_000_000},
+    "_machine.state": {"DEFAULT_QUOTA": 512 << 20, "MOST_URLS": 256},
+    "_machine.transactions": {"READ_BYTES": 4 << 20, "CONVERSION_FACTOR": 16},
 }
 
 

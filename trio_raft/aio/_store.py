@@ -34,8 +34,8 @@ from trio_raft.store import (
 )
 from trio_raft.store._background.tasks import Foreign
 from trio_raft.store._client.blocks import AsyncBlocks, for_other_thread, received
+from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
-from trio_raft.store._client.renewal import ValueT
 from trio_raft.store._client.values import Duration, Packed, TypeForm, held_id
 from trio_raft.store._machine.machine import OwnT, OwnT_co
 from trio_raft.store._store import Expect, take_changes, take_expect

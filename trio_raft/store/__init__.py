@@ -16,7 +16,7 @@ import sys
 
 from trio_raft import TLS, Config, ConfigurationError, NoLeader, OutcomeUnknown, RaftError, Rejected, Timeouts
 from trio_raft.store._background.mirror import Mirror
-from trio_raft.store._client.renewal import Job, Lease, Lock
+from trio_raft.store._client.leases import Job, Lease, Lock
 from trio_raft.store._client.values import (
     Add,
     Batch,

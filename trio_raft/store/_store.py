@@ -19,8 +19,9 @@ from trio_raft.store._background.singleton import STARTED, Singleton
 from trio_raft.store._background.tasks import Background, check_function
 from trio_raft.store._background.worker import Worker, annotated_value_type
 from trio_raft.store._client.blocks import AsyncBlocks, must_be_entered
+from trio_raft.store._client.leases import Job, Lease, Lock, ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, OwnCalls, QuestionT, ResultT
-from trio_raft.store._client.renewal import Holding, Job, Lease, Lock, ValueT
+from trio_raft.store._client.renewal import Holding
 from trio_raft.store._client.values import (
     Add,
     Delete,

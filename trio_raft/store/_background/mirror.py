@@ -15,7 +15,7 @@ import trio
 
 from trio_raft import lease_clock
 from trio_raft.store._background.tasks import Background
-from trio_raft.store._client.renewal import ValueT
+from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.values import Batch, Change
 from trio_raft.store._client.watch import Watch
 from trio_raft.store._errors import HistoryGone, InvalidArgument

@@ -14,7 +14,7 @@ import trio
 
 from trio_raft.store._background.process import this_process
 from trio_raft.store._background.tasks import Background, Foreign, is_about_lost_lease
-from trio_raft.store._client.renewal import Lock
+from trio_raft.store._client.leases import Lock
 from trio_raft.store._client.values import Item
 from trio_raft.store._client.watch import Watch
 from trio_raft.store._format.commands_v1 import LONGEST_TTL

@@ -20,7 +20,8 @@ import trio
 
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft._values.annotations import signature_of
-from trio_raft.store._client.renewal import Holding, Lease, Lock
+from trio_raft.store._client.leases import Lease, Lock
+from trio_raft.store._client.renewal import Holding
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._log import logger
 

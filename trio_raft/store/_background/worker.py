@@ -10,7 +10,7 @@ import attrs
 
 from trio_raft._values.annotations import evaluated_signature
 from trio_raft.store._background.tasks import Background, Foreign, is_about_lost_lease
-from trio_raft.store._client.renewal import Job
+from trio_raft.store._client.leases import Job
 from trio_raft.store._log import logger
 from trio_raft.store._typed.values import ANY, from_plain
 

@@ -20,7 +20,7 @@ from typing import Any, Generic, TypeVar
 
 import attrs
 
-from trio_raft.store._client.renewal import Lease
+from trio_raft.store._client.leases import Lease
 
 T = TypeVar("T")
 

@@ -8,30 +8,21 @@ is released only after the store's earlier writes, and is renewed until then.
 """
 
 import math
-import os
-import secrets
-import threading
 import traceback
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import trio
 
-from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected, lease_clock
+from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft.store._client.calls import RETRY_SECONDS, Calls, Send
+from trio_raft.store._client.leases import Job, Lease
 from trio_raft.store._errors import Conflict, LeaseLost
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._log import log_failure, logger
-
-if TYPE_CHECKING:
-    import typing_extensions
-
-    ValueT = typing_extensions.TypeVar("ValueT", default=Any)
-else:
-    ValueT = TypeVar("ValueT")
 
 RELEASE_SECONDS = 1.0
 """Leaving a block waits this long for its release, which then goes on in the background."""
@@ -45,55 +36,6 @@ MOST_REFRESHES = 3
 WATCH_AFTER, MOST_WATCHED = 1.0, 1000
 """After so many seconds a holder waits for the end of its lease, to learn at once if an operator ends it.  In a store
 with more leases than this, it learns that from its next renewal."""
-
-
-class Lease:
-    """A lease that is renewed while its block runs.  Any thread may use it."""
-
-    def __init__(self, ttl: float) -> None:
-        self.lease_id = secrets.token_hex(16)
-        self.ttl = ttl
-        """Seconds."""
-        self._lost = threading.Event()
-        self._process = os.getpid()
-        self._now = lease_clock()
-        self._safe_until = -math.inf
-        self._was_seen = True
-        """False if the caller was cancelled just when it got this from another thread."""
-
-    @property
-    def lost(self) -> threading.Event:
-        """Set when the lease has ended, or may have.  For code that cannot be cancelled."""
-        if os.getpid() != self._process:
-            self._lost.set()  # A forked child does not learn when its parent releases the lease.
-        return self._lost
-
-    def check(self) -> None:
-        """Raise LeaseLost if the lease may have ended.  Never waits.  It also notices a pause of this process."""
-        if self.lost.is_set() or self._now() >= self._safe_until:
-            raise LeaseLost(f"the lease has ended, or was not renewed within its ttl of {self.ttl:g} s")
-
-
-class Lock(Lease):
-    """A lock that is held while its block runs."""
-
-    token = ""
-    """A fencing token: higher than that of each earlier holder."""
-
-
-class Job(Lease, Generic[ValueT]):
-    """A job that is being worked on while its block runs."""
-
-    id = ""
-    """As ``push`` returned it."""
-    value: ValueT = cast("Any", None)
-    attempt = 0
-    """1 at the first delivery."""
-    error = ""
-    """Why its last attempt failed; empty if none has."""
-    is_finished = False
-    """Has a commit acknowledged it?"""
-
 
 LeaseT = TypeVar("LeaseT", bound=Lease)
 

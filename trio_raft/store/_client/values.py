@@ -14,7 +14,7 @@ import attrs
 import msgpack
 
 from trio_raft._settings import units
-from trio_raft.store._client.renewal import Lease, ValueT
+from trio_raft.store._client.leases import Lease, ValueT
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format.commands_v1 import STAMP, VALUE_BYTES, as_text
 from trio_raft.store._typed.values import ANY, DEEPEST, from_plain, is_typed, to_plain

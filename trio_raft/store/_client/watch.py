@@ -13,7 +13,7 @@ import attrs
 import trio
 
 from trio_raft.store._client.calls import Calls
-from trio_raft.store._client.renewal import ValueT
+from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.values import Batch, Change, unpack
 from trio_raft.store._errors import HistoryGone, InvalidArgument
 from trio_raft.store._format import commands_v1 as v1

@@ -1,6 +1,7 @@
-"""What users' logs and snapshots contain.
+"""What users' logs contain, and what callers and members send each other.
 
-House rule: once released, the names of these classes and fields, and their bytes, never change.
+House rule: once released, the names of these classes and fields, and their bytes, never change.  The same holds for
+snapshots, whose layout is in ``_machine/state.py``.
 
 Reading order: ``commands_v1`` and ``commands_v2`` (the commands and queries of both store formats, and their limits),
 ``batches`` (many commits in one command), ``records`` (a key's value as it is kept), ``operations`` (the transactions

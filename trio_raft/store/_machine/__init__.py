@@ -1,9 +1,10 @@
 """The replicated state machine, which runs on every member.
 
-House rule: all of it is deterministic.  It reads no clock, and depends on nothing but the log.
+House rule: the state and every result depend on nothing but the log.  Nothing here reads a clock.
 
 Reading order: ``machine`` (the public class) and ``apply`` (what each command and query does); ``state`` (what a
 snapshot contains) with ``keys``, ``history`` (for watches), ``leases`` (with locks and waiting workers) and ``jobs``;
-``listing`` (pages), ``figures`` (for the status) and ``thresholds`` (when to take a snapshot).  ``transactions``,
-``raw_answers`` and ``numbered_leases`` serve ``raw``.  ``with_own`` runs the program's own machine beside the store.
+``listing`` (pages), ``figures`` (for the status) and ``thresholds`` (when a member takes a snapshot).
+``transactions``, ``raw_answers`` and ``numbered_leases`` serve ``raw``.  ``with_own`` runs the program's own machine
+beside the store.
 """

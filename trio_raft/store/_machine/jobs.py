@@ -1,4 +1,4 @@
-"""The jobs of all queues.
+"""The jobs of all queues, and what becomes of one that fails.
 
 A queue is no object: it is a range of one sorted list, so a million queues cost no more than a million jobs.  A job
 comes in the order of the log time at which it is *due*.  Delays and the pauses between attempts only set that time, so
@@ -13,8 +13,16 @@ from typing import Any, NamedTuple
 
 from sortedcontainers import SortedList
 
-from trio_raft.store._format.commands_v1 import FAILED
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.commands_v1 import FAILED, as_text
+from trio_raft.store._log import log_failure
 from trio_raft.store._machine.keys import size_of
+
+FREE_CANCELS = 20
+"""A cancel may be a deploy or a timeout.  After so many, each uses an attempt, so that the job fails in the end."""
+
+LONGEST_BACKOFF = 3600.0
+"""Seconds.  Doubling ends here."""
 
 
 class JobState(NamedTuple):
@@ -30,6 +38,22 @@ class JobState(NamedTuple):
     """Deliveries that were cancelled."""
     error: bytes = b""
     """Why the last attempt failed, in UTF-8."""
+
+
+def after_attempt(
+    job: JobState, outcome: int, error: bytes, *, time: float, attempts: int, backoff: float | None
+) -> JobState:
+    """What becomes of a job whose worker has not finished it.  ``attempts`` and ``backoff`` are the worker's."""
+    if outcome == v2.CANCELLED and job.cancels < FREE_CANCELS:
+        return job._replace(cancels=job.cancels + 1)
+    job = job._replace(attempts=job.attempts + 1, error=error or job.error)
+    if job.attempts >= attempts and not job.queue.endswith(FAILED):
+        log_failure(as_text(job.id), job.queue, job.attempts)
+        return job._replace(queue=job.queue + FAILED, due=job.due and time, attempts=0, cancels=0)
+    if backoff is None:
+        return job
+    pause = min(backoff * 2 ** min(job.attempts - 1, 64), max(backoff, LONGEST_BACKOFF))
+    return job._replace(due=time + pause)
 
 
 _Stored = tuple[Any, ...]

@@ -19,21 +19,14 @@ from sortedcontainers import SortedList
 
 from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v2 as v2
-from trio_raft.store._format.commands_v1 import FAILED, SHORTEST_LEASE, Grant, as_text
-from trio_raft.store._log import log_failure
-from trio_raft.store._machine.jobs import Jobs, JobState
+from trio_raft.store._format.commands_v1 import SHORTEST_LEASE, Grant
+from trio_raft.store._machine.jobs import Jobs, JobState, after_attempt
 
 MOST_LEASES = 20_000
 """All of them may end in one step, after an outage."""
 
 ANSWER_SECONDS, ANSWERS_PER_SECOND = 3.0, 2000
 """A waiter that is asked has so long to renew its lease, and longer if many before it are asked, too."""
-
-FREE_CANCELS = 20
-"""A cancel may be a deploy or a timeout.  After so many, each uses an attempt, so that the job fails in the end."""
-
-LONGEST_BACKOFF = 3600.0
-"""Seconds.  Doubling ends here."""
 
 PLAIN, LOCK, TAKE, RELEASED = range(4)
 """Kinds of leases.  RELEASED only keeps the id from being granted."""
@@ -181,7 +174,7 @@ class Leases:
         if (job := self.finish(lease)) is None:
             return []
         if outcome != v2.UNUSED and not lease.asked_in:
-            job = self._after_attempt(job, lease, outcome, error)
+            job = after_attempt(job, outcome, error, time=self.time, attempts=lease.attempts, backoff=lease.backoff)
         self.jobs.add(job)
         return [(TAKE, job.queue)]
 
@@ -193,19 +186,6 @@ class Leases:
             return None
         job, lease.grant = self.jobs.remove(lease.grant[0]), None
         return job
-
-    def _after_attempt(self, job: JobState, lease: LeaseState, outcome: int, error: bytes) -> JobState:
-        """What becomes of a job whose worker has not finished it."""
-        if outcome == v2.CANCELLED and job.cancels < FREE_CANCELS:
-            return job._replace(cancels=job.cancels + 1)
-        job = job._replace(attempts=job.attempts + 1, error=error or job.error)
-        if job.attempts >= lease.attempts and not job.queue.endswith(FAILED):
-            log_failure(as_text(job.id), job.queue, job.attempts)
-            return job._replace(queue=job.queue + FAILED, due=job.due and self.time, attempts=0, cancels=0)
-        if lease.backoff is None:
-            return job
-        pause = min(lease.backoff * 2 ** min(job.attempts - 1, 64), max(lease.backoff, LONGEST_BACKOFF))
-        return job._replace(due=self.time + pause)
 
     def _first_due(self, queue: str) -> JobState | None:
         job = self.jobs.first(queue)

@@ -1,0 +1,65 @@
+"""What a block holds: a lease, a lock or a job.  ``renewal.py`` keeps it."""
+
+import math
+import os
+import secrets
+import threading
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+
+from trio_raft import lease_clock
+from trio_raft.store._errors import LeaseLost
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    ValueT = typing_extensions.TypeVar("ValueT", default=Any)
+else:
+    ValueT = TypeVar("ValueT")
+
+
+class Lease:
+    """A lease that is renewed while its block runs.  Any thread may use it."""
+
+    def __init__(self, ttl: float) -> None:
+        self.lease_id = secrets.token_hex(16)
+        self.ttl = ttl
+        """Seconds."""
+        self._lost = threading.Event()
+        self._process = os.getpid()
+        self._now = lease_clock()
+        self._safe_until = -math.inf
+        self._was_seen = True
+        """False if the caller was cancelled just when it got this from another thread."""
+
+    @property
+    def lost(self) -> threading.Event:
+        """Set when the lease has ended, or may have.  For code that cannot be cancelled."""
+        if os.getpid() != self._process:
+            self._lost.set()  # A forked child does not learn when its parent releases the lease.
+        return self._lost
+
+    def check(self) -> None:
+        """Raise LeaseLost if the lease may have ended.  Never waits.  It also notices a pause of this process."""
+        if self.lost.is_set() or self._now() >= self._safe_until:
+            raise LeaseLost(f"the lease has ended, or was not renewed within its ttl of {self.ttl:g} s")
+
+
+class Lock(Lease):
+    """A lock that is held while its block runs."""
+
+    token = ""
+    """A fencing token: higher than that of each earlier holder."""
+
+
+class Job(Lease, Generic[ValueT]):
+    """A job that is being worked on while its block runs."""
+
+    id = ""
+    """As ``push`` returned it."""
+    value: ValueT = cast("Any", None)
+    attempt = 0
+    """1 at the first delivery."""
+    error = ""
+    """Why its last attempt failed; empty if none has."""
+    is_finished = False
+    """Has a commit acknowledged it?"""
