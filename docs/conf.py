@@ -1,14 +1,16 @@
 """Sphinx settings for the manual.  The build needs no network."""
 
 import gc
+import logging
 import sys
 from pathlib import Path
 
 import trio_raft
 
 sys.path.insert(0, str(Path(__file__).parent / "_ext"))
-# Sphinx keeps most of what it allocates, so frequent collections only cost time.
-gc.set_threshold(200_000)
+# These save time: Sphinx keeps most of what it allocates, and creates debug records even when it prints none.
+gc.disable()
+logging.getLogger("sphinx").setLevel(logging.INFO)
 
 project = "trio_raft"
 release = trio_raft.__version__
@@ -33,6 +35,8 @@ html_theme = "furo"
 html_title = f"trio_raft {release}"
 html_static_path = ["_static"]
 html_css_files = ["manual.css"]
-html_show_copyright = False
+html_show_copyright = html_show_sphinx = False
 html_copy_source = False
+# Furo links to neither index; its search finds every name.
+html_use_index = html_domain_indices = False
 pygments_dark_style = "github-dark"

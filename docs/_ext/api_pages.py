@@ -5,7 +5,7 @@ documents only those; ``:module:`` then adds the module's own docstring.
 """
 
 from collections.abc import Iterator
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from docutils import nodes
 from docutils.parsers.rst import directives
@@ -61,14 +61,7 @@ def warn_of_missing_names(_app: Sphinx, env: BuildEnvironment) -> None:
         logging.getLogger(__name__).warning("%s is on no page in docs/api", name, type="api_pages")
 
 
-def limit_sidebar(_app: Sphinx, _page: str, _template: str, context: dict[str, Any], _document: object) -> None:
-    """The sidebar shows only titles.  Without a depth, Sphinx first copies every member's entry, for every page."""
-    toctree = context["toctree"]
-    context["toctree"] = lambda **options: toctree(**options | {"maxdepth": 2})
-
-
 def setup(app: Sphinx) -> ExtensionMetadata:
     app.add_directive("reference", Reference)
     app.connect("env-check-consistency", warn_of_missing_names)
-    app.connect("html-page-context", limit_sidebar, priority=400)  # Before the theme.
     return {"parallel_read_safe": True}

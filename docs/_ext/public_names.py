@@ -20,6 +20,7 @@ MODULES = (*COMMON, *OTHER_STYLES, *SPECIAL)
 
 VARIABLES = {
     "cluster": "Cluster",
+    "config": "Config",
     "entry": "Committed",
     "job": "Job",
     "leadership": "LeadershipScope",
