@@ -13,6 +13,7 @@ ifneq ($(shell $(RUN) -c 'print(open("$(READY)").read())' 2>/dev/null),$(CURDIR)
 .PHONY: $(READY)
 endif
 
+.PHONY: test-versions test-lowest test-newest
 .PHONY: help demo torture test test-slow soak compatibility lint docs format bench bench-snapshots bench-store compare coverage clean
 # All targets install into one environment.
 .NOTPARALLEL:
@@ -22,6 +23,7 @@ help:
 	@echo 'make torture          cut the power of real file systems, kill nodes, fill disks, and look for lost writes (root)'
 	@echo 'make test             run the quick tests'
 	@echo 'make test-slow        run the rest: long scenarios, simulations and real processes'
+	@echo 'make test-versions    run the quick tests of the store with the lowest dependencies, and on the newest Python'
 	@echo 'make soak             run the long tests with fresh seeds, for hours; takes SEED=n, SHORT=1 and STEPS="core store"'
 	@echo 'make compatibility    compare the public interface with the releases, and run mixed clusters (needs git history)'
 	@echo 'make lint             run ruff check, ruff format --check, import-linter, mypy and pyright'
@@ -55,6 +57,12 @@ test: $(WITH)-test
 # The tests of the public types run mypy and pyright.
 test-slow: $(WITH)-dev $(WITH)-test-etcd
 	$(PYTEST) -m slow
+
+# These two have their own environments, and need nothing from .venv.
+test-versions: test-lowest test-newest
+
+test-lowest test-newest:
+	@tests/versions.sh $(@:test-%=%)
 
 soak: $(WITH)-dev $(WITH)-test-etcd
 	@$(RUN) -m tests.soak $(if $(SEED),--seed $(SEED)) $(if $(SHORT),--short) $(STEPS)
