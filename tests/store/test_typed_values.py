@@ -324,7 +324,6 @@ FORMS = [
         Migrated(when=NOON, pair=(1, 2), counts={1: 2}),
         {"when": "2030-01-02T12:00:00Z", "pair": [1, 2], "counts": {"1": 2}},
     ),
-    (Renamed, Renamed(**{"in": 1}, written=2, other=3), {"read": 1, "written": 2, "other": 3}),
     (Bank, Bank(accounts=[Account("a")]), {"accounts": [{"owner": "a", "cents": 0, "port": "1"}]}),
     (Numbers, Numbers({8, 1}), [1, 8]),
     (Site, Site("http://localhost/"), {"url": "http://localhost/"}),
@@ -337,6 +336,14 @@ def test_a_field_is_stored_in_its_form_and_comes_back(kind, value, form):
     assert repr(stored(cls(value))) == repr({"it": form})
     for found in (read({"it": form}, cls).it, read(form, kind)):
         assert (found, type(found)) == (value, type(value))
+
+
+def test_a_model_with_separate_aliases_is_stored_by_its_names():
+    value, form = Renamed(**{"in": 1}, written=2, other=3), {"read": 1, "written": 2, "other": 3}
+    if pydantic.VERSION.startswith("2.10."):  # It cannot read a field by its name.
+        assert "in: Field required" in refusal(stored, value)
+    else:
+        assert (repr(stored(value)), read(form, Renamed)) == (repr(form), value)
 
 
 def test_typed_values_may_be_inside_plain_ones():
