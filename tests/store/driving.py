@@ -11,6 +11,14 @@ from trio_raft.testing import ClusterSettings
 SETTINGS = ClusterSettings(max_clients=10, snapshots=Snapshots(threshold_entries=50))
 LARGE = ClusterSettings(max_clients=10, snapshots=Snapshots(), limits=Limits(segment_bytes=16 << 20))
 """For commands of the real sizes."""
+MEDIUM = ClusterSettings(
+    max_clients=10,
+    snapshots=Snapshots(),
+    limits=Limits(
+        max_command_bytes="1100KiB", max_frame_body="1200KiB", journal_batch_bytes="256KiB", segment_bytes="1536KiB"
+    ),
+)
+"""For one value of the largest size.  The files of ``LARGE`` take the simulator a third of a second for each node."""
 
 
 class Driver:

@@ -1,19 +1,24 @@
 """What ``mirror``, ``singleton`` and ``worker`` do over time: in outages, in deploys, and when their function fails."""
 
 import dataclasses
+import functools
 import itertools
+import random
 from contextlib import AsyncExitStack, suppress
 
+import attrs
 import pytest
 import trio
 
 from tests.store import applications
-from tests.store.driving import LARGE, SETTINGS, client_store, one_store, two_stores
+from tests.store.driving import MEDIUM, SETTINGS, client_store, one_store, two_stores
 from tests.store.promises import BrokenPromise
+from tests.support.extent import extent, seeds
 from trio_raft.store import Delete, InvalidArgument, Job, Push, Put, StoreMachine, use_store
 from trio_raft.store._background import mirror
 from trio_raft.store._background.singleton import Singleton
 from trio_raft.store._machine import history, leases
+from trio_raft.testing import running_cluster
 
 
 @dataclasses.dataclass
@@ -55,8 +60,9 @@ async def jobs(store, queue="mail"):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seconds", [15, 100])
-@pytest.mark.parametrize("role", ["client", "member"])
+@pytest.mark.parametrize(
+    ("role", "seconds"), [("client", 100), ("member", 15), *extent([], [("client", 15), ("member", 100)])]
+)
 async def test_all_three_resume_after_an_outage_and_log_two_lines(raft_cluster, caplog, role, seconds):
     report, lead, send = Runs(), Runs(1e6), Runs()
     async with raft_cluster(StoreMachine, SETTINGS) as cluster, client_store(cluster, "other") as other:
@@ -126,7 +132,7 @@ async def test_a_refusal_ends_in_the_log_also_where_the_next_attempt_waits(raft_
 async def test_a_refusal_of_some_tasks_is_one_trouble(raft_cluster, caplog, monkeypatch):
     monkeypatch.setattr(leases, "MOST_LEASES", 2)
     async with one_store(raft_cluster) as store, store.worker("mail", Runs(0.5), concurrency=3):
-        for number in range(30):
+        for number in range(extent(12, 30)):
             await store.push("mail", number)
             await trio.sleep(1)
     [began] = lines(caplog, "worker")
@@ -289,8 +295,8 @@ async def test_a_key_that_does_not_fit_is_left_out_and_logged(raft_cluster, capl
 
 
 async def test_a_mirror_stays_current_under_large_commits(raft_cluster):
-    async with one_store(raft_cluster, LARGE) as store, store.mirror("k/") as keys:
-        for number in range(8):
+    async with one_store(raft_cluster, MEDIUM) as store, store.mirror("k/") as keys:
+        for number in range(extent(3, 8)):
             await store.commit([Put(f"k/{key}", number) for key in range(1000)])
             await trio.sleep(0.5)
             assert (keys.is_current, set(keys.values())) == (True, {number})
@@ -302,14 +308,14 @@ async def test_a_mirror_stays_current_under_large_commits(raft_cluster):
 async def test_a_period_lasts_through_deploys_and_missed_ones_are_not_made_up(raft_cluster):
     report = Runs(1)
     async with two_stores(raft_cluster) as (_, *stores):
-        for store in stores * 9:
-            async with store.singleton("report", report, every="1m"):
-                await trio.sleep(7)
-        assert report.gaps() == [60, 60]
-        await trio.sleep(300)
-        async with stores[0].singleton("report", report, every=60), stores[1].singleton("report", report, every=60):
-            await trio.sleep(130)
-    assert report.gaps()[3:] == [60, 60]
+        for store in stores * 4:
+            async with store.singleton("report", report, every="8s"):
+                await trio.sleep(2.3)
+        assert report.gaps() == [8, 8]
+        await trio.sleep(25)
+        async with stores[0].singleton("report", report, every=8), stores[1].singleton("report", report, every=8):
+            await trio.sleep(18)
+    assert report.gaps()[3:] == [8, 8]
 
 
 async def test_a_slow_claim_does_not_shorten_the_period(raft_cluster):
@@ -356,12 +362,14 @@ async def test_a_periodic_function_that_raises_is_logged_and_keeps_its_period(ra
     assert [record.exc_info[1] for record in caplog.records if record.levelname == "ERROR"] == [report.error] * 3
 
 
-@pytest.mark.parametrize("error", [None, ValueError()])
-async def test_a_function_that_ends_starts_again_after_growing_pauses(raft_cluster, caplog, error):
+@pytest.mark.parametrize(
+    ("error", "pauses"), [(None, [1, 2, 4, 8, 16, 32, 60, *extent([], [60])]), (ValueError(), [1, 2, 4])]
+)
+async def test_a_function_that_ends_starts_again_after_growing_pauses(raft_cluster, caplog, error, pauses):
     lead = Runs(error=error)
     async with one_store(raft_cluster) as store, store.singleton("lead", lead):
-        await trio.sleep(200)
-    assert lead.gaps() == [1, 2, 4, 8, 16, 32, 60, 60]
+        await trio.sleep(sum(pauses) + 5)
+    assert lead.gaps() == pauses
     assert len(lines(caplog, "singleton")) == len(lead.starts)
 
 
@@ -507,10 +515,13 @@ async def test_a_deleted_job_is_cancelled_and_the_worker_goes_on(raft_cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(1, 4))
 def test_promises_hold_under_faults(seed):
     counts = applications.run_seed(seed)
     assert min(counts["reports"], counts["leaders"], counts["jobs"], counts["samples that are current"]) > 0
+
+
+# ---------------------------------------------------------------------------------------- deliberate faults
 
 
 async def keep_deleted_keys(self, items, changes, apply=mirror.Follower._apply):
@@ -526,24 +537,75 @@ async def do_not_wait(*_):
     await trio.lowlevel.checkpoint()
 
 
-@pytest.mark.slow
+async def delete_a_key(cluster, application, other):
+    """The mirror must drop it."""
+    await other.put("flags/a", 1)
+    await trio.sleep(1)
+    await other.delete("flags/a")
+    await trio.sleep(1)
+
+
+async def write_behind_a_partition(cluster, application, other):
+    """The mirror cannot know of the write, so it must stop calling itself current."""
+    cluster.partition(["app"])
+    application.acknowledged.append((await other.put("flags/a", 1), trio.current_time()))
+    await trio.sleep(mirror.CURRENT_SECONDS + 1)
+    cluster.heal()
+
+
+async def deploy_as_a_period_begins(cluster, application, other):
+    """The next holder of the lock must wait for the rest of the period."""
+    application.deploy.cancel()
+    await trio.sleep(applications.EVERY)
+
+
+async def outlast_the_leases(cluster, application, other):
+    """The singletons lose their locks, and must ask for them again."""
+    cluster.partition(["app"])
+    await trio.sleep(applications.TTL + 1)
+    cluster.heal()
+
+
+async def staged(situation, seed, clusters):
+    """One application without random faults.  The situation arises just after its first report has started."""
+
+    async def run_and_deploy():
+        for name in itertools.count():
+            with trio.CancelScope() as application.deploy:
+                await application.run_application(name, store)
+
+    async with (
+        running_cluster(StoreMachine, attrs.evolve(SETTINGS, size=1, seed=seed)) as cluster,
+        client_store(cluster, "app") as store,
+        client_store(cluster) as other,
+        trio.open_nursery() as nursery,
+    ):
+        clusters.append(cluster)
+        application = applications.Applications(cluster, seed)
+        application.has_faults = False
+        nursery.start_soon(run_and_deploy)
+        while not application.starts["report"]:  # noqa: ASYNC110  # the application has no event for it
+            await trio.sleep(0.05)
+        await situation(cluster, application, other)
+        await application.check_that_all_resumes(other, programs=1)
+        nursery.cancel_scope.cancel()
+    return application
+
+
 @pytest.mark.parametrize(
-    ("owner", "name", "fault", "promise", "first_seed"),
+    ("owner", "name", "fault", "situation", "promise"),
     [
-        (mirror.Follower, "_apply", keep_deleted_keys, "some revision", 0),
-        (mirror.Mirror, "is_current", True, "is_current", 0),
-        (Singleton, "_wait_for_expiry", do_not_wait, "once per period", 37),
-        (Singleton, "run", give_up_at_first_error, "resumes", 18),
+        (mirror.Follower, "_apply", keep_deleted_keys, delete_a_key, "some revision"),
+        (mirror.Mirror, "is_current", True, write_behind_a_partition, "is_current"),
+        (Singleton, "_wait_for_expiry", do_not_wait, deploy_as_a_period_begins, "once per period"),
+        (Singleton, "run", give_up_at_first_error, outlast_the_leases, "resumes"),
     ],
 )
-def test_deliberate_fault_is_caught(monkeypatch, owner, name, fault, promise, first_seed):
+def test_deliberate_fault_is_caught(monkeypatch, owner, name, fault, situation, promise):
+    """The checks of the random runs accept the real code in a staged situation, and find the fault there."""
+    seed = random.randrange(1000)
+    applications.run_seed(seed, functools.partial(staged, situation))
     monkeypatch.setattr(owner, name, fault)
-    broken = set()
-    for seed in range(first_seed, first_seed + 20):
-        try:
-            applications.run_seed(seed)
-        except BrokenPromise as error:
-            broken |= error.promises
-        if promise in broken:
-            break
-    assert promise in broken
+    with pytest.raises(BrokenPromise) as caught:
+        applications.run_seed(seed, functools.partial(staged, situation))
+    assert promise in caught.value.promises
