@@ -20,6 +20,7 @@ from tests.aio.support import (
     config_of,
     on_asyncio,
 )
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft import aio
 from trio_raft._bridge.blocking import call
@@ -94,7 +95,7 @@ async def test_cancelled_call_is_never_applied(tmp_path, cancel):
 @on_asyncio
 async def test_changes_skip_nothing(tmp_path, cancel):
     async with cluster(tmp_path) as [node]:
-        changes, seen, texts = node.changes(), [], list(map(str, range(100)))
+        changes, seen, texts = node.changes(), [], list(map(str, range(extent(20, 100))))
 
         async def write():
             for text in texts:

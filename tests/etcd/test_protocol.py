@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.etcd.calling import EVERYTHING, URL, gateway, keys_of
-from tests.store.driving import LARGE, SETTINGS
+from tests.store.driving import MEDIUM, SETTINGS
 from trio_raft._etcd.gateway import Gateway
 from trio_raft._etcd.keys import range_of
 from trio_raft._server.core.member_vocabularies import MemberVocabularies
@@ -110,14 +110,14 @@ async def test_other_paths_and_methods(raft_cluster, method, path, status, words
 
 
 async def test_a_full_store_refuses_puts_as_etcd_does(raft_cluster):
-    async with gateway(raft_cluster, LARGE) as etcd:
+    async with gateway(raft_cluster, MEDIUM) as etcd:
         await etcd.store.set_quota(1 << 20)
         refusal = await etcd.error("kv/put", {"key": b"k", "value": bytes(1 << 20)})
         assert refusal == (429, 8, "etcdserver: mvcc: database space exceeded")
 
 
 async def test_a_range_beyond_the_bound_is_refused_but_can_be_paged(raft_cluster):
-    async with gateway(raft_cluster, LARGE) as etcd:
+    async with gateway(raft_cluster, MEDIUM) as etcd:
         for thousand in range(11):
             await etcd.store.commit([Put(f"{thousand:02}{each:03}", 0) for each in range(1000)])
         assert "more than 10000 keys" in (await etcd.error("kv/range", EVERYTHING))[2]

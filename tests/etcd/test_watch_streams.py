@@ -3,7 +3,7 @@
 import trio
 
 from tests.etcd.calling import EVERYTHING, gateway, keys_of
-from tests.store.driving import LARGE
+from tests.store.driving import LARGE, MEDIUM
 from trio_raft._etcd import watches
 from trio_raft.store import Put
 from trio_raft.store._machine import history
@@ -71,7 +71,7 @@ async def test_only_fragments_split_a_revision(raft_cluster):
 
 
 async def test_a_client_can_resume_after_the_header_of_any_message(raft_cluster):
-    async with gateway(raft_cluster, LARGE) as etcd:
+    async with gateway(raft_cluster, MEDIUM) as etcd:
         for _ in range(30):
             await etcd.store.commit([Put(str(key), bytes(300)) for key in range(100)])
         messages, seen = await etcd.watch(**EVERYTHING, start_revision=1), []
@@ -98,7 +98,7 @@ async def test_a_watch_that_is_not_read_ends_only_when_others_need_its_memory(ra
         return sum(each.statistics().open_send_channels for each in stalled)
 
     monkeypatch.setattr(watches, "UNSENT_BYTES", 200_000)
-    async with gateway(raft_cluster, LARGE) as etcd:
+    async with gateway(raft_cluster, MEDIUM) as etcd:
         stalled = [await etcd.watch(key=b"large", buffer=0) for _ in range(2)]
         small = await etcd.watch(key=b"small")
         await etcd.store.put("large", bytes(100_000))

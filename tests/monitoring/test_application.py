@@ -58,17 +58,17 @@ async def check_routes(web, base):
     assert (await web.get(f"{base}/other")).status_code == 404
 
 
-@pytest.mark.parametrize("prefix", ["/raft", "/a/b", "/status", "/räft"])
 @pytest.mark.parametrize(
     ("mount", "root_path"),
     [(in_starlette, ""), (in_starlette, "/api"), (in_fastapi, "/api"), (in_quart, ""), (in_hypercorn_0_17, "")],
 )
-async def test_mounted_on_trio(raft_cluster, mount, root_path, prefix):
+async def test_mounted_on_trio(raft_cluster, mount, root_path):
     async with raft_cluster(Notes) as cluster:
         node = await cluster.wait_leader()
         await trio.sleep(1)
-        web = client_of(mount(monitoring.application(node), prefix), root_path=root_path)
-        await check_routes(web, root_path + prefix)
+        for prefix in ("/raft", "/a/b", "/status", "/räft"):
+            web = client_of(mount(monitoring.application(node), prefix), root_path=root_path)
+            await check_routes(web, root_path + prefix)
 
 
 @pytest.mark.parametrize("start", ["", "/raft"])

@@ -99,7 +99,7 @@ async def test_full_disk(raft_cluster):
         assert value_of(registry, "disk_full", cluster.nodes[member]) == 0
         cluster.disks[member].capacity = 0
         for _ in range(500):
-            await leader.propose("x" * 500)
+            await leader.propose("x" * 10_000)
             if value_of(registry, "disk_full", cluster.nodes[member]):
                 break
         assert value_of(registry, "disk_full", cluster.nodes[member]) == 1

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from tests.rules.building import N1, N2, N3, N4, servers
+from tests.support.extent import seeds
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._types.messages import Incarnation, ServerId
 
@@ -155,7 +156,7 @@ class Member:
         self.save()
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", seeds(30, 100))
 def test_done_members_have_the_same_map(seed: int) -> None:
     """With restarts and emptied directories, all members that are done have the same map (O1).
 

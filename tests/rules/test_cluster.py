@@ -7,6 +7,7 @@ import pytest
 
 from tests.rules.building import N1, N2, N3, N4, N5, PLENTY, THREE
 from tests.rules.cluster import Cluster, Violation
+from tests.support.extent import seeds
 from trio_raft._errors import Contradiction
 from trio_raft._rules import append_entries, commit, install_snapshot, request_vote
 from trio_raft._rules.log import Log
@@ -43,7 +44,7 @@ def run(seed: int, configuration: Configuration) -> Cluster:
 
 
 @pytest.mark.parametrize("configuration", [THREE, FIVE, WITH_LEARNER], ids=["three", "five", "learner"])
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(3, 12))
 def test_cluster_keeps_the_five_properties(seed: int, configuration: Configuration) -> None:
     """The five properties of Figure 3 hold, also with log compaction and installed snapshots (N1, N2)."""
     run(seed, configuration)

@@ -1,5 +1,6 @@
 """Plans of membership changes, and the steps that lead to them."""
 
+import functools
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 
@@ -21,6 +22,7 @@ from trio_raft._rules.membership import (
     readmit,
     remove,
 )
+from trio_raft._settings import names
 from trio_raft._transport.frames import encode_message
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex
@@ -151,8 +153,10 @@ def test_readmit_a_voter_that_is_leaving() -> None:
 
 
 @pytest.mark.parametrize("length", [10, 900])
-def test_members_are_bounded(length: int) -> None:
+def test_members_are_bounded(length: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Servers that are admitted are refused before a message that names all members has no room for them (A2)."""
+    # Each new address is compared with hundreds of others.
+    monkeypatch.setattr(names, "canonical_address", functools.cache(names.canonical_address))
     configuration = Configuration(voters=(N1,))
     with pytest.raises(MembershipRefused, match="exceed the size limit of a configuration"):
         for number in range(1000):

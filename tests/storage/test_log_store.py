@@ -23,6 +23,7 @@ from tests.storage.support import (
     save,
     vote,
 )
+from tests.support.extent import extent
 from trio_raft._errors import ConfigurationError, LogCorrupt, StorageError, StorageFull
 from trio_raft._storage.log_segments import Preparation, segment_path
 from trio_raft._storage.log_store import MARGIN_BYTES, FileLogStore
@@ -601,7 +602,7 @@ def make_items(choice: Choice, image: Image) -> Sequence[JournalItem]:
             return [vote(term), *batch] if back == 2 else batch
 
 
-@settings(max_examples=60)
+@settings(max_examples=extent(20, 60))
 @given(CHOICES)
 def test_store_behaves_like_a_list(choices: list[Choice]) -> None:
     """After any items the log is the same as a plain list, before and after a restart (S6)."""

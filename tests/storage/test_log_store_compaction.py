@@ -26,6 +26,7 @@ from tests.storage.support import (
     save,
     vote,
 )
+from tests.support.extent import extent
 from trio_raft._errors import DirectoryMismatch, LogCorrupt, StorageError, StorageFull
 from trio_raft._storage.files import OsFiles
 from trio_raft._storage.log_recovery import after_last_gap, scan
@@ -638,7 +639,7 @@ class Run:
             )
 
 
-@settings(max_examples=150)
+@settings(max_examples=extent(40, 150))
 @given(STEPS)
 def test_store_behaves_like_a_list_that_is_cut(steps: list[tuple[str, int, int, int]]) -> None:
     """After any items and removals the log is the same as a plain list above its base, before and after a restart

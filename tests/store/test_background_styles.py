@@ -12,6 +12,7 @@ import pytest
 
 import trio_raft
 from tests.store.styles import PATIENCE, place_for
+from tests.support.extent import extent
 from trio_raft import aio, sync
 from trio_raft.sync import Put
 
@@ -168,10 +169,10 @@ def test_an_error_in_a_task_fails_the_job_and_is_logged(place, caplog, error):
 
 def test_no_thread_sees_half_a_commit(store):
     def write():
-        for number in range(1, 101):
+        for number in range(1, commits + 1):
             store.commit([*(Put(f"k/{key}", number) for key in range(50)), sync.Delete(f"k/{number % 50}")])
 
-    interval = sys.getswitchinterval()
+    commits, interval = extent(20, 100), sys.getswitchinterval()
     with store.mirror("k/") as keys:
         sys.setswitchinterval(1e-5)
         try:
@@ -182,7 +183,7 @@ def test_no_thread_sees_half_a_commit(store):
         finally:
             sys.setswitchinterval(interval)
             writer.join()
-        wait_until(lambda: keys.get("1") == 100)
+        wait_until(lambda: keys.get("1") == commits)
         with pytest.raises(TypeError):
             keys["1"] = 1
 

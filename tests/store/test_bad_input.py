@@ -7,7 +7,18 @@ import math
 import pytest
 import trio
 
-from tests.store.driving import LARGE, SETTINGS, Driver, client_store, commit, commit_v2, one_store, put, take_v2
+from tests.store.driving import (
+    LARGE,
+    MEDIUM,
+    SETTINGS,
+    Driver,
+    client_store,
+    commit,
+    commit_v2,
+    one_store,
+    put,
+    take_v2,
+)
 from trio_raft.store import (
     Add,
     Conflict,
@@ -168,7 +179,7 @@ def wrong_commands_of_format_2():
 
 @pytest.mark.parametrize("version", [1, 2])
 async def test_the_server_refuses_what_bypasses_the_caller(raft_cluster, version):
-    async with raft_cluster(StoreMachine, LARGE, size=1) as cluster, cluster.open_client() as client:
+    async with raft_cluster(StoreMachine, MEDIUM, size=1) as cluster, cluster.open_client() as client:
         await client.propose(v1.StoreLeaseV1("held", 60.0))
         junk = put("text", b"\xa1x"), put("junk", b"\xc1"), put("huge", b"\xdd\xff\xff\xff\xff")
         await client.propose((commit if version == 1 else commit_v2)(v1.AddV1("full", 2**63 - 1), *junk))

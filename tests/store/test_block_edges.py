@@ -7,8 +7,9 @@ import pytest
 import trio
 import trio.testing
 
-from tests.store.driving import LARGE, client_store, two_stores
+from tests.store.driving import MEDIUM, client_store, two_stores
 from tests.store.test_outages import both_roles, store_of_three
+from tests.support.extent import extent
 from trio_raft import OutcomeUnknown
 from trio_raft.store import LeaseLost
 from trio_raft.testing import Latency
@@ -34,8 +35,11 @@ async def seconds_until_lost(cluster, block):
     return lasted
 
 
+HANDOVERS = [(5, 1.5), (10, 0.1), (10, 1.5), (10, 3.2), (30, 1.5)]
+
+
 @pytest.mark.parametrize("kind", ["lock", "take"])
-@pytest.mark.parametrize(("ttl", "waited"), [(5, 1.5), (10, 0.1), (10, 1.5), (10, 3.2), (30, 1.5)])
+@pytest.mark.parametrize(("ttl", "waited"), extent([(5, 1.5), (10, 0.1), (10, 3.2)], HANDOVERS))
 async def test_a_handover_gives_the_whole_lease(raft_cluster, kind, ttl, waited):
     async def hand_over(task_status):
         async with other.lock("lock"):
@@ -87,11 +91,17 @@ async def write_next(store):
 
 @pytest.mark.slow
 @both_roles
-@pytest.mark.parametrize("is_cancelled", [True, False])
-@pytest.mark.parametrize(("size", "count"), [(10, 500), (2000, 50), (40_000, 5), (300_000, 1)])
+@pytest.mark.parametrize(
+    ("size", "count", "is_cancelled"),
+    [
+        pytest.param(*writes, is_cancelled, marks=[] if is_cancelled == number % 2 else [pytest.mark.soak])
+        for number, writes in enumerate([(10, 500), (2000, 50), (40_000, 5), (300_000, 1)])
+        for is_cancelled in (True, False)
+    ],
+)
 async def test_a_release_comes_after_earlier_writes(raft_cluster, role, size, count, is_cancelled):
     """The writes were cancelled after they were sent, or their tasks still wait (X9)."""
-    settings = attrs.evolve(LARGE, limits=attrs.evolve(LARGE.limits, pending_bytes=20_000))
+    settings = attrs.evolve(MEDIUM, limits=attrs.evolve(MEDIUM.limits, pending_bytes=20_000))
     async with store_of_three(raft_cluster, role, settings) as (cluster, store, _), client_store(cluster) as other:
         async with trio.open_nursery() as nursery, trio.open_nursery() as writes, store.lock("document", ttl=60):
             nursery.start_soon(write_next, other)
@@ -137,7 +147,7 @@ async def test_a_cancelled_write_that_a_failover_delays_is_refused(raft_cluster,
 @pytest.mark.slow
 async def test_a_lock_is_renewed_while_its_release_waits(raft_cluster):
     """The holder's writes take several times its ttl.  An expiry would overtake them, too (X9)."""
-    async with store_of_three(raft_cluster, "client", LARGE) as (cluster, store, _), client_store(cluster) as other:
+    async with store_of_three(raft_cluster, "client", MEDIUM) as (cluster, store, _), client_store(cluster) as other:
         for member in cluster.ids:
             cluster.network.set_bandwidth("app", member, 80_000)
         async with trio.open_nursery() as nursery, store.lock("document", ttl=5):
@@ -150,7 +160,7 @@ async def test_a_lock_is_renewed_while_its_release_waits(raft_cluster):
 
 async def test_a_waiter_leaves_without_waiting_for_writes(raft_cluster):
     """It has held nothing (X7)."""
-    async with store_of_three(raft_cluster, "client", LARGE) as (cluster, store, _), client_store(cluster) as other:
+    async with store_of_three(raft_cluster, "client", MEDIUM) as (cluster, store, _), client_store(cluster) as other:
         for member in cluster.ids:
             cluster.network.set_bandwidth("app", member, 80_000)
         async with other.lock("lock"), trio.open_nursery() as nursery:
@@ -165,7 +175,7 @@ async def test_a_waiter_leaves_without_waiting_for_writes(raft_cluster):
 
 
 async def test_closing_behind_a_slow_write_names_the_cause(raft_cluster, caplog):
-    async with store_of_three(raft_cluster, "member", LARGE) as (cluster, other, _):
+    async with store_of_three(raft_cluster, "member", MEDIUM) as (cluster, other, _):
         async with client_store(cluster, "slow") as store, store.lock("lock"):
             for member in cluster.ids:
                 cluster.network.set_bandwidth("slow", member, 20_000)

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.monitoring.support import samples_of, web_of
-from tests.store.driving import LARGE, SETTINGS, Driver, client_store, commit, commit_v2, put
+from tests.store.driving import MEDIUM, SETTINGS, Driver, client_store, commit, commit_v2, put
 from tests.support.status import problem, until_status
 from trio_raft import Figure, StateMachine
 from trio_raft.store import Push, StoreFull, StoreMachine
@@ -136,7 +136,7 @@ def test_jobs_of_format_1_have_no_false_age():
 
 
 async def test_queues_add_no_metrics(raft_cluster):
-    async with raft_cluster(StoreMachine, LARGE, size=1) as cluster, client_store(cluster) as store:
+    async with raft_cluster(StoreMachine, MEDIUM, size=1) as cluster, client_store(cluster) as store:
         web = await web_of(cluster)
         await store.push("first", 1)
         before = (await web.get("http://n1/metrics")).text

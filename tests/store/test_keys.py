@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.store.driving import LARGE, Driver, commit, commit_v2, one_store, put, two_stores
+from tests.store.driving import MEDIUM, Driver, commit, commit_v2, one_store, put, two_stores
 from trio_raft.store import Add, Change, InvalidArgument, LeaseLost, Put, StoreFull
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
@@ -33,7 +33,7 @@ async def test_delete_prefix_is_one_revision(raft_cluster):
 
 
 async def test_delete_prefix_takes_steps_only_if_it_may(raft_cluster):
-    async with one_store(raft_cluster, LARGE) as store:
+    async with one_store(raft_cluster, MEDIUM) as store:
         for part in "ab":
             await store.commit([Put(f"p/{part}/{number}", 1) for number in range(1000)])
         await store.commit([Put("p/b/one more", 1), Put("q", 1)])

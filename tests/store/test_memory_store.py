@@ -15,6 +15,7 @@ import trio
 import trio_raft.aio
 import trio_raft.store
 from tests.store.test_own_machine import AtLeast, Bank, Deposit, Hold
+from tests.support.extent import extent
 from trio_raft.store import ConfigurationError, LeaseLost, NoLeader
 from trio_raft.store.raw import RawStore, Read, Write
 from trio_raft.sync import connect_store
@@ -232,7 +233,7 @@ async def test_a_deadline_of_trio_uses_an_attempt(raft_store, autojump_clock):
 # ---------------------------------------------------------------------------------------- outages
 
 
-@pytest.mark.parametrize("seconds", [0, 2, 5, 9, 10, 11, 100])
+@pytest.mark.parametrize("seconds", extent([2, 10, 100], [0, 2, 5, 9, 10, 11, 100]))
 def test_everything_resumes_after_an_outage(raft_store, run, seconds):
     async def main(connect, _):
         done, runs = [], []

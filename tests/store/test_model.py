@@ -17,7 +17,7 @@ from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._machine import apply as _machine
 from trio_raft.testing import check_machine
 
-seeds = pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 10))])
+seeds = pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 10))])
 
 
 def disturb(run):
@@ -27,8 +27,10 @@ def disturb(run):
         run.elect()
 
 
-@pytest.mark.parametrize("portion", [1000, 1])
-@pytest.mark.parametrize("upgrade_at", [100, 500], ids=["upgraded", "format 1"])
+@pytest.mark.parametrize(
+    ("upgrade_at", "portion"),
+    [(100, 1000), (500, 1), *(pytest.param(*each, marks=pytest.mark.slow) for each in [(100, 1), (500, 1000)])],
+)
 @seeds
 def test_machine_agrees_with_the_model(seed, upgrade_at, portion, monkeypatch):
     monkeypatch.setattr(_machine, "MOST_ITEMS", portion)
@@ -117,8 +119,7 @@ def test_dying_workers_cost_only_the_attempts_that_they_accepted(seed):
     assert poisoned <= set(failed)
 
 
-@pytest.mark.parametrize(
-    "commands", [store.COMMANDS, pytest.param(store_v2.COMMANDS, marks=pytest.mark.slow)], ids="12"
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("commands", [store.COMMANDS, store_v2.COMMANDS], ids="12")
 def test_check_machine_passes(commands):
     check_machine(StoreMachine, commands)

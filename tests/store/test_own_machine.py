@@ -296,6 +296,7 @@ async def test_a_machine_that_is_wrapped_by_hand_gets_its_wake_ups(raft_cluster,
 # ---------------------------------------------------------------------------------------------- clusters
 
 
+@pytest.mark.slow
 async def test_exactly_once_through_faults_and_snapshots(raft_cluster):
     async with raft_cluster(with_bank, SETTINGS, size=3) as cluster, client_store(cluster) as store:
         await store.propose(Deposit(1))

@@ -10,6 +10,7 @@ import random
 import pytest
 
 from tests.store.driving import Driver, commit, put
+from tests.support.extent import seeds
 from trio_raft import Rejected
 from trio_raft.store import Conflict, InvalidArgument, LeaseLost, Store
 from trio_raft.store._format import commands_v1 as v1
@@ -131,7 +132,7 @@ async def outcome_of(call):
 
 
 @pytest.mark.parametrize("portion", [1000, 1])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(1, 3))
 async def test_operations_agree_with_the_model_and_the_changes(seed, portion, monkeypatch):
     """With portions of one, keys that have expired stay hidden for some steps."""
     monkeypatch.setattr(_machine, "MOST_ITEMS", portion)

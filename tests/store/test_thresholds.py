@@ -4,7 +4,7 @@ import attrs
 import pytest
 import trio
 
-from tests.store.driving import LARGE, Driver, commit_v2, put
+from tests.store.driving import MEDIUM, Driver, commit_v2, put
 from trio_raft import Snapshots
 from trio_raft._server.snapshots.taking import SPACING_BYTES_PER_SECOND
 from trio_raft.store import Put, StoreMachine, use_store
@@ -32,7 +32,7 @@ def slow_store(monkeypatch):
 
 
 def alone(snapshots=SNAPSHOTS):
-    return attrs.evolve(LARGE, size=1, snapshots=snapshots)
+    return attrs.evolve(MEDIUM, size=1, snapshots=snapshots)
 
 
 async def write(store, entries):

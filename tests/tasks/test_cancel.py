@@ -186,23 +186,23 @@ CALLS: dict[str, Callable[[Node], Awaitable[object]]] = {
 }
 
 
-@pytest.mark.parametrize("name", CALLS)
-async def test_read_or_wait_cancelled_everywhere(name: str, autojump_clock: MockClock) -> None:
+async def test_read_or_wait_cancelled_everywhere(autojump_clock: MockClock) -> None:
     """A cancelled read or wait has no effect, and the next one works (X3)."""
     async with running_scenario(3, seed=4) as cluster:
         leader = await warm(cluster)
         before = leader.statistics()
-        for cut in every_cut():
-            await cut.run(CALLS[name](leader))
-            after = leader.statistics()
-            assert (after.last_index, after.term, after.role) == (before.last_index, before.term, before.role)
-            assert await leader.read(lambda machine: list(machine.commands)) == [b"before"]
-        for lot in (
-            leader._server.require_leadership().read_lot,
-            leader._server.change_lot,
-            leader._server.require_leadership().waiting,
-        ):
-            assert not lot
+        for name, call in CALLS.items():
+            for cut in every_cut():
+                await cut.run(call(leader))
+                after = leader.statistics()
+                assert (after.last_index, after.term, after.role) == (before.last_index, before.term, before.role), name
+                assert await leader.read(lambda machine: list(machine.commands)) == [b"before"], name
+            for lot in (
+                leader._server.require_leadership().read_lot,
+                leader._server.change_lot,
+                leader._server.require_leadership().waiting,
+            ):
+                assert not lot, name
 
 
 async def test_snapshot_cancelled_everywhere(autojump_clock: MockClock) -> None:

@@ -254,6 +254,7 @@ def install_snapshots(draw: st.DrawFn) -> InstallSnapshot:
 any_message = st.one_of(plain_messages, append_entries(), install_snapshots())
 
 
+@hypothesis.settings(max_examples=100)  # There are many kinds of messages.
 @hypothesis.given(message=any_message, request_id=st.integers(0, (1 << 64) - 1))
 def test_round_trip_any_message(message: Message, request_id: int) -> None:
     """Decoding returns the encoded message, for any message that a server can make."""

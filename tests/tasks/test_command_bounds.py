@@ -18,6 +18,8 @@ import pydantic
 import pytest
 import trio
 
+from tests.store.driving import MEDIUM
+from tests.support.extent import seeds
 from tests.support.generated_types import Tree, draw_record
 from trio_raft import Limits, NotYet, StateMachine
 from trio_raft._calls.command_codec import CommandCodec
@@ -57,6 +59,7 @@ class Counter(StateMachine[Many, int]):
 
 
 SETTINGS = ClusterSettings(seed=1, max_clients=4, limits=Limits())
+SMALLER = attrs.evolve(SETTINGS, limits=MEDIUM.limits)
 
 
 @pytest.fixture
@@ -97,7 +100,7 @@ def test_queries():
     """One with too many values is refused.  Other large ones wait and are answered like small ones (K1)."""
 
     async def main():
-        async with running_cluster(Counter, SETTINGS) as cluster, cluster.open_client() as client:
+        async with running_cluster(Counter, SMALLER) as cluster, cluster.open_client() as client:
             answers = []
 
             async def ask(question):
@@ -132,7 +135,7 @@ def test_large_queries_leave_time_for_heartbeats(monkeypatch):
 
     async def main():
         async with (
-            running_cluster(Counter, attrs.evolve(SETTINGS, size=1)) as cluster,
+            running_cluster(Counter, attrs.evolve(SMALLER, size=1)) as cluster,
             cluster.open_client() as one,
             cluster.open_client() as other,
         ):
@@ -218,7 +221,7 @@ def test_most_keys():
         codec.weigh(data, 1000, most_keys=99)
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", seeds(15, 100))
 def test_weight_of_generated_classes(seed):
     """No value weighs more than its encoding spent (K1)."""
     kind, make = draw_record(random.Random(seed), 3)

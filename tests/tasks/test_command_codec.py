@@ -18,6 +18,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.support.extent import extent
 from tests.tasks.parts import N1, lead_term, make_config, make_server
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import StateMachineError
@@ -281,7 +282,7 @@ def test_round_trip_every_kind_of_field() -> None:
         assert type(getattr(back, field.name)) is type(getattr(EVERYTHING, field.name))
 
 
-@hypothesis.settings(max_examples=30)
+@hypothesis.settings(max_examples=extent(10, 30))
 @hypothesis.given(
     value=st.builds(
         Everything,

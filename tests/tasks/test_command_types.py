@@ -21,6 +21,7 @@ import pytest
 import trio
 import typing_extensions
 
+from tests.support.extent import seeds
 from tests.support.generated_types import Colour, Rights, Tree, draw_record
 from trio_raft import Rejected, StateMachine, Timeouts
 from trio_raft._calls.command_codec import EXACT, CommandCodec, basic_form
@@ -38,7 +39,7 @@ def round_trip(value, kind=None):
     return CommandCodec(kind or type(value)).decode(CommandCodec(kind or type(value)).encode(value))
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", seeds(15, 100))
 def test_generated_classes(seed):
     """Random values of random classes come back with the same values and types, as commands and as results (W5)."""
     kind, make = draw_record(random.Random(seed), 3)

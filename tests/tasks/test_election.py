@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 import trio
 from trio.testing import MockClock
 
+from tests.support.extent import extent
 from tests.tasks.parts import (
     N1,
     N2,
@@ -152,9 +153,9 @@ async def test_campaign_without_a_pre_vote_quorum(autojump_clock: MockClock, nur
     """A candidate without a majority of pre-votes never increments its term (E8)."""
     server, voters = await start(nursery, voting(False), voting(False))
     nursery.start_soon(run_roles, server)
-    await trio.sleep(100)
+    await trio.sleep(seconds := extent(20, 100))
     assert server.state.current_term == 1
-    assert all(len(voter.asked_pre_vote) > 50 and not voter.asked_vote for voter in voters)
+    assert all(len(voter.asked_pre_vote) > seconds / 2 and not voter.asked_vote for voter in voters)
     assert "1 of 2 pre-votes needed for term 2" in server.candidacy.report
     assert "n2 refused: no" in server.candidacy.report
 
@@ -320,10 +321,10 @@ async def test_campaign_begins_a_new_round(autojump_clock: MockClock, nursery: t
     server, [voter] = await start(nursery, silent, None)
     server.transition(Term(1), Role.CANDIDATE, "the test says so")
     nursery.start_soon(run_roles, server)
-    await trio.sleep(100)
+    await trio.sleep(seconds := extent(30, 100))
     rounds = len(voter.asked_pre_vote)
     election_timeout = server.config.timeouts.election_timeout
-    assert 100 / (2 * election_timeout) <= rounds <= 100 / election_timeout + 1
+    assert seconds / (2 * election_timeout) <= rounds <= seconds / election_timeout + 1
 
 
 async def test_campaign_ends_when_the_disk_stalls(autojump_clock: MockClock, nursery: trio.Nursery) -> None:

@@ -11,6 +11,7 @@ import pydantic
 import pytest
 import trio
 
+from tests.support.extent import seeds
 from tests.support.generated_types import draw_record
 from trio_raft import Timeouts
 from trio_raft._calls.bulk_copy import bulk_copy
@@ -91,7 +92,7 @@ async def test_later_changes_never_show(case, autojump_clock, monkeypatch):
         command.pop()
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", seeds(15, 100))
 def test_copies_of_generated_classes_encode_alike(seed):
     kind, make = draw_record(random.Random(seed), 3)
     codec, command = CommandCodec(list[kind]), [make() for _ in range(4)]

@@ -4,6 +4,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.support.extent import extent
 from tests.tasks.parts import (
     N1,
     N2,
@@ -98,7 +99,7 @@ async def test_quorum_contact_of_a_single_voter(autojump_clock: MockClock) -> No
 async def test_watch_contact_with_a_majority(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """A leader that has contact with a majority keeps leading, though one follower is down."""
     server, _, _ = await start(nursery, following=("n2",), beating=("n2",))
-    await trio.sleep(100)
+    await trio.sleep(extent(25, 100))
     assert (server.state.role, server.state.commit_index) == (Role.LEADER, 2)
 
 
@@ -133,7 +134,7 @@ async def test_watch_log_stalled_with_heartbeats(autojump_clock: MockClock, nurs
 async def test_watch_log_idle(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """An idle leader keeps leading, and the stall timeout begins with the next write (R14)."""
     server, _, _ = await start(nursery)
-    await trio.sleep(5 * server.config.timeouts.replication_stall_timeout)
+    await trio.sleep(extent(2, 5) * server.config.timeouts.replication_stall_timeout)
     assert (server.state.role, server.state.commit_index) == (Role.LEADER, 2)
     server.proposals.submit_nowait(b"a")
     await trio.sleep(1)

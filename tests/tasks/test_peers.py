@@ -532,7 +532,7 @@ async def test_reply_is_ready_before_its_task_begins(autojump_clock: MockClock, 
 async def test_serve_replaces_half_open_connections(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """New connections of a peer replace those that it never closed, and take no place from other peers (W3)."""
     network = MemoryNetwork()
-    server = await make_server(network=network)
+    server = await make_server(network=network, config=make_config(limits=Limits(max_connections=16)))
     await listen_for(server, nursery)
     other = await connect(network, server, Purpose.CONTROL, sender=N3)
     for number in range(server.config.limits.max_connections + 10):

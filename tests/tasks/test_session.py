@@ -8,6 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.support.extent import seeds
 from trio_raft import LeadershipLost, NoLeader, ProposalDropped, RaftError, Rejected, SessionExpired
 from trio_raft._calls import session as module
 from trio_raft._calls.session import Session
@@ -82,7 +83,7 @@ class UnreliableCluster:
         ticket.resolve(int(outcome))
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(4, 20))
 async def test_commands_of_a_session_are_applied_once(seed: int, autojump_clock: MockClock) -> None:
     """Each command is applied once and gets its result, or its error says truly that this is unknown or not so (C1)."""
     cluster = UnreliableCluster(seed)

@@ -196,6 +196,7 @@ def silent() -> Iterator[list[str]]:
         yield [f"127.0.0.5:{each.getsockname()[1]}" for each in (first, second)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("admission", "is_added_first"), [("manual", False), ("manual", True), ("automatic", False)])
 async def test_certificates_that_name_hosts(
     tmp_path: Path, silent: list[str], admission: str, is_added_first: bool

@@ -9,6 +9,7 @@ import attrs
 import msgpack
 import pytest
 
+from tests.support.extent import seeds
 from tests.support.generated_types import draw_record
 from trio_raft._calls.command_codec import EXACT, CommandCodec
 from trio_raft._values.vocabulary import Vocabulary
@@ -22,7 +23,7 @@ def announced(kind):
     return Vocabulary(msgpack.unpackb(msgpack.packb(Vocabulary.of(kind).terms)))
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", seeds(15, 100))
 def test_type_accepts_its_own_values(seed):
     """For random classes."""
     kind, make = draw_record(random.Random(seed), 3)

@@ -380,6 +380,7 @@ def test_output_on_a_full_disk(directory: Path) -> None:
     assert ended.stderr == "error: cannot read the input or write the output: No space left on device\n"
 
 
+@pytest.mark.slow
 def test_statuses_of_the_program(directory: Path) -> None:
     """The program exits with the statuses that its help documents."""
 

@@ -20,6 +20,7 @@ def test_console_script():
     assert output == f"trio-raft {trio_raft.__version__}\n"
 
 
+@pytest.mark.slow
 def test_replay_loads_no_mutant():
     """A simulation without a mutant imports none."""
     command = [sys.executable, "-X", "importtime", "-m", "trio_raft.testing", "replay", "1", "--seconds=1", "--size=1"]

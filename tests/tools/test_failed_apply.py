@@ -71,6 +71,7 @@ async def run_cluster(directory: Path, machine: type[StateMachine[Split, int]], 
     return outcomes
 
 
+@pytest.mark.slow
 async def test_steps_of_the_manual(tmp_path: Path) -> None:
     """The nodes stop at the command; with the corrected program they refuse it, and the cluster goes on (X4)."""
     stopped = await run_cluster(tmp_path, shown_class(corrected=False), [0])

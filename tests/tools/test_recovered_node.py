@@ -73,6 +73,7 @@ def open_new(tmp_path, machine):
     return open_node(config, machine, transport=MemoryNetwork().transport("n9"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["recover", "restore"])
 async def test_position_of_a_lost_entry(tmp_path, monkeypatch, how):
     """A reader of changes that knows lost entries gets an error, however much was written since (O2)."""
@@ -96,6 +97,7 @@ async def test_position_of_a_lost_entry(tmp_path, monkeypatch, how):
             assert (await anext(node.changes(after=index))).command == b"0"
 
 
+@pytest.mark.slow
 async def test_own_storage_with_lost_entries(tmp_path, monkeypatch):
     """A machine that has applied more than the survivor had is refused, although the new log is longer (S8)."""
     monkeypatch.undo()  # All placeholders.
