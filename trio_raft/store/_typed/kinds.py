@@ -91,7 +91,7 @@ def resolve(hint: Hint) -> Any:
         return resolve(Hint(origin.__supertype__, origin))
     if meant := hint.unwrapped():
         return resolve(meant)
-    if origin in (object, typing.Self, typing.Final):
+    if origin in (object, cast("Any", typing).Self, typing.Final):
         return Any
     if origin is cast("Any", abc).Callable:
         return origin  # Its arguments are a list.
