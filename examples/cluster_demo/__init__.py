@@ -5,7 +5,8 @@ input and output. In reading order:
 
 * ``machine``, ``node``: the program of a child: one node with a key-value store. This shows how to use the library.
 * ``child``: one child process, seen by the controller: start, ask, pause, resume, kill.
-* ``cluster``: all children: ports, leader, event feed.
+* ``cluster``: all children: leader, event feed.
+* ``ports``: draws and holds their ports.
 * ``changes``: members are added, removed, replaced and wiped, and all are restarted one after the other.
 * ``writes``: each attempt to write and its outcome; rate, latencies, failovers.
 * ``verdict``: compares the acknowledged writes with the replicas.

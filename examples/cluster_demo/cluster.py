@@ -4,18 +4,16 @@ House rule: the controller knows only what the nodes report. The leader is the r
 ``leader`` in the highest term. Its members are the members of the cluster.
 """
 
-import errno
-import random
-import socket
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from pathlib import Path
 
 import attrs
 import trio
 
 from .child import Child, Condition, DidNotStart, NoAnswer
+from .ports import Ports
 
 MAX_NODES = 9
 """Members of the cluster, at most."""
@@ -28,10 +26,6 @@ ROLES = ("voter", "joining", "learner")
 
 START_SECONDS = 30.0
 """A node must listen within this time. Starting three interpreters takes seconds on a busy machine."""
-
-FIRST_PORT, LAST_PORT = 20_000, 32_000
-"""Below the system's range for outgoing connections. While a node is stopped, an outgoing connection could take a port
-from that range, even a peer's own attempt to dial the node."""
 
 
 class TimedOut(Exception):
@@ -112,8 +106,9 @@ class Cluster:
         self.led_since = 0.0
         """When the current leader first reported that it leads, on Trio's clock."""
         self._last_leadership: tuple[int, str] = (0, "")
+        self._ports = Ports()
         names = [f"n{number}" for number in range(1, size + 1)]
-        self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(size), strict=True)}
+        self.addresses = {name: self._ports.new_address() for name in names}
         """Of all nodes, also of those that were removed."""
         self.members = dict.fromkeys(names, "voter")
         """The members of the cluster and their roles: ``voter``, ``joining`` or ``learner``."""
@@ -124,7 +119,7 @@ class Cluster:
         tls = [f"--tls={self._certificates / name}"] if self._certificates else []
         options = [f"--directory={self.directory_of(name)}", *tls, *self._node_options]
         if self._has_pages:
-            self.pages[name] = self._free_address()
+            self.pages[name] = self._ports.new_address()
             options.append(f"--http={self.pages[name]}")
         return Child(
             name,
@@ -133,10 +128,6 @@ class Cluster:
             on_change=self._note_change,
             on_event=self.feed.say,
         )
-
-    def _free_address(self) -> str:
-        [port] = free_ports(1, used=[*self.addresses.values(), *self.pages.values()])
-        return f"127.0.0.1:{port}"
 
     def page(self) -> str:
         """The URL of the status page of a running node; if possible a follower. Empty if there is none."""
@@ -153,7 +144,7 @@ class Cluster:
             raise NotPossibleNow(f"the cluster has {MAX_NODES} nodes, and that is enough for one machine")
         name = f"n{len(self.children) + 1}"
         known = [self.addresses[member] for member in self.members]
-        self.addresses[name] = self._free_address()
+        self.addresses[name] = self._ports.new_address()
         self.children[name] = self._make_child(name, [f"--address={self.addresses[name]}", "--join", *known])
         return self.children[name]
 
@@ -410,25 +401,6 @@ class Cluster:
                 self.feed.say(
                     f"{child.name} {how} → caught up after {milliseconds:.0f} ms, {entries:,} entries applied"
                 )
-
-
-def free_ports(count: int, *, used: Iterable[str] = ()) -> list[int]:
-    """Find ports on the loopback interface that are free now, except those of the ``used`` addresses."""
-    ports: list[int] = []
-    taken = {int(address.rpartition(":")[2]) for address in used}
-    for port in random.sample([port for port in range(FIRST_PORT, LAST_PORT) if port not in taken], 1000):
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError as error:
-                if error.errno != errno.EADDRINUSE:
-                    raise
-                continue
-        ports.append(port)
-        if len(ports) == count:
-            return ports
-    raise OSError(errno.EADDRINUSE, f"no {count} free ports between {FIRST_PORT} and {LAST_PORT}")
 
 
 def _term(child: Child) -> int:
