@@ -196,6 +196,7 @@ async def report_failover(cluster: Cluster, writes: Writes, failover: Failover) 
         cluster.feed.say(f"{happened}; acknowledged writes not checked: {error}")
     else:
         cluster.feed.say(f"{happened}, {lost} acknowledged writes lost")
+    failover.is_reported = True
 
 
 def describe_failover(failover: Failover, leader: str) -> str:

@@ -33,9 +33,9 @@ async def tour(cluster: Cluster, writes: Writes) -> None:
 
 
 async def wait_for_writes(cluster: Cluster, writes: Writes) -> None:
-    """Wait until a write is acknowledged after the leader was killed. Raises TimedOut."""
+    """Wait until a write is acknowledged after the leader was killed, and the feed says so. Raises TimedOut."""
     with trio.move_on_after(cluster.timeout_seconds):
-        while any(failover.milliseconds is None for failover in writes.failovers):
+        while not all(failover.is_reported for failover in writes.failovers):
             await cluster.wait_change()
         return
     raise cluster.timed_out("tour: no write was acknowledged after the leader was killed")

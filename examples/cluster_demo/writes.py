@@ -112,6 +112,8 @@ class Failover:
     """The node that acknowledged the next write."""
     term: int = 0
     """The term of that write."""
+    is_reported: bool = False
+    """Has the feed told how it ended?"""
 
 
 class Writes:
