@@ -119,6 +119,9 @@ class _Request:
 class Child:
     """The process of one node. It can be started again after it ended."""
 
+    module = f"{__package__}.node"
+    """The program that the process runs."""
+
     def __init__(
         self,
         name: str,
@@ -157,7 +160,7 @@ class Child:
 
         Raises DidNotStart if the process ends before that. When this returns or raises, the process has ended.
         """
-        command = [sys.executable, "-P", "-m", f"{__package__}.node", *self._arguments]
+        command = [sys.executable, "-P", "-m", self.module, *self._arguments]
         self._killed = self.ended_by_itself = False
         self._ended = trio.Event()
         self._set_condition(Condition.STARTING)

@@ -23,6 +23,7 @@ exit status: 0    nothing was lost in the faults that were possible, and each co
 import argparse
 import itertools
 import json
+import os
 import random
 import shutil
 import signal
@@ -37,6 +38,8 @@ import trio
 
 # The example cluster starts and watches the nodes. It is a program and not an installed package.
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "examples"))
+# The members of the store import their program from the tests.
+os.environ["PYTHONPATH"] = str(Path(__file__).resolve().parents[2])
 
 from cluster_demo.arguments import positive
 from cluster_demo.child import DidNotStart, NoAnswer

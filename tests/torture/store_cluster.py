@@ -5,9 +5,7 @@ The load goes on during the comparisons, so that locks and jobs are held from on
 
 import json
 import logging
-import os
 import random
-import sys
 import traceback
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
@@ -17,10 +15,10 @@ from typing import Any
 
 import trio
 
-from cluster_demo.child import Child, Condition, DidNotStart, NoAnswer
+from cluster_demo.child import Child, Condition, NoAnswer
 from cluster_demo.cluster import Cluster, Feed
-from cluster_demo.processes import Message, open_child
-from tests.processes.programs import POLL_SECONDS, ROOT
+from cluster_demo.processes import Message
+from tests.processes.programs import POLL_SECONDS
 from tests.store.workload import Note, finish_run
 from tests.torture import store_verdict
 from tests.torture.store_load import FIRST_REVISION, PACE, Client
@@ -39,30 +37,13 @@ NOTES = "notes.jsonl"
 class MemberProcess(Child):
     """Runs ``store_member`` in place of the example's node."""
 
+    module = "tests.torture.store_member"
     on_note: Callable[[Note], None]
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        command = [sys.executable, "-P", "-m", "tests.torture.store_member", *self._arguments]
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(ROOT), str(ROOT / "examples")])}
-        self._killed, self.ended_by_itself, self._ended, was_ready = False, False, trio.Event(), False
-        self._set_condition(Condition.STARTING)
-        try:
-            async with open_child(command, log=self.log, env=environment) as (self._process, self._channel):
-                async for message in self._channel:
-                    if "note" in message:
-                        self.on_note(message["note"])
-                    elif "ready" in message:
-                        was_ready = True
-                        self._set_condition(Condition.RUNNING)
-                        task_status.started()
-                    self._receive(message)
-        finally:
-            self._end()
-        if not was_ready:
-            raise DidNotStart(f"{self.name} did not start: {self.last_log_line()}")
-        if not self._killed:
-            self.crashes, self.ended_by_itself = self.crashes + 1, True
-            self._on_event(f"{self.name} ended by itself: {self.last_log_line()}")
+    def _receive(self, message: Message) -> None:
+        if "note" in message:
+            self.on_note(message["note"])
+        super()._receive(message)
 
 
 class Members(Cluster):
