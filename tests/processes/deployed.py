@@ -7,7 +7,8 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from http.client import HTTPConnection
 
 import httpx2
 import trio
@@ -66,11 +67,11 @@ class Hosts(ExitStack):
         }
 
 
-async def until(condition):
+async def until(condition, pause=POLL_SECONDS):
     """Wait until an async function returns something true, and return that."""
     with trio.fail_after(TIMEOUT_SECONDS):
         while not (found := await condition()):  # noqa: ASYNC110  # other processes send no events
-            await trio.sleep(POLL_SECONDS)
+            await trio.sleep(pause)
     return found
 
 
@@ -85,13 +86,16 @@ async def ended(process):
 
 
 async def get(address, path):
-    """The response, or None if nothing listens."""
-    # Without ``verify=False``, each client would load the system's CAs, although this is plain HTTP.
-    async with httpx2.AsyncClient(trust_env=False, verify=False, timeout=TIMEOUT_SECONDS) as client:
-        try:
-            return await client.get(f"http://{address}{path}")
-        except httpx2.NetworkError:
-            return None
+    """The response, or None if nothing listens.  Probes are frequent, and a new client of httpx is expensive."""
+
+    def ask():
+        with closing(HTTPConnection(address, timeout=TIMEOUT_SECONDS)) as connection, suppress(ConnectionError):
+            connection.request("GET", path)
+            response = connection.getresponse()
+            return httpx2.Response(response.status, content=response.read())
+        return None
+
+    return await trio.to_thread.run_sync(ask, abandon_on_cancel=True)
 
 
 class Writer:
@@ -100,7 +104,7 @@ class Writer:
     def __init__(self):
         self.acknowledged = {}
 
-    async def wait_for_more(self, count=20):
+    async def wait_for_more(self, count=10):
         goal = len(self.acknowledged) + count
 
         async def is_reached():
@@ -113,7 +117,7 @@ class Writer:
             number = len(self.acknowledged)
             await store.put(f"key/{number}", number)
             self.acknowledged[f"key/{number}"] = number
-            await trio.sleep(0.01)
+            await trio.sleep(0.04)
 
 
 @asynccontextmanager

@@ -1,5 +1,6 @@
 """As much of Kubernetes and cert-manager as examples/deploy/kubernetes needs, with pods as local processes."""
 
+import functools
 import re
 import secrets
 import shutil
@@ -19,6 +20,7 @@ NAMESPACE = "shop"
 PURPOSES = {"server auth": ExtendedKeyUsageOID.SERVER_AUTH, "client auth": ExtendedKeyUsageOID.CLIENT_AUTH}
 
 
+@functools.cache
 def resources(kind):
     """Name → spec."""
     files = sorted((DEPLOY / "kubernetes").glob("*.yaml"))
@@ -198,4 +200,4 @@ class StatefulSet:
                 passes = await self.passes(pod, "livenessProbe" if has_started else "startupProbe")
                 assert passes or not has_started, f"{pod} fails its liveness probe"
                 has_started = passes
-                await trio.sleep(0.2)
+                await trio.sleep(0.5)

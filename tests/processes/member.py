@@ -10,6 +10,7 @@ for each event: ``ready``, ``role``, ``lost``, ``resumed``, ``ack``, ``applied``
 import itertools
 import json
 import os
+import random
 import sys
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -20,6 +21,9 @@ import trio_raft
 from trio_raft import Committed, Config, Node, Timeouts
 
 WRITERS = 8
+
+PAUSE_SECONDS = 0.04
+"""The longest pause of a writer."""
 
 TIMEOUTS = Timeouts(
     heartbeat_timeout=0.3,
@@ -82,6 +86,7 @@ async def report_applied(node: Node[Machine], machine: Machine) -> None:
 async def write(node: Node[Machine], numbers: "itertools.count[int]") -> None:
     """Write while this node is the leader. Every command is new and is proposed only once."""
     while True:
+        await trio.sleep(random.uniform(0, PAUSE_SECONDS))
         await node.wait_for(lambda node: node.role == "leader")
         command = f"{node.node_id}-{os.getpid()}-{next(numbers)}"
         try:

@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +30,15 @@ TIMEOUT_SECONDS = 60.0
 """The timeout of every wait."""
 
 POLL_SECONDS = 0.05
+
+STEADY_SECONDS = 3
+"""The heartbeat timeout for a test that counts on its leader: a busy machine then causes or delays no election."""
+
+STEADY_FLAGS = tuple(f"--timeouts-{name}-timeout={STEADY_SECONDS}s" for name in ("heartbeat", "election"))
+"""The same for ``trio-raft serve``."""
+
+COMMAND_POLL_SECONDS = 0.5
+"""The pause in a wait that starts a program for each look."""
 
 
 @attrs.frozen
@@ -118,7 +127,7 @@ async def start_program(
 
 
 async def wait_until_no_process_names(words: Path) -> None:
-    """Wait until no process has this path on its command line. After the timeout, kill these processes and fail."""
+    """Wait until no process names this path. After the timeout, kill these processes and fail."""
     with trio.move_on_after(TIMEOUT_SECONDS):
         while processes_naming(words):  # noqa: ASYNC110  # only a parent is told of the end
             await trio.sleep(POLL_SECONDS)
@@ -129,15 +138,20 @@ async def wait_until_no_process_names(words: Path) -> None:
 
 
 def processes_naming(words: Path) -> list[int]:
-    """The processes, except this one, with this path on their command line."""
+    """The processes, except this one, with this path on their command line or in the name of their log.
+
+    The path must belong to one test.  After a warm start, only the log shows it.
+    """
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal() and int(entry.name) != os.getpid():
             try:
-                command_line = (entry / "cmdline").read_bytes()
+                names = (entry / "cmdline").read_bytes()
+                with suppress(PermissionError):
+                    names += os.readlink(os.fsencode(entry / "fd" / "2"))
             except OSError:
                 continue  # it has ended
-            if str(words).encode() in command_line:
+            if str(words).encode() in names:
                 found.append(int(entry.name))
     return found
 

@@ -19,12 +19,12 @@ from tests.support.ports import held_ports
 MODULES = {"python": [], "trio-raft": ["-m", "trio_raft"]}
 
 
-def until(condition):
+def until(condition, pause=POLL_SECONDS):
     """Wait until a function returns something true, and return that."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not (found := condition()):
         assert time.monotonic() < deadline, "the condition was never met"
-        time.sleep(POLL_SECONDS)
+        time.sleep(pause)
     return found
 
 

@@ -2,12 +2,14 @@
 
 from pathlib import Path
 
+import pytest
 import trio
 
 from tests.processes.attack import attack
 from tests.processes.programs import TIMEOUT_SECONDS
 
 
+@pytest.mark.alone  # The nodes must keep their leader under the attacks.
 async def test_attacks_cost_little(tmp_path: Path) -> None:
     """Strangers, a member that says it is another one, and one that floods neither stop writes nor change data, and
     cost little memory and few lines of the log (A1, A2, A3, A4, A5).

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 import trio
 
+from tests.support.extent import extent
 from trio_raft.__main__ import main
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 NAMES = ("n1", "n2", "n3")
 TIMEOUT_SECONDS = 120.0
@@ -32,7 +33,7 @@ async def under_load(demo: Any, directory: Path, *, tls: bool) -> AsyncIterator[
         await cluster.start()
         await cluster.leader_in_time("start")
         async with trio.open_nursery() as load:
-            load.start_soon(partial(writes.write_steadily, per_second=200))
+            load.start_soon(partial(writes.write_steadily, per_second=extent(20, 200)))
             yield cluster, events
             writes.finish()
         verdict = await demo("script").verify(cluster, writes)

@@ -14,7 +14,7 @@ from tests.processes.programs import ROOT, TIMEOUT_SECONDS, RunningProgram, envi
 from tests.processes.served import Journal, members_at
 from tests.support.ports import held_ports
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 SERVED = Path(__file__).parent / "served.py"
 
@@ -184,10 +184,10 @@ def test_timeout_without_trio(ports: list[int]) -> None:
 
 def test_wrong_settings_without_trio() -> None:
     """The first call says what is wrong, and so does ``with``."""
-    client = trio_raft.SyncClient({"n1": "10.0.0.1:7101"}, "served", Journal)
+    client = trio_raft.SyncClient({"n1": "127.0.0.1"}, "served", Journal)
     for _ in range(2):
-        with pytest.raises(trio_raft.ConfigurationError, match="tls: missing"):
+        with pytest.raises(trio_raft.ConfigurationError, match="host:port"):
             client.query(0)
-    with pytest.raises(trio_raft.ConfigurationError, match="tls: missing"), client:
+    with pytest.raises(trio_raft.ConfigurationError, match="host:port"), client:
         pass
     client.close()

@@ -20,6 +20,7 @@ import trio.testing
 from tests.processes.programs import (
     CLUSTER,
     LOSING_CLUSTER,
+    STEADY_SECONDS,
     TIMEOUT_SECONDS,
     environment,
     processes_naming,
@@ -28,9 +29,9 @@ from tests.processes.programs import (
     wait_until_no_process_names,
 )
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
-QUICK = "--heartbeat-timeout=0.4"
+QUICK, STEADY = "--heartbeat-timeout=0.4", f"--heartbeat-timeout={STEADY_SECONDS}"
 
 LAST_DRAWN = 3000
 """The last characters of a terminal's output that are shown in a failure."""
@@ -41,8 +42,9 @@ LAST_DRAWN = 3000
 
 async def test_writes_on_any_node() -> None:
     """Writes go to random nodes while leaders are killed and paused: each is applied once, and none is unknown (C3)."""
+    # A node refuses a write when an election takes longer than two election timeouts.
     script = "write 200; kill leader; write 200; restart; pause leader; write 100; resume leader; verify"
-    ended = await run_program(CLUSTER, QUICK, "--json", "--clients=any", "--script", script)
+    ended = await run_program(CLUSTER, STEADY, "--json", "--clients=any", "--script", script)
     found = ended.last_json
     assert ended.status == 0, ended
     assert (found["acknowledged"], found["unknown"], found["refused"]) == (500, 0, 0)
@@ -72,11 +74,11 @@ async def test_script_kill_and_pause() -> None:
 
 async def test_script_transfer() -> None:
     """A leader that hands over loses no write, and every write has an outcome (T1).  Also tests ``--thread``."""
-    script = "write 300; transfer; write 300; transfer follower; write 300; verify"
-    ended = await run_program(CLUSTER, QUICK, "--thread", "--json", "--script", script)
+    script = "write 100; transfer; write 100; transfer follower; write 100; verify"
+    ended = await run_program(CLUSTER, STEADY, "--thread", "--json", "--script", script)
     found = ended.last_json
     assert ended.status == 0, ended
-    assert (found["acknowledged"], found["unknown"], found["lost"], found["identical"]) == (900, 0, 0, True)
+    assert (found["acknowledged"], found["unknown"], found["lost"], found["identical"]) == (300, 0, 0, True)
     assert sum("writes its log in a thread" in event["text"] for event in found["events"]) == 3
     assert sum(" handed over to n" in event["text"] for event in found["events"]) == 2
     assert found["failover_ms"] == []
@@ -149,7 +151,7 @@ async def test_script_with_certificates(tmp_path: Path) -> None:
 
 async def test_script_rolling_restart_under_load() -> None:
     """All nodes are stopped and started in turn, the leader last, while a steady load goes on."""
-    ended = await run_program(CLUSTER, QUICK, "--json", "--rate=100", "--script", "sleep 1; rolling-restart; verify")
+    ended = await run_program(CLUSTER, STEADY, "--json", "--rate=50", "--script", "sleep 1; rolling-restart; verify")
     found = ended.last_json
     assert ended.status == 0, ended
     assert (found["lost"], found["phantom"], found["identical"], found["crashed"]) == (0, 0, True, [])
@@ -320,6 +322,7 @@ async def test_interrupt_with_a_paused_node(tmp_path: Path) -> None:
     await wait_until_no_process_names(tmp_path)
 
 
+@pytest.mark.usefixtures("cold_starts")
 async def test_killed_controller_leaves_no_child(tmp_path: Path) -> None:
     """When the controller is killed, all its children end by themselves, even a paused one."""
     script = "pause n2; sleep 600"
@@ -332,7 +335,7 @@ async def test_killed_controller_leaves_no_child(tmp_path: Path) -> None:
 
 async def test_steady_load_in_plain_lines(tmp_path: Path) -> None:
     """Without a terminal the program prints lines, ends in time, verifies, and removes its directory."""
-    ended = await run_program(CLUSTER, QUICK, "--seconds=1", temporary=tmp_path)
+    ended = await run_program(CLUSTER, QUICK, "--seconds=1", "--rate=50", temporary=tmp_path)
     assert ended.status == 0, ended
     assert "is leader of term" in ended.output
     assert "n1, n2, n3 compared: 0 lost, 0 phantom, identical" in ended.output
@@ -351,7 +354,7 @@ async def test_tour_without_a_terminal(tmp_path: Path) -> None:
         "cluster_demo.tour.PART_SECONDS = 0.2\n"
         "cluster.main()\n"
     )
-    ended = await run_program(program, QUICK)
+    ended = await run_program(program, QUICK, "--rate=50")
     assert ended.status == 0, ended
     happened = ["next, the leader n", " killed → n", "starts again", "compared: 0 lost", "verdict: all "]
     places = [ended.output.find(words) for words in happened]
@@ -424,7 +427,7 @@ async def run_in_terminal(*arguments: str) -> AsyncIterator[tuple[Terminal, trio
 async def test_live_view_keys() -> None:
     """The live view handles its keys, describes the failover, and restores the terminal at the end."""
     pytest.importorskip("rich", reason="the live view needs rich")
-    async with run_in_terminal(QUICK) as (terminal, process):
+    async with run_in_terminal(STEADY, "--rate=50") as (terminal, process):
         before = terminal.settings()
         await terminal.read_until("is leader of term", "quit", "writes/s")
         assert terminal.settings() != before

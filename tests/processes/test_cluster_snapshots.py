@@ -8,11 +8,11 @@ import pytest
 import trio
 
 import trio_raft
-from tests.processes.programs import CLUSTER, LOSING_CLUSTER, run_program
+from tests.processes.programs import CLUSTER, LOSING_CLUSTER, STEADY_SECONDS, run_program
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
-QUICK = "--heartbeat-timeout=0.4"
+QUICK, STEADY = "--heartbeat-timeout=0.4", f"--heartbeat-timeout={STEADY_SECONDS}"
 
 
 # ------------------------------------------------------------------------------------------- scripts
@@ -58,7 +58,7 @@ async def test_script_snapshot_after_every_entry() -> None:
 async def test_script_restart_from_own_snapshot() -> None:
     """A killed node restarts from its own snapshot, applies the later entries once, and is sent no snapshot (S8)."""
     script = "write 50; snapshot; write 5; kill leader; restart; write 5; verify"
-    ended = await run_program(CLUSTER, QUICK, "--snapshot-threshold=0", "--json", "--script", script)
+    ended = await run_program(CLUSTER, STEADY, "--snapshot-threshold=0", "--json", "--script", script)
     found = ended.last_json
     assert ended.status == 0, ended
     assert (found["lost"], found["phantom"], found["identical"]) == (0, 0, True)

@@ -15,8 +15,11 @@ import pytest
 import trio
 
 import trio_raft
+from tests.processes.programs import STEADY_FLAGS
 from tests.support.ports import held_ports
 from trio_raft.store import Put, connect_store, open_store
+
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 PATIENCE = 30
 
@@ -120,7 +123,7 @@ def test_cluster_with_tls_from_variables_hands_over(shell):
     shell.run("certificates", "tls", *members, "client")
     shared = {"MEMBERS": ",".join(members), "ADDRESS": ""}
     servers = {
-        name: shell.start("serve", NODE_ID=name, DATA_DIRECTORY=name, TLS=f"tls/{name}", **shared)
+        name: shell.start("serve", *STEADY_FLAGS, NODE_ID=name, DATA_DIRECTORY=name, TLS=f"tls/{name}", **shared)
         for name in ("pod-0", "pod-1", "pod-2")
     }
     client = {"ADDRESS": ",".join(shell.addresses), "TLS": "tls/client", "TIMEOUT": str(PATIENCE)}
@@ -281,6 +284,7 @@ def stubborn(shell):
         yield server, holder, alive
 
 
+@pytest.mark.alone
 def test_lost_lease_ends_the_command_before_the_ttl(stubborn):
     server, holder, alive = stubborn
     server.kill()

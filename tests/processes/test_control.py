@@ -192,7 +192,7 @@ async def test_commands_may_be_repeated_but_move_no_member(bench):
         for _ in range(2):
             assert await bench.output("transfer", "n2") == "n2 leads.\n"
         await bench.output("member", "replace", "gone", "n2", bench.addresses["n2"])
-        assert "is a member at" in await bench.error(1, "member", "add", "n2", "localhost:1")
+        assert "is a member at" in await bench.error(1, "member", "add", "n2", bench.addresses["n3"])
         assert [*nodes["n1"].members] == ["n1", "n2"]
 
 
@@ -206,7 +206,8 @@ async def test_verify_names_the_diverged_member(bench):
 
 async def test_unknown_member_and_a_server_that_never_comes(bench):
     async with bench.node():
-        for words in (["member", "remove", "n9"], ["member", "replace", "n9", "n2", "localhost:1"], ["transfer", "n9"]):
+        replace = ["member", "replace", "n9", "n2", bench.addresses["n2"]]
+        for words in (["member", "remove", "n9"], replace, ["transfer", "n9"]):
             assert await bench.error(2, *words) == "error: n9 is not a member; the members are n1"
         found = json.loads(await bench.output("member", "remove", "n9", "--json", status=2))
         assert (found["ok"], found["error"]["type"]) == (False, "UnknownMember")

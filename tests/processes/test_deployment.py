@@ -16,7 +16,9 @@ import pytest
 import yaml
 
 from tests.processes.deployed import DEPLOY, Hosts, ended, until
-from tests.processes.programs import ROOT, TIMEOUT_SECONDS
+from tests.processes.programs import COMMAND_POLL_SECONDS, ROOT, TIMEOUT_SECONDS
+
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 UNIT = DEPLOY / "systemd" / "trio-raft.service"
 COMPOSE = DEPLOY / "compose.yaml"
@@ -87,7 +89,7 @@ async def test_unit_runs_a_cluster(tmp_path):
             done = await hosts.run("n2", ["trio-raft", "status", "-d", state, "--json"], {}, mounts["n2"])
             return done.returncode == 0 and json.loads(done.stdout)
 
-        assert [each["id"] for each in (await until(is_healthy))["members"]] == list(MEMBERS)
+        assert [each["id"] for each in (await until(is_healthy, COMMAND_POLL_SECONDS))["members"]] == list(MEMBERS)
         for process in processes:
             process.send_signal(signal.SIGTERM)
             assert await ended(process) == 0
@@ -112,7 +114,7 @@ async def test_image_serves_by_default(tmp_path):
         async def is_healthy():
             return (await hosts.run("lone", [*entrypoint, "status"], own, {})).returncode == 0
 
-        await until(is_healthy)
+        await until(is_healthy, COMMAND_POLL_SECONDS)
         process.send_signal(signal.SIGTERM)
         assert await ended(process) == 0
     assert [each.name for each in tmp_path.iterdir()] == ["trio-raft-data"]
@@ -144,11 +146,11 @@ async def test_compose_runs_a_cluster(tmp_path):
             assert (await hosts.run(*container("certificates"))).returncode == 0
         processes = [hosts.start(*container(name)) for name in MEMBERS]
         for name in MEMBERS:
-            await until(partial(health_is, 0, name))
+            await until(partial(health_is, 0, name), COMMAND_POLL_SECONDS)
         assert b"n3" in (await hosts.run(*container("n1", "trio-raft", "status"))).stdout
         assert (await hosts.run(*container("client", *entrypoint, "put", "config/mode", "fast"))).returncode == 0
         assert (await hosts.run(*container("client"))).stdout == b"config/mode\tfast\n"
         for process in processes[1:]:
             process.send_signal(signal.SIGSTOP)
-        await until(partial(health_is, 1, "n1"))
+        await until(partial(health_is, 1, "n1"), COMMAND_POLL_SECONDS)
         assert processes[0].poll() is None

@@ -26,7 +26,7 @@ from tests.support.manual import blocks, counter_of_three, section
 from tests.support.namespaces import hosts, inside
 from tests.support.ports import held_ports
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 
 def counted_to(total: int) -> Callable[[str], bool]:

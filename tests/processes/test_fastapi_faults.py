@@ -10,8 +10,12 @@ import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.processes.programs import ROOT
 from tests.processes.terminals import open_terminals, until
+
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 PERIOD = 2
 COMMAND = f"uvicorn --app-dir '{ROOT / 'examples'}' tests.processes.watched_service:app --workers 3 --no-access-log"
@@ -47,7 +51,7 @@ class Service:
 
         agreed = set()
         with ThreadPoolExecutor(6) as pool:
-            until(have_all_agreed)
+            until(have_all_agreed, pause=0.3)
 
     def check_that_it_works(self, step):
         """One flag replaces the others in all workers, and there is a new report."""

@@ -12,7 +12,7 @@ import trio
 
 from tests.processes.child_nodes import ChildNodes, run_child_nodes
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 KILLS = 4
 INTERRUPTS = 4
@@ -61,6 +61,7 @@ async def test_ctrl_c_under_load(tmp_path: Path, request: pytest.FixtureRequest)
         await children.check_logs()
 
 
+@pytest.mark.alone  # No other process may cause an election.
 async def test_stop_and_continue(tmp_path: Path) -> None:
     """A follower that was stopped while heartbeats waited in its socket starts no election afterwards (E10, K2)."""
     async with run_child_nodes(tmp_path) as children:

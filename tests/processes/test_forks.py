@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.processes.programs import STEADY_SECONDS
+from tests.support.ports import held_ports
 from trio_raft._runtime import forks
 
 PROGRAM = """
-import multiprocessing, os, signal, socket, sys
+import multiprocessing, os, sys
 import trio, trio_raft
 
 class Counter(trio_raft.StateMachine[int, int]):
@@ -24,24 +26,18 @@ def open_files():
     return {name: os.readlink(f"/proc/self/fd/{name}") for name in os.listdir("/proc/self/fd")
             if os.path.islink(f"/proc/self/fd/{name}")}
 
-def free_ports(count):
-    probes = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [probe.getsockname()[1] for probe in probes]
-    for probe in probes:
-        probe.close()
-    return ports
-
 def job(before, answers):
     inherited = [name for name in open_files().values() if name not in before]
     answers.send([name for name in inherited if name.startswith(("socket:", sys.argv[1]))])
 
 async def main():
     before = set(open_files().values())
-    members = {f"n{n}": f"127.0.0.1:{port}" for n, port in enumerate(free_ports(3))}
+    members = {f"n{n}": f"127.0.0.1:{port}" for n, port in enumerate(sys.argv[3:])}
+    timeouts = trio_raft.Timeouts(heartbeat_timeout=float(sys.argv[2]), election_timeout=float(sys.argv[2]))
     async with trio.open_nursery() as nursery:
         nodes = []
         for name in members:
-            config = trio_raft.Config(node_id=name, cluster_id="forks", members=members,
+            config = trio_raft.Config(node_id=name, cluster_id="forks", members=members, timeouts=timeouts,
                                       data_directory=f"{sys.argv[1]}/{name}")
             nodes.append(await nursery.start(trio_raft.serve_node, config, Counter()))
         leader_id = await nodes[0].wait_leader()
@@ -67,14 +63,15 @@ trio.run(main)
 @pytest.mark.skipif(not hasattr(os, "fork") or not os.path.isdir("/proc/self/fd"), reason="needs fork and /proc")
 def test_forked_child_inherits_neither_lock_nor_files_nor_sockets(tmp_path: Path) -> None:
     """A child made by ``multiprocessing`` has no file and no socket of the nodes, which go on undisturbed (S12)."""
-    done = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", PROGRAM, str(tmp_path)],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])},
-    )
+    with held_ports(3) as ports:
+        done = subprocess.run(
+            [sys.executable, "-W", "ignore", "-c", PROGRAM, *map(str, [tmp_path, STEADY_SECONDS, *ports])],
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+            env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])},
+        )
     assert done.stderr == ""
     lines = done.stdout.splitlines()
     assert lines[::2] == ["inherited: []"] * 3

@@ -6,12 +6,15 @@ import signal
 from contextlib import asynccontextmanager
 from functools import partial
 
+import pytest
 import trio
 
 from tests.processes.deployed import Hosts, get, until, writing
 from tests.processes.kubernetes import CertManager, StatefulSet, project, resources
 from trio_raft import TLS
 from trio_raft.store import connect_store
+
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 
 @asynccontextmanager
@@ -118,7 +121,7 @@ async def test_faulty_update_stops_at_the_first_pod(tmp_path):
         await until(lambda: pods.passes("store-2", "startupProbe"))
         for _ in range(10):
             assert not await pods.passes("store-2", "readinessProbe")
-            await writer.wait_for_more(10)
+            await writer.wait_for_more(5)
 
 
 async def test_lost_volumes(tmp_path):

@@ -8,6 +8,8 @@ import pytest
 import trio_raft.sync
 from tests.processes.test_command_line import PATIENCE, shell  # noqa: F401
 
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
 KEY = "trio_raft/started/nightly"
 
 

@@ -20,7 +20,7 @@ from tests.processes.programs import LOCKS, POLL_SECONDS, TIMEOUT_SECONDS, Runni
 from tests.support.namespaces import hosts, inside, unplugged
 from tests.support.ports import held_ports
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 NODES = ("n1", "n2", "n3")
 LOCK_SERVER = Path(__file__).parent / "lock_server.py"
@@ -109,7 +109,7 @@ async def test_locks_and_jobs_exclude_each_other(tmp_path: Path, request: pytest
     """
     options = request.config.option
     with held_ports(6) as ports:
-        async with trio.open_nursery() as nursery, httpx2.AsyncClient() as http:
+        async with trio.open_nursery() as nursery, httpx2.AsyncClient(trust_env=False) as http:
             arguments = f"--directory={tmp_path}", f"--port={ports[0]}"
             servers = LockServers(nursery, lambda node_id: start_program(LOCKS, node_id, *arguments))
             urls = [f"http://127.0.0.1:{port}" for port in ports[:3]]
@@ -136,7 +136,7 @@ async def test_locks_on_hosts_that_are_cut_off(tmp_path: Path, request: pytest.F
             with unplugged(host_of[node_id]):
                 yield
 
-        async with trio.open_nursery() as nursery, httpx2.AsyncClient(mounts=sockets) as http:
+        async with trio.open_nursery() as nursery, httpx2.AsyncClient(mounts=sockets, trust_env=False) as http:
             servers = LockServers(nursery, run)
             faults = [*islice(cycle((cut_off, servers.kill, servers.pause)), options.lock_faults)]
             urls = [f"http://{node_id}" for node_id in NODES]

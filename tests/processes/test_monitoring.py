@@ -18,6 +18,8 @@ from tests.processes.programs import CLUSTER, TIMEOUT_SECONDS, environment, star
 from tests.support.ports import held_ports
 from trio_raft import TLS, sync
 
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
 PACKAGE = resources.files("trio_raft.monitoring")
 PROGRAM = (sys.executable, "-m", "trio_raft")
 
@@ -119,15 +121,15 @@ WITHOUT_EXTRA = "import runpy, sys; sys.modules['h11'] = None; runpy.run_module(
 @pytest.mark.parametrize(
     ("program", "http", "words"),
     [
-        (PROGRAM, "{taken}", "Address already in use; choose another address"),
-        (PROGRAM, "8080", "host:port"),
+        (PROGRAM, "127.0.0.1:{port}", "Address already in use; choose another address"),
+        (PROGRAM, "{port}", "host:port"),
         ((sys.executable, "-c", WITHOUT_EXTRA), "127.0.0.1:0", "pip install 'trio-raft[monitoring]'"),
     ],
     ids=["port in use", "no host", "no extra"],
 )
 def test_mistake_gives_one_line_and_changes_nothing(tmp_path, addresses, program, http, words):
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        variables = environment() | {"TRIO_RAFT_HTTP": http.format(taken=f"127.0.0.1:{taken.getsockname()[1]}")}
+        variables = environment() | {"TRIO_RAFT_HTTP": http.format(port=taken.getsockname()[1])}
         command = [*program, "serve", "--address", addresses[0]]
         ended = subprocess.run(
             command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
@@ -177,7 +179,7 @@ def test_prometheus_answers_the_dashboard(start, addresses, web, tmp_path):
 
 
 async def test_demo_prints_its_page(tmp_path):
-    async with start_program(CLUSTER, "--seconds=600", directory=tmp_path) as demo:
+    async with start_program(CLUSTER, "--seconds=600", "--rate=10", directory=tmp_path) as demo:
         await demo.wait_until(lambda output: bool(re.search(r"status page of n3: \S+\n", output)))
         async with httpx2.AsyncClient(trust_env=False, timeout=TIMEOUT_SECONDS) as web:
             for name, url in re.findall(r"status page of (\w+): (\S+)", demo.output):

@@ -11,10 +11,13 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 import trio
 
+from tests.processes.programs import COMMAND_POLL_SECONDS
 from tests.processes.test_command_line import PATIENCE, Shell, line_with
 from tests.support.ports import held_ports
 from trio_raft import RaftError
 from trio_raft.store import connect_store
+
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 
 class Operator(Shell):
@@ -53,6 +56,7 @@ class Operator(Shell):
         ends = time.monotonic() + PATIENCE
         while (found := self.call("status", "-d", name, "--json"))[0] != wanted:
             assert time.monotonic() < ends, found
+            time.sleep(COMMAND_POLL_SECONDS)
         return json.loads(found[1])
 
     @contextmanager
@@ -68,7 +72,7 @@ class Operator(Shell):
                         keys.append(key)
                     if len(keys) >= 20:
                         has_written.set()
-                    await trio.sleep(0.005)
+                    await trio.sleep(0.03)
 
         thread = threading.Thread(target=trio.run, args=(write,))
         thread.start()

@@ -22,8 +22,11 @@ import pytest
 
 import trio_raft
 from tests.processes.browser import NARROW, PATIENCE_MS, WIDE, MockedTab, Tab, expect, open_browser
+from tests.processes.programs import STEADY_FLAGS
 from tests.support.ports import held_ports
 from trio_raft.monitoring._application import STATUS_SECONDS
+
+pytestmark = [pytest.mark.usefixtures("warm_starts"), pytest.mark.xdist_group("chromium")]
 
 SCREENSHOTS = os.environ.get("PAGE_SCREENSHOTS")
 IDS = ("n1", "n2", "n3")
@@ -37,7 +40,7 @@ async def write(store):
             await store.add("count")
         except trio_raft.RaftError:
             pass  # The test takes the quorum away.
-        await trio.sleep(0.02)
+        await trio.sleep(0.1)
 
 async def wait_for_a_job(store):
     with contextlib.suppress(trio_raft.RaftError):
@@ -47,8 +50,8 @@ async def wait_for_a_job(store):
 async def main():
     async with trio_raft.store.connect_store(sys.argv[1:], "store") as store, trio.open_nursery() as nursery:
         await store.set_quota(4 << 20)
-        for first in range(0, 2550, 150):
-            await store.commit(trio_raft.store.Put(f"secret/{first + each}", "secret" * 200) for each in range(150))
+        while (usage := await store.usage()).size < 0.82 * usage.quota:
+            await store.commit(trio_raft.store.Put(f"secret/{usage.keys + n}", "secret" * 200) for n in range(100))
         for _ in range(12):
             await store.push("secret", "secret")
         for _ in range(3):
@@ -101,7 +104,7 @@ class Cluster:
     def start(self, member):
         members = ",".join(f"{each}={address}" for each, address in self.addresses.items())
         flags = ("--node-id", member, "--members", members, "--data-directory", member, "--http", self.http[member])
-        self.processes[member] = self.python("-m", "trio_raft", "serve", *flags)
+        self.processes[member] = self.python("-m", "trio_raft", "serve", *flags, *STEADY_FLAGS)
 
     def kill(self, member):
         self.processes[member].kill()

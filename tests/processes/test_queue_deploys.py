@@ -11,12 +11,15 @@ import sys
 from collections import Counter
 from itertools import count
 
+import pytest
 import trio
 
 from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment
 from tests.processes.queue_worker import QUEUE
 from tests.support.ports import held_ports
 from trio_raft.store import Push, connect_store
+
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 SERVERS = ("n1", "n2", "n3")
 WORKERS = tuple(f"{('trio', 'asyncio', 'plain')[number % 3]}-{number}" for number in range(8))

@@ -10,6 +10,8 @@ import pytest
 from tests.processes.terminals import open_terminals, until
 from tests.support.manual import blocks, section
 
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
 
 @pytest.fixture
 def terminals(tmp_path):

@@ -11,6 +11,8 @@ from tests.processes.test_command_line import PATIENCE
 from tests.processes.test_operating import Operator
 from tests.support.ports import held_ports
 
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
 NAMES = ("n1", "n2", "n3")
 
 

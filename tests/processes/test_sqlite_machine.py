@@ -13,12 +13,13 @@ from sqlite_machine import CLUSTER_ID, NODES, BoxOffice, Buy, Hold
 
 import trio_raft
 from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS, run_program, start_program
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 EXAMPLE = ROOT / "examples" / "sqlite_machine.py"
-ROUNDS = 20
+ROUNDS = extent(6, 22)
 
 
 async def until(condition):
@@ -96,6 +97,7 @@ class Customers:
                 assert await send(Hold(f"{seat}b", name, 0.05)) == f"{seat}b is held for 0.05 s"
                 assert await send(Hold(seat, "latecomer", 3600)) == f"{seat} is taken"
                 self.tickets[seat] = (await send(Buy(seat, name)), name)
+                await trio.sleep(0.02)
 
     async def wait_for_sales(self, count):
         wanted = len(self.tickets) + count
@@ -116,12 +118,13 @@ async def test_kills_under_writes(servers):
     async with trio.open_nursery() as nursery:
         for name in ("ann", "bob", "cy"):
             nursery.start_soon(customers.buy_seats, servers.members, name)
+        await until(lambda: all(any(servers.directory.glob(f"{name}/*.snapshot")) for name in NODES))
         for number in range(ROUNDS):
             await customers.wait_for_sales(3)
             leader = servers.leader()
             victims = ([leader], [NODES[NODES.index(leader) - 1]], NODES, [NODES[number % 3]])[number % 4]
             await servers.kill(victims)
-            if number == 13:  # This follower must restore a snapshot.
+            if number == ROUNDS - 1:  # This follower must restore a snapshot.
                 for file in servers.directory.glob(f"{victims[0]}.sqlite*"):
                     file.unlink()
             await servers.start(victims)

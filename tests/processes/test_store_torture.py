@@ -25,6 +25,8 @@ from tests.support.ports import held_ports
 from tests.support.tls import Authority
 from trio_raft.store import connect_store
 
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
 SERVERS = ("n1", "n2", "n3")
 CLIENTS = tuple(f"{kind}-{number}" for number in (1, 2) for kind in ("trio", "asyncio", "plain"))
 FAULTS = ("kill", "long pause", "kill", "pause")

@@ -9,7 +9,7 @@ import pytest
 from tests.processes.programs import ROOT, start_program, wait_until_no_process_names
 from tests.torture.tally import CONTROL_RUN
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 TORTURE = ROOT / "tests" / "torture" / "__main__.py"
 

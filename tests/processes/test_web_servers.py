@@ -20,11 +20,14 @@ import trio
 
 import trio_raft
 from tests.processes.deployed import until
-from tests.processes.programs import COUNTER, ROOT, TIMEOUT_SECONDS, environment, start_program
+from tests.processes.programs import COUNTER, POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment, start_program
 from tests.processes.served import Journal, members_at
 from tests.processes.test_clients import SERVED, served, wait_for_a_leader
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft.store import connect_store
+
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 UVICORN = "uvicorn --fd {0} --log-level warning"
 GUNICORN = "gunicorn --bind fd://{0} --log-level warning --preload --workers 4 --no-control-socket"
@@ -78,11 +81,12 @@ async def test_each_node_is_killed(tmp_path, command, workers):
             text = str(next(numbers))
             places[text], process = (await http.post(text)).raise_for_status().json()
             processes.add(process)
+            await trio.sleep(0.05)
 
     async def wait_for_writes():
-        wanted = len(places) + 100
+        wanted = len(places) + extent(50, 100)
         while len(places) < wanted or len(processes) < workers:  # noqa: ASYNC110  # any progress
-            await trio.sleep(0.01)
+            await trio.sleep(POLL_SECONDS)
 
     with held_ports(3) as ports:
         members = members_at(ports)
@@ -161,6 +165,7 @@ class Requests:
         await until(have_them)
 
 
+@pytest.mark.alone  # It bounds the time of each request.
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
 async def test_the_quorum_is_lost(tmp_path, pytestconfig, survivor):
     """Half of the callers have writes under way when the outage begins, and the others come during it."""
