@@ -68,7 +68,7 @@ class Terminals:
     def start_web_server(self, command, **variables):
         """Also returns an HTTP client that makes a new connection for each request."""
         listener = self._stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        option = "--fd {}" if command.startswith("uvicorn") else "--no-control-socket --bind fd://{}"
+        option = "--fd {}" if "uvicorn" in command else "--no-control-socket --bind fd://{}"
         variables["TRIO_RAFT_ADDRESS"] = ",".join(self._addresses.values())
         terminal = self._start(f"{command} {option.format(listener.fileno())}", variables, [listener.fileno()])
         url, headers = f"http://127.0.0.1:{listener.getsockname()[1]}", {"Connection": "close"}

@@ -18,8 +18,8 @@ from tests.processes.terminals import open_terminals, until
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 PERIOD = 2
-COMMAND = f"uvicorn --app-dir '{ROOT / 'examples'}' tests.processes.watched_service:app --workers 3 --no-access-log"
-COMMAND += " --timeout-worker-healthcheck 600"  # Only the test may kill a worker, not uvicorn on a busy machine.
+COMMAND = "tests.processes.patient_uvicorn tests.processes.watched_service:app --workers 3 --no-access-log"
+COMMAND += f" --app-dir '{ROOT / 'examples'}'"
 
 
 class Service:
