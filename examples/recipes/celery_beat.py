@@ -1,11 +1,15 @@
 """Run this in place of ``celery beat``, on any number of machines.  One of them sends the periodic tasks."""
 
 import signal
+import socket
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
+from datetime import datetime
+from typing import Any
 
-from celery import Celery
-from celery.beat import Scheduler
+from celery import Celery, signals
+from celery.apps.beat import Beat
+from celery.beat import ScheduleEntry, Scheduler, Service
 
 from trio_raft.sync import Lock, connect_store
 
@@ -19,14 +23,45 @@ def clean_up() -> None:
     print("cleaned up")
 
 
+store = connect_store()
+
+
 def beat(lock: Lock) -> None:
+    class StoredScheduler(Scheduler):
+        """Keeps the last run of each entry in the store, in place of the file celerybeat-schedule."""
+
+        def setup_schedule(self) -> None:
+            self.merge_inplace(app.conf.beat_schedule)
+            self.install_default_entries(self.schedule)
+            if saved := store.get("beat/last_runs"):
+                for name in saved.value.keys() & self.schedule.keys():
+                    self.schedule[name].last_run_at = datetime.fromisoformat(saved.value[name]).astimezone(app.timezone)
+            self.save()  # A new entry counts from now, also for the next beat.
+
+        def apply_entry(self, entry: ScheduleEntry, producer: Any = None) -> None:
+            self.save()  # Before sending, so that no other beat sends this run.
+            super().apply_entry(entry, producer)
+
+        def save(self) -> None:
+            last_runs = {name: str(entry.last_run_at) for name, entry in self.schedule.items()}
+            store.put("beat/last_runs", last_runs, holding=lock)
+
     print("this process is the beat", flush=True)
-    scheduler = Scheduler(app)
-    while not lock.lost.wait(scheduler.tick()):
-        lock.check()  # The process may have been paused.
+    is_default = app.conf.beat_scheduler == "celery.beat:PersistentScheduler"
+    service = Service(app, scheduler_cls=StoredScheduler if is_default else app.conf.beat_scheduler)
+    with closing(service.scheduler) as scheduler:
+        signals.beat_init.send(sender=service)
+        while not lock.lost.wait(scheduler.tick() or 0):
+            scheduler.sync()
+            lock.check()  # The process may have been paused.
 
 
 if __name__ == "__main__":
+    app.set_default()  # The beat runs in another thread.
+    program = Beat(app=app, loglevel="WARNING")
+    program.init_loader()  # Imports the modules with tasks.
+    program.setup_logging()
+    socket.setdefaulttimeout(30)  # As in celery beat: a silent broker must not block it for good.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with suppress(KeyboardInterrupt), connect_store() as store, store.singleton("beat", beat):
+    with suppress(KeyboardInterrupt), store, store.singleton("beat", beat):
         threading.Event().wait()

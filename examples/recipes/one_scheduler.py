@@ -3,20 +3,42 @@
 import signal
 import threading
 from contextlib import suppress
+from datetime import datetime
 
+from apscheduler.executors.pool import ThreadPoolExecutor
 from apscheduler.schedulers.background import BackgroundScheduler
 
 from trio_raft.sync import Lock, connect_store
 
+store = connect_store()
 
-def clean_up(lock: Lock) -> None:
-    lock.check()  # The process may have been paused.
+
+def clean_up() -> None:
     print("cleaned up", flush=True)
 
 
+class GuardedExecutor(ThreadPoolExecutor):
+    """Starts a job only under the lock, and only for a time that no earlier holder has reached."""
+
+    def __init__(self, lock: Lock) -> None:
+        super().__init__()
+        saved = store.get("scheduler/reached", value_type=float)
+        self.lock, self.inherited = lock, saved.value if saved else 0.0
+        self.reached = self.inherited
+
+    def submit_job(self, job: object, run_times: list[datetime]) -> None:
+        if not (new := [each for each in run_times if each.timestamp() > self.inherited]):
+            raise RuntimeError("an earlier scheduler has passed this time: compare the clocks")  # This is logged.
+        self.reached = max(self.reached, new[-1].timestamp())
+        store.put("scheduler/reached", self.reached, holding=self.lock, timeout=10)
+        super().submit_job(job, new)
+
+
 def schedule(lock: Lock) -> None:
-    scheduler = BackgroundScheduler()
-    scheduler.add_job(clean_up, "cron", [lock], second="*/2")
+    # The write may have to wait for an election.  By default, a job that is one second late is dropped.
+    defaults = {"misfire_grace_time": 10}
+    scheduler = BackgroundScheduler(executors={"default": GuardedExecutor(lock)}, job_defaults=defaults)
+    scheduler.add_job(clean_up, "cron", second="*/2")
     scheduler.start()
     lock.lost.wait()
     scheduler.shutdown()  # Waits for running jobs.
@@ -24,5 +46,5 @@ def schedule(lock: Lock) -> None:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with suppress(KeyboardInterrupt), connect_store() as store, store.singleton("scheduler", schedule):
+    with suppress(KeyboardInterrupt), store, store.singleton("scheduler", schedule, grace="5m"):  # The longest job.
         threading.Event().wait()

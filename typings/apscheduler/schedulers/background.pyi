@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 
 class BackgroundScheduler:
+    def __init__(self, **options: object) -> None: ...
     def add_job(
         self, func: Callable[..., object], trigger: str, args: Sequence[object] = ..., **trigger_args: object
     ) -> object: ...
