@@ -20,6 +20,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any, Generic, Self, TypeVar, cast
+from zoneinfo import ZoneInfo
 
 import trio
 
@@ -333,16 +334,20 @@ class Store(Generic[OwnT_co]):
         function: Callable[[Lock], object],
         *,
         every: Duration | None = None,
+        cron: str | None = None,
+        zone: str | ZoneInfo | None = None,
         ttl: Duration = 10,
         grace: Duration = 5,
+        time_limit: Duration | None = None,
     ) -> Blocks[None]:
         """During a block, run ``function(lock)`` in one process at a time, in a thread.
 
         In place of a cancel, ``lock.lost`` is set.  The function must then return soon.  If it still runs after its
-        block, it keeps the lock while the store is open.
+        block, it keeps the lock while the store is open, and then until ``ttl`` has passed.
         """
         run = _in_threads(function)
-        blocks = self._blocks(None, lambda store, _: store.singleton(name, run, every=every, ttl=ttl, grace=grace))
+        options: Any = {"every": every, "cron": cron, "zone": zone, "ttl": ttl, "grace": grace}
+        blocks = self._blocks(None, lambda store, _: store.singleton(name, run, time_limit=time_limit, **options))
         return must_be_entered(blocks, "singleton")
 
     def worker(

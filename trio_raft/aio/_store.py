@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
+from zoneinfo import ZoneInfo
 
 from trio_raft import store as on_trio
 from trio_raft._bridge.from_asyncio import Portal, current_task, in_own_thread
@@ -213,11 +214,15 @@ class Store(Generic[OwnT_co]):
         function: Callable[[Lock], Awaitable[object]],
         *,
         every: Duration | None = None,
+        cron: str | None = None,
+        zone: str | ZoneInfo | None = None,
         ttl: Duration = 10,
         grace: Duration = 5,
+        time_limit: Duration | None = None,
     ) -> AsyncBlocks[None]:
         """During a block, run ``await function(lock)`` in one process at a time, as a task of this event loop."""
-        return self._blocks(self._inner.singleton(name, self._in_tasks(function), every=every, ttl=ttl, grace=grace))
+        options: Any = {"every": every, "cron": cron, "zone": zone, "ttl": ttl, "grace": grace}
+        return self._blocks(self._inner.singleton(name, self._in_tasks(function), time_limit=time_limit, **options))
 
     def worker(
         self,

@@ -11,6 +11,7 @@ from functools import partial
 from itertools import islice, repeat
 from types import EllipsisType
 from typing import Any, Generic, cast
+from zoneinfo import ZoneInfo
 
 import trio
 
@@ -18,8 +19,9 @@ from trio_raft import Client, Node, StateMachine
 from trio_raft.store._background.call import as_foreign
 from trio_raft.store._background.mirror import Follower, Mirror, Publish
 from trio_raft.store._background.process import Process
-from trio_raft.store._background.singleton import STARTED, Singleton
+from trio_raft.store._background.singleton import Singleton
 from trio_raft.store._background.tasks import Background, check_function
+from trio_raft.store._background.timetable import rule_of
 from trio_raft.store._background.worker import Options, Worker, annotated_value_type
 from trio_raft.store._client.blocks import AsyncBlocks, must_be_entered
 from trio_raft.store._client.leases import Job, Lease, Lock, ValueT
@@ -366,34 +368,40 @@ class Store(Generic[OwnT_co]):
         function: Callable[[Lock], Awaitable[object]],
         *,
         every: Duration | None = None,
+        cron: str | None = None,
+        zone: str | ZoneInfo | None = None,
         ttl: Duration = 10,
         grace: Duration = 5,
+        time_limit: Duration | None = None,
     ) -> AsyncBlocks[None]:
         """During a block, run ``await function(lock)`` in the one process that has the lock of this name.
 
         The block begins at once, and lasts through outages of any length.  The function is cancelled if the lock is
-        lost.  An exception in it is logged, and does not end the block.
+        lost, or after ``time_limit``.  An exception in it is logged, and does not end the block.  After any of these,
+        the lock goes to the next process.
 
-        With ``every``, a run starts when so much time has passed since the last start in any process, and the last run
-        has ended.  A run that failed or was cancelled is not repeated, nor are missed periods.  Leaving the block lets
-        a run finish for ``grace``, also when cancelled, and then cancels it.
+        With ``every``, a run starts when so much time has passed since the last start in any process.  With ``cron``,
+        such as ``"0 3 * * *"``, one starts at each of its instants in ``zone``, or in UTC; ``lock.due`` says which.
+        Runs that were missed are made up by one.  A run that failed or was cancelled is not repeated.  Leaving the
+        block lets a run finish for ``grace``, also when cancelled, and then cancels it.
 
-        Without ``every``, the function should run until it is cancelled, which leaving the block does at once.  If it
-        ends, another process takes over, or this one starts it again after a pause that grows from 1 to 60 s.
+        Without either, the function should run until it is cancelled.  Leaving the block does that at once, and waits
+        ``grace`` for its end.  If it ends by itself, another process takes over, or this one starts it again after a
+        pause that grows from 1 to 60 s.
         """
         check_function(function)
         name, seconds, grace = typed("the name", name, str), as_seconds(ttl), _bounded("grace", grace, 0)
         v1.StoreLockV1("any", seconds, name, 1, b"", wait=True).validate()
-        v1.check_size("name", v1.check_name("name", name), v1.KEY_BYTES - len(STARTED))
-        period = None if every is None else _bounded("period (every)", every, 0.001)
-
-        owner = as_foreign(function, self._holding).owner
+        v1.check_size("name", v1.check_name("name", name), v1.KEY_BYTES - len(v3.STARTED))
+        rule = rule_of(None if every is None else _bounded("period (every)", every, 0.001), cron, zone)
+        limit = math.inf if time_limit is None else _bounded("time_limit", time_limit, 0.001)
+        foreign = as_foreign(function, self._holding)
 
         @asynccontextmanager
         async def run() -> AsyncIterator[None]:
             background = Background(self._holding, f"the singleton {name!r}")
-            singleton = Singleton(self, background, name, function, period, seconds)
-            with self._process.block(owner, lambda: None) as shutdown:
+            singleton = Singleton(self, self._calls, background, name, foreign, rule, seconds, limit)
+            with self._process.block(foreign.owner, lambda: None) as shutdown:
                 async with background.run(singleton.run, grace=grace, shutdown=shutdown):
                     yield
 

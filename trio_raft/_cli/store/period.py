@@ -11,7 +11,7 @@ import trio
 from trio_raft._cli.store.connection import Connection
 from trio_raft._errors import RaftError
 from trio_raft.store import Conflict, Store
-from trio_raft.store._background.singleton import STARTED
+from trio_raft.store._format.commands_v3 import STARTED
 
 CLAIMED_SHARE = 0.9
 """Of the period.  Cron's next start may be a little early, or an hour early when summer time begins."""

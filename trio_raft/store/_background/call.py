@@ -1,4 +1,4 @@
-"""One call of a worker's function, in a task or thread of its own.  So the worker can go on without it."""
+"""One call of a user's function, in a task or thread of its own.  So its worker or singleton can go on without it."""
 
 import contextvars
 import inspect
@@ -11,17 +11,23 @@ from typing import Any, cast
 import trio
 
 from trio_raft.store._background.tasks import NO_GENERATOR, Finish, Foreign
-from trio_raft.store._client.deliveries import Delivery
+from trio_raft.store._client.leases import Lease
 from trio_raft.store._client.renewal import Holding, leaves_of
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._log import logger
 
+ABANDON_SECONDS = 1.0
+"""A call that was told to stop keeps its place for so long."""
+FEWEST_ABANDONED = 16
+"""A singleton stops while it has so many abandoned calls.  So does a worker, or at twice its concurrency."""
 
-class JobCall:
+
+class Call:
     """It starts at once."""
 
-    def __init__(self, function: Foreign, delivery: Delivery) -> None:
-        self._function, self._delivery = function.function, delivery
+    def __init__(self, function: Foreign, lease: Lease, note_begin: Callable[[], object] = bool) -> None:
+        self._function, self._lease, self._note_begin = function.function, lease, note_begin
+        self.has_begun = False
         self._token, self._thread = trio.lowlevel.current_trio_token(), threading.get_ident()
         self._now = trio.lowlevel.current_clock().current_time  # For any thread.
         self.began = self._now()
@@ -29,23 +35,24 @@ class JobCall:
         self.ended = trio.Event()
         self.error: BaseException | None = None
         self.was_in_time = False
-        """Has it ended while the job was certainly the worker's, and before ``job.lost`` was set?"""
+        """Has it ended while its lease certainly lasted, and before ``lease.lost`` was set?"""
         self._first, self._name = threading.Lock(), ""
         """Taken once: by the function when it ends, or by ``abandon``."""
-        self.cancel = function.start(partial(self._run, delivery.job), self._finish)
+        self.cancel = function.start(partial(self._run, lease), self._finish)
         """None for a thread."""
 
-    def _run(self, job: Any) -> object:
-        job.check()
-        self.began, self._delivery.has_begun = self._now(), True
-        if inspect.isgenerator(result := self._function(job)) or inspect.isasyncgen(result):
+    def _run(self, lease: Lease) -> object:
+        lease.check()
+        self.began, self.has_begun = self._now(), True
+        self._note_begin()
+        if inspect.isgenerator(result := self._function(lease)) or inspect.isasyncgen(result):
             raise TypeError(NO_GENERATOR)
         return result
 
     def _finish(self, error: BaseException | None) -> None:
         self.error = error
         with suppress(LeaseLost):
-            self._delivery.job.check()
+            self._lease.check()
             self.was_in_time = True
         if not self._first.acquire(blocking=False):
             self._log_late_error()

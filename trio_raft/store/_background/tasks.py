@@ -6,13 +6,11 @@ grace period, and a function that ignores its cancel keeps its lock, but does no
 House rule: every error is logged.  Trouble with the store takes one line when it begins, and one when it ends.
 """
 
-import functools
 import inspect
 import math
 import textwrap
-import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import Any
 
 import attrs
@@ -22,7 +20,6 @@ from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft._values.annotations import signature_of
 from trio_raft.store._background.shutdown import Shutdown
 from trio_raft.store._client.calls import OUTAGE_PAUSE, REFUSAL_PAUSE
-from trio_raft.store._client.leases import Lease
 from trio_raft.store._client.renewal import Holding
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._log import logger
@@ -51,15 +48,6 @@ class Foreign:
     owner: object = None
     """The task or thread that has passed the function."""
 
-    def preceded_by(self, step: Callable[[], None]) -> "Foreign":
-        """The step runs where the function does, just before it."""
-
-        def call(lease: Any) -> object:
-            step()
-            return self.function(lease)
-
-        return attrs.evolve(self, function=call)
-
 
 class Background:
     """The task of one block.  ``name`` begins each line of its log."""
@@ -69,7 +57,7 @@ class Background:
         self._holding = holding
         self._scope, self._ended = trio.CancelScope(), trio.Event()
         self._busy_since: float | None = None
-        self._is_stopping = False
+        self.is_stopping = False
         self._trouble_began: float | None = None
         self._trouble_ended = -math.inf
         self._errors = 0
@@ -93,7 +81,7 @@ class Background:
     async def _task(self, function: Callable[[], Awaitable[object]]) -> None:
         try:
             with self._scope:
-                if not self._is_stopping:
+                if not self.is_stopping:
                     await function()
         except trio.ClosedResourceError:
             pass  # The store was closed before the block ended.
@@ -112,19 +100,17 @@ class Background:
             yield
         finally:
             self._busy_since = None
-            if self._is_stopping:
+            if self.is_stopping:
                 self._scope.cancel()
 
     async def _stop(self, grace: float, began: float) -> None:
-        self._is_stopping = True
+        self.is_stopping = True
         if self._busy_since is None:
             self._scope.cancel()
         try:
             with trio.move_on_at(began + grace, shield=True):
                 await self._ended.wait()
         finally:  # Also after Ctrl-C.
-            if self._busy_since is not None:
-                logger.warning("%s cancels its unfinished call after %g s", self.name, grace)
             self._scope.cancel()
         with trio.move_on_after(LAST_SECONDS, shield=True):
             await self._ended.wait()
@@ -160,7 +146,7 @@ class Background:
     async def _end_unless_refused_again(self, errors: int) -> None:
         """No probe shows that a refusal has ended, and an attempt that is accepted may wait for ever."""
         await trio.sleep(2 * REFUSAL_PAUSE)
-        if self._errors == errors and not self._is_stopping:
+        if self._errors == errors and not self.is_stopping:
             self.end_trouble()
 
     @property
@@ -178,59 +164,6 @@ class Background:
             self._trouble_ended = now = trio.current_time()
             logger.warning("%s has resumed, %.1f s after it was interrupted", self.name, now - self._trouble_began)
             self._trouble_began = None
-
-    # ------------------------------------------------------------------------------------ the user's function
-
-    async def call(self, function: Callable[[Any], object] | Foreign, lease: Lease) -> None:
-        """Raises what the function raises.  Cancelled: so is the function, and it has ended or was given up."""
-        await trio.lowlevel.checkpoint_if_cancelled()
-        lease.check()
-        if isinstance(function, Foreign):
-            await self._call_foreign(function, lease)
-        elif inspect.isawaitable(result := function(lease)):
-            try:
-                await result
-            except BaseExceptionGroup as group:
-                # With a cancel in it, no ``except Exception`` sees the errors.  The next checkpoint cancels again.
-                cancels, errors = group.split(trio.Cancelled)
-                if cancels is None or errors is None:
-                    raise
-                raise errors from None
-
-    async def _call_foreign(self, foreign: Foreign, lease: Lease) -> None:
-        token, ended, errors = trio.lowlevel.current_trio_token(), trio.Event(), list[BaseException | None]()
-        # Taken once: by the function when it ends, or by this task when it gives the function up.
-        first = threading.Lock()
-
-        def finish(error: BaseException | None) -> None:
-            errors.append(error)
-            if not first.acquire(blocking=False) and _is_fault(error):
-                logger.error("%s: its function has raised an exception after it was stopped", self.name, exc_info=error)
-            with suppress(trio.RunFinishedError):
-                token.run_sync_soon(ended.set)
-
-        cancel = foreign.start(functools.partial(foreign.function, lease), finish)
-        try:
-            await ended.wait()
-        except trio.Cancelled:
-            if cancel is not None:
-                cancel()
-            else:
-                lease.lost.set()  # A thread has no other sign that it must stop.
-            while not (ended.is_set() or self._holding.is_closed):
-                with trio.move_on_after(0.1, shield=True):
-                    await ended.wait()
-            if first.acquire(blocking=False) or not _is_fault(errors[0]):
-                raise
-        if isinstance(error := errors.pop(), Exception):
-            raise error
-        if error is not None:
-            raise RuntimeError(f"the function ended with {type(error).__name__}") from error
-
-
-def _is_fault(error: BaseException | None) -> bool:
-    """Of a function that was told to stop."""
-    return isinstance(error, Exception) and not isinstance(error, LeaseLost)
 
 
 def _reason(error: Exception) -> str:
@@ -260,13 +193,3 @@ def check_function(function: object) -> None:
         signature.bind(None)
     except TypeError as error:
         raise TypeError(f"the function must take one argument, the lock or job: {error}") from None
-
-
-def is_about_lost_lease(error: Exception, lease: Lease) -> bool:
-    """Then the function has no fault: it has only noticed the trouble first."""
-    if isinstance(error, LeaseLost):
-        try:
-            lease.check()
-        except LeaseLost:
-            return True
-    return False

@@ -9,6 +9,7 @@ import traceback
 import typing
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import attrs
@@ -16,7 +17,7 @@ import trio
 
 from trio_raft import lease_clock
 from trio_raft._values.annotations import evaluated_signature
-from trio_raft.store._background.call import JobCall
+from trio_raft.store._background.call import ABANDON_SECONDS, FEWEST_ABANDONED, Call
 from trio_raft.store._background.long_jobs import LongJobs
 from trio_raft.store._background.process import Process, this_process
 from trio_raft.store._background.shutdown import Shutdown
@@ -32,10 +33,6 @@ from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._log import logger
 from trio_raft.store._typed.values import ANY, from_plain
 
-ABANDON_SECONDS = 1.0
-"""A call that was told to stop keeps its place for so long."""
-FEWEST_ABANDONED = 16
-"""A worker takes no job while it has so many abandoned calls, or twice its concurrency if that is more."""
 ALONE_SECONDS = 60.0
 """A job that should run alone waits so long for the others of its process, and then keeps new ones out for so long."""
 BLOCKED_SECONDS = 0.25
@@ -198,7 +195,7 @@ class Worker:
                 await self._isolate(delivery)
             if not self._may_begin or delivery.scope.cancel_called:
                 return v2.UNUSED, ""
-            call = JobCall(self._function, delivery)
+            call = Call(self._function, job, partial(setattr, delivery, "has_begun", True))
             if limit == math.inf:
                 await call.ended.wait()
             while not (call.ended.is_set() or call.has_lasted(limit)):
@@ -228,7 +225,7 @@ class Worker:
                     await self._process.changed.park()
             self._holding.calls.nursery.start_soon(let_others_in)
 
-    async def _judge(self, delivery: Delivery, call: JobCall) -> _Outcome:
+    async def _judge(self, delivery: Delivery, call: Call) -> _Outcome:
         """The call has ended, or must."""
         job, stopped = delivery.job, None
         if not (call.ended.is_set() and (call.was_in_time or job.is_finished)):
@@ -249,7 +246,7 @@ class Worker:
             return v2.UNUSED, ""
         return v2.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout or sys.exit"
 
-    def _why_stopped(self, delivery: Delivery, call: JobCall) -> _Outcome:
+    def _why_stopped(self, delivery: Delivery, call: Call) -> _Outcome:
         job, late = delivery.job, self.now() - delivery.job._safe_until  # noqa: SLF001
         if (self._is_cut_off and late < 0) or (job.is_finished and not call.has_lasted(self._options.time_limit)):
             return v2.UNUSED, ""
@@ -273,7 +270,7 @@ class Worker:
         logger.error("%s: attempt %d at the job %s has failed", self._name, job.attempt, job.id, exc_info=error)
         return v2.FAILED, "".join(traceback.format_exception_only(leaves_of(error)[0])).strip()
 
-    async def _interrupt(self, job: Job[Any], call: JobCall, *, is_orderly: bool) -> None:
+    async def _interrupt(self, job: Job[Any], call: Call, *, is_orderly: bool) -> None:
         """In an orderly stop, a task keeps its lease until it has ended, and a thread gives it up at once."""
         if call.cancel is None or not is_orderly:
             job.lost.set()
@@ -289,7 +286,7 @@ class Worker:
 
     # ------------------------------------------------------------------------------------ calls that do not end
 
-    def _abandon(self, job: Job[Any], call: JobCall) -> None:
+    def _abandon(self, job: Job[Any], call: Call) -> None:
         call.abandon(self._name)
         self._abandoned += 1
         self._holding.calls.nursery.start_soon(self._outwait, call)
@@ -303,7 +300,7 @@ class Worker:
             for callback in at_bound:
                 callback()
 
-    async def _outwait(self, call: JobCall) -> None:
+    async def _outwait(self, call: Call) -> None:
         await call.ended.wait()
         self._abandoned -= 1
         if self._abandoned == self._most_abandoned - 1 and not self._stopping.is_set():

@@ -6,7 +6,7 @@ block overtakes no write at all (``after_writes``).
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, get_args
 
 import attrs
 import trio
@@ -30,7 +30,7 @@ OUTAGE_PAUSE, REFUSAL_PAUSE = 0.25, 5.0
 FORMAT_1_SECONDS = 2.0
 """After a refusal of format 2, the store uses format 1 for so long before it tries again."""
 
-_OF_FORMAT_3 = v3.StoreRestoredV3, v3.StoreWorkV3, v3.StoreJobV3
+_OF_FORMAT_3 = frozenset(get_args(v3.NewCommand | v3.NewQuery))
 
 Send = Callable[[Any], Awaitable[Any]]
 
@@ -142,9 +142,9 @@ class Calls:
     def query_as_is(self, query: object) -> Awaitable[Any]:
         return self._query(query)
 
-    async def _send(self, send: Send, call: v3.Command | v3.Query) -> Any:
+    async def _send(self, send: Send, call: Any) -> Any:
         call.validate()
-        if isinstance(call, _OF_FORMAT_3):
+        if call.__class__ in _OF_FORMAT_3:
             return await _send_format_3(send, call)
         if self._format_1_until is not None and trio.current_time() >= self._format_1_until:
             self._format_1_until = None

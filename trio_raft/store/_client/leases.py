@@ -1,9 +1,11 @@
 """What a block holds: a lease, a lock or a job.  ``renewal.py`` keeps it."""
 
+import copy
 import math
 import os
 import secrets
 import threading
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from trio_raft import lease_clock
@@ -49,6 +51,14 @@ class Lock(Lease):
 
     token = ""
     """A fencing token: higher than that of each earlier holder."""
+    due: datetime | None = None
+    """In a singleton with ``cron`` or ``every``: the instant that this run is for, in the schedule's zone."""
+
+    def _for_run(self, due: datetime) -> "Lock":
+        """The same lock.  A function may keep it, and must not see the instant of a later run."""
+        lock = copy.copy(self)
+        vars(lock).update(due=due, check=self.check)
+        return lock
 
 
 class Job(Lease, Generic[ValueT]):

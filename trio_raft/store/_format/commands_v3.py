@@ -18,7 +18,11 @@ TOGETHER, APART, ALONE = range(3)
 """The isolation of a job.  A process runs only one job at a time that is not TOGETHER, and none beside one that is
 ALONE."""
 
-HOLDER_BYTES = 400
+HOLDER_BYTES, CRON_BYTES, RUN_ERROR_BYTES = 400, 400, 300
+LATEST_TIME = 2e11
+"""Of an instant: before the year 9999, so that it has a date."""
+STARTED = "trio_raft/started/"
+"""Followed by the name of a schedule.  0.4.0 knows only this key, which has the period as its value and as its ttl."""
 STATES = "waiting", "delayed", "running", "failed"
 
 # ---------------------------------------------------------------------------------------------- commands
@@ -78,7 +82,75 @@ def lease_of(worker: str, delivery: int) -> str:
     return f"{worker}.{delivery}"
 
 
-NewCommand = StoreRestoredV3 | StoreWorkV3
+@attrs.frozen
+class StoreClaimV3:
+    """Say what a schedule is, and ask for its run: see ``_machine/schedules.py``.  The result is a packed ``Claim``."""
+
+    name: str
+    lease: str
+    """It must hold the lock of that name.  Empty from the shell, which claims first."""
+    run: str
+    """An id for ``StoreEndRunV3``."""
+    holder: bytes
+    period: float = 0.0
+    lead: float = 0.0
+    """The run may start so many seconds early."""
+    cron: str = ""
+    """In place of a period.  The store only shows it."""
+    instant: float = 0.0
+    following: float = 0.0
+    """The instants of ``cron`` before and after the log time that the caller has last seen."""
+    last: float = 0.0
+    """What the caller's last run was for.  A restored store may not know of it."""
+
+    def validate(self) -> None:
+        v1.check_size("name", v1.check_name("name", self.name), v1.KEY_BYTES - len(STARTED))
+        v1.check_size("id of a run", v1.check_name("id of a run", self.run), 100)
+        v1.check_size("id of a lease", v1.check_name("lease", self.lease or "any"), 100)
+        v1.check_size("holder", len(self.holder), HOLDER_BYTES)
+        v1.check_size("cron expression", v1.check_name("cron expression", self.cron or "any"), CRON_BYTES)
+        v1.check_seconds("period", self.period, 0 if self.cron else 0.001)
+        if (self.cron and self.period) or not 0 <= self.lead <= self.period:
+            raise InvalidArgument("a schedule has either a cron expression, or a period that is longer than its lead")
+        if not all(0 <= each <= LATEST_TIME for each in (self.instant, self.following, self.last)):
+            raise InvalidArgument(f"an instant must be from 0 to {LATEST_TIME:g} seconds")
+
+
+@attrs.frozen
+class StoreEndRunV3:
+    """The outcome of a claim.  UNUSED gives the run back.  After a later claim, this has no effect."""
+
+    name: str
+    run: str
+    outcome: int
+    error: bytes
+    delay: float
+    """Seconds from sending the claim to the start of the function."""
+    seconds: float
+    """From then to sending this."""
+
+    def validate(self) -> None:
+        v1.check_name("name", self.name)
+        v1.check_name("id of a run", self.run)
+        v1.check_size("error", len(self.error), RUN_ERROR_BYTES)
+        v1.check_seconds("delay", self.delay, 0)
+        v1.check_seconds("duration", self.seconds, 0)
+        if self.outcome not in (v2.UNUSED, v2.CANCELLED, v2.FAILED, LOST, DONE):
+            raise InvalidArgument(f"the outcome {self.outcome} is unknown")
+
+
+@attrs.frozen
+class StoreRepairScheduleV3:
+    """Ask for a run now, or remove the schedule."""
+
+    name: str
+    remove: bool
+
+    def validate(self) -> None:
+        v1.check_name("name", self.name)
+
+
+NewCommand = StoreWorkV3 | StoreClaimV3 | StoreEndRunV3 | StoreRepairScheduleV3 | StoreRestoredV3
 Command = v2.Command | NewCommand
 
 # ---------------------------------------------------------------------------------------------- queries
@@ -97,4 +169,20 @@ class StoreJobV3:
         v2.StoreRepairJobV2(self.job, delete=False).validate()
 
 
-Query = v2.Query | StoreJobV3
+@attrs.frozen
+class StoreDueV3:
+    """Waits until the schedule is due, or absent.  The answer has the packed log time of the last command or expiry."""
+
+    name: str
+
+    def validate(self) -> None:
+        v1.check_name("name", self.name)
+
+
+@attrs.frozen
+class StoreSchedulesV3(v1.StoreListV1):
+    """A page.  Each row packs a ``Schedule``, whether its lock is held, the holder's value, and the log time."""
+
+
+NewQuery = StoreJobV3 | StoreDueV3 | StoreSchedulesV3
+Query = v2.Query | NewQuery

@@ -41,7 +41,7 @@ _LARGEST_GROWTH = v1.COMMIT_BYTES + 1000 * MOST_ITEMS
 """Bytes.  With more room than this, no commit or batch can exceed the quota."""
 
 _ALL_WATCHES = None
-"""A topic.  The others are the ids of leases, and ``(prefix,)`` for watches."""
+"""A topic.  The others are the ids of leases, ``(prefix,)`` for watches, and pairs for schedules."""
 
 _EXPIRED = b"the lease expired: the worker died, hung or was cut off"
 
@@ -84,8 +84,6 @@ class PlainStore(StateMachine[Command, Result]):
                 result = self._commit_each(commits_in(command), entry.time)
             case v1.StoreLeaseV1() | v1.StoreLockV1() | v1.StoreTakeV1():
                 result = self._grant(command, entry.time)
-            case v3.StoreWorkV3() | v3.StoreRestoredV3():
-                result = self._work(command)
             case v2.StoreReleaseV2():
                 result = self._release(command, command.outcome, command.error)
             case v1.StoreReleaseV1():
@@ -98,6 +96,8 @@ class PlainStore(StateMachine[Command, Result]):
                 self._repair(command, entry.time)
             case v1.StoreQuotaV1():
                 state.quota = command.quota
+            case _ if isinstance(command, v3.NewCommand):
+                result = self._apply_format_3(command)
             case _:
                 result = self._apply_raw(command, entry.time)
         return result
@@ -145,6 +145,8 @@ class PlainStore(StateMachine[Command, Result]):
 
     def _write(self, staged: Staged) -> None:
         keys = self._state.keys
+        if self._state.schedules.by_name:
+            self._state.schedules.note_keys(staged)
         if keys.owners and (hidden := [*filter(keys.is_hidden, staged)]):
             self._remove_expired(hidden)
         revision = self._state.next_revision()
@@ -309,13 +311,29 @@ class PlainStore(StateMachine[Command, Result]):
             return [1]
         return None
 
-    def _work(self, command: v3.NewCommand) -> Result:
-        work = Work(self._state, command) if isinstance(command, v3.StoreWorkV3) else None
+    def _work(self, command: v3.StoreWorkV3) -> Result:
+        work = Work(self._state, command)
         self._upgrade(3)
-        result = None if work is None else work.run()
-        if work is not None and self._state.keys.ended_leases:
+        result = work.run()
+        if self._state.keys.ended_leases:
             self._end([])
         return result
+
+    def _apply_format_3(self, command: v3.NewCommand) -> Result:
+        schedules = self._state.schedules
+        if isinstance(command, v3.StoreWorkV3):
+            return self._work(command)
+        if isinstance(command, v3.StoreClaimV3):
+            schedules.check(command)
+            self._upgrade(3)
+            return [msgpack.packb(schedules.claim(command, self._write))]
+        if isinstance(command, v3.StoreRestoredV3):
+            self._upgrade(3)
+        elif isinstance(command, v3.StoreEndRunV3):
+            schedules.end_run(command, self._write)
+        else:
+            schedules.repair(command, self._write)
+        return None
 
     def _repair(self, command: v2.StoreRepairJobV2 | v2.StoreEndLockV2, time: float) -> None:
         if isinstance(command, v2.StoreEndLockV2):
@@ -361,13 +379,15 @@ class PlainStore(StateMachine[Command, Result]):
 
     def next_expiry(self) -> float:
         state = self._state
-        return min(state.keys.next_expiry(), state.leases.next_expiry(), state.numbered.next_expiry())
+        leases = min(state.leases.next_expiry(), state.numbered.next_expiry())
+        return min(state.keys.next_expiry(), leases, state.schedules.next_expiry)
 
     def expire(self, time: float, term: int) -> None:
         state, leases = self._state, self._state.leases
         leases.term, leases.time, state.keys.time = term, time, time
         self._end(leases.overdue(), v3.LOST if state.format > 2 else v2.FAILED, b"" if state.format == 1 else _EXPIRED)
         leases.serve_due_jobs()
+        state.schedules.expire()
         if overdue := state.numbered.tick(time, term):
             self._end_numbered(overdue)
 
@@ -398,6 +418,8 @@ class PlainStore(StateMachine[Command, Result]):
                 return [*(self._grant_of(lease) or [])]
             case v3.StoreJobV3():
                 return job_status(state, question)
+            case v3.StoreDueV3():
+                return state.schedules.when_due(question.name)
             case v1.StoreHoldersV1():
                 return tokens_and_values(state.leases.holders(question.name))
             case v1.StoreLengthV1():

@@ -1,4 +1,4 @@
-"""The pages of keys, queues, jobs and locks.
+"""The pages of keys, queues, jobs, locks and schedules.
 
 House rule: a page ends at its limit of items or of bytes, so its work does not grow with the store.
 """
@@ -7,9 +7,12 @@ import math
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 
+import msgpack
+
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import ANSWER_BYTES, MOST_ITEMS, Answer
 from trio_raft.store._machine.leases import LOCK, LeaseState
 from trio_raft.store._machine.state import State
@@ -47,8 +50,8 @@ def tokens_and_values(holders: Iterable[LeaseState]) -> Answer:
 def _rows(state: State, question: v1.StoreListV1 | v2.StoreJobsV2) -> _Rows:
     if isinstance(question, v2.StoreJobsV2):
         return _jobs(state, question)
-    rows = {v2.StoreQueuesV2: _queues, v2.StoreLocksV2: _locks, v1.StoreListV1: _keys}[type(question)]
-    return rows(state, question.prefix, max(question.prefix, question.start))
+    rows = {v2.StoreQueuesV2: _queues, v2.StoreLocksV2: _locks, v3.StoreSchedulesV3: _schedules, v1.StoreListV1: _keys}
+    return rows[type(question)](state, question.prefix, max(question.prefix, question.start))
 
 
 def _keys(state: State, prefix: str, start: str) -> _Rows:
@@ -67,6 +70,14 @@ def _locks(state: State, prefix: str, start: str) -> _Rows:
     for name in under(prefix, sorted([name for kind, name in lines if kind == LOCK and name >= start])):
         line, holders = lines[LOCK, name], state.leases.holders(name)
         yield name, [name, holders[0].limit, len(line.waiting), len(holders), *tokens_and_values(holders)]
+
+
+def _schedules(state: State, prefix: str, start: str) -> _Rows:
+    schedules = state.schedules  # At most ``MOST_SCHEDULES``.
+    for name in under(prefix, sorted([name for name in schedules.by_name if name >= start])):
+        shown = schedules.by_name[name]._replace(last=schedules.last_run(schedules.by_name[name]), before=None)
+        holders = state.leases.holders(name)
+        yield name, [msgpack.packb([shown, bool(holders), holders[0].value if holders else b"", state.leases.time])]
 
 
 def _jobs(state: State, question: v2.StoreJobsV2) -> _Rows:

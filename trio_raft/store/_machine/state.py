@@ -6,7 +6,7 @@ format 2 by new sections, and by fields with defaults at the end of an item.
 House rule: ``capture`` runs on the event loop, so it makes only shallow copies, each in one call.  Items never change.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, groupby, starmap
 from operator import attrgetter
@@ -18,11 +18,13 @@ import msgpack
 from trio_raft import SavedState
 from trio_raft.store._format.commands_v1 import STAMP
 from trio_raft.store._format.records import revision_after, revision_of
+from trio_raft.store._format.schedules import schedule_in
 from trio_raft.store._machine.history import KeyHistory
 from trio_raft.store._machine.jobs import JobState
 from trio_raft.store._machine.keys import Keys
 from trio_raft.store._machine.leases import TAKE, Leases, LeaseState
 from trio_raft.store._machine.numbered_leases import NumberedLease, NumberedLeases
+from trio_raft.store._machine.schedules import Schedules
 
 DEFAULT_QUOTA = 512 << 20
 
@@ -53,12 +55,13 @@ _Section = tuple[str, str, Iterable[Any]]
 class State:
     """See the top of this module."""
 
-    def __init__(self, notify: Callable[[str], None]) -> None:
+    def __init__(self, notify: Callable[[Hashable], None]) -> None:
         self.format = 1
         """A store keeps its format until all members know the next, so that they can read each other's snapshots."""
         self.keys, self.history, self.leases = Keys(), KeyHistory(bytes(STAMP.size)), Leases(notify, self.new_token)
         self.jobs = self.leases.jobs
         self.numbered = NumberedLeases()
+        self.schedules = Schedules(self.keys, self.leases, notify)
         self.urls: dict[str, str] = {}
         """By member, in the order of their announcements."""
         self.quota = DEFAULT_QUOTA
@@ -116,6 +119,7 @@ class State:
             "leases": list(map(_FIELDS_OF_LEASE if self.format > 2 else _FIELDS_IN_FORMAT_2, leases.by_id.values())),
             **self.numbered.capture(),
             "urls": list(self.urls.items()),
+            **({"schedules": list(self.schedules.by_name.values())} if self.format > 2 else {}),
         }
 
     def snapshot(self) -> Iterator[bytes]:
@@ -138,6 +142,8 @@ class State:
                     self.history.add([(*each, b"") if version == 1 else each for each in changes])
             elif kind == "keys":
                 self.keys.restore(items)
+            elif kind == "schedules":
+                self.schedules.restore(map(schedule_in, items))
             else:
                 for item in items:
                     self._restore_item(kind, name, item)

@@ -67,7 +67,7 @@ class Host(Bridge):
             server.wake_all()
 
     def _watched(self, method: Callable[..., object], name: str, function: Foreign, **options: Any) -> object:
-        should_end = options.get("every", "a job") is not None
+        should_end = options.get("every", "a job") is not None or options["cron"] is not None
         return method(name, self.settling.watched(function, should_end=should_end), **options)
 
     # ------------------------------------------------------------------------------------ the store's time

@@ -1,0 +1,138 @@
+"""When a singleton's runs are due.  The store decides that (``_machine/schedules.py``); this asks it, and reports back.
+
+House rule: each claim that may have got a run is reported, however long an outage lasts, and before the next claim.
+"""
+
+import math
+from contextlib import suppress
+from datetime import UTC, datetime
+from zoneinfo import ZoneInfo
+
+import trio
+
+from trio_raft.store._background.cron import Cron
+from trio_raft.store._background.process import this_process
+from trio_raft.store._client.calls import Calls
+from trio_raft.store._client.leases import Lock
+from trio_raft.store._client.schedules import Attempt
+from trio_raft.store._client.values import pack, unpack
+from trio_raft.store._errors import InvalidArgument
+from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format.schedules import Claim
+from trio_raft.store._log import logger
+
+SHORT_PERIOD = 2.0
+"""The store announces a due run with its next heartbeat.  For periods of up to so many seconds, a timer is closer."""
+
+LEAST_PAUSE = 0.01
+"""After a claim that came too early.  Log time moves in steps."""
+
+REPORT_SECONDS = 0.5
+"""The end of a run waits so long for its report, which then goes on in the background."""
+
+QUIET_SECONDS = 60.0
+"""Between two warnings about late runs.  With a short period, each run may be late."""
+
+Rule = float | Cron
+"""A period in seconds, or instants."""
+
+
+def rule_of(period: float | None, cron: str | None, zone: str | ZoneInfo | None) -> Rule | None:
+    """Raises TypeError and InvalidArgument."""
+    if cron is None:
+        if zone is not None:
+            raise InvalidArgument("zone applies only to cron. For a time of day, pass cron in place of every")
+        return period
+    if period is not None:
+        raise InvalidArgument("a singleton has either every or cron: pass one of them")
+    return Cron(cron, zone)
+
+
+class Timetable:
+    """Of one singleton in one process."""
+
+    def __init__(self, calls: Calls, name: str, rule: Rule, title: str) -> None:
+        """``title`` begins each line of the log."""
+        self._calls, self._name, self.rule, self._title = calls, name, rule, title
+        self._claim, self._received = Claim(0.0), 0.0
+        """The last answer, and when it came on Trio's clock."""
+        self._time = self._last = 0.0
+        """The latest log time that is known, and the instant of the last run that began here."""
+        self._attempt = Attempt(calls, name)
+        self._reported: trio.Event | None = None
+        self._warned = -math.inf
+
+    @property
+    def next_at(self) -> float:
+        """When the next run is due, on Trio's clock."""
+        return self._received + self._claim.next - self._claim.time
+
+    @property
+    def next_text(self) -> str:
+        return self._text(self._claim.next)
+
+    async def wait(self) -> None:
+        """Return when a claim is worth making again."""
+        if not self._claim.next:
+            return
+        if isinstance(self.rule, float) and self.rule <= SHORT_PERIOD:
+            await trio.sleep_until(max(self.next_at, self._received + LEAST_PAUSE * (not self._claim.due)))
+        else:
+            # This also shows that the store answers.  A process that is stopped in an outage cannot give a claim back.
+            [time] = await self._calls.query(v3.StoreDueV3(self._name))
+            self._time = max(self._time, unpack(time))
+
+    async def wait_for_report(self) -> None:
+        if self._reported is not None:
+            await self._reported.wait()
+
+    async def claim(self, lock: Lock) -> datetime | None:
+        """The instant of the run that this process must make now.  ``report`` must follow, however this ends."""
+        self._attempt = attempt = Attempt(self._calls, self._name)
+        who = self._name, lock.lease_id, attempt.id, pack(this_process(), "holder")
+        if isinstance(rule := self.rule, Cron):
+            instant, following = rule.around(self._time) if self._time else (0.0, 0.0)
+            command = v3.StoreClaimV3(*who, cron=rule.text, instant=instant, following=following, last=self._last)
+        else:
+            command = v3.StoreClaimV3(*who, period=rule, last=self._last)
+        self._claim = claim = await attempt.claim(command)
+        self._time, self._received = claim.time, trio.current_time()
+        if claim.lost:
+            text = "%s: the run that started at %s was cut off, because its process died or lost the lock. %s"
+            logger.warning(text, self._title, self._text(claim.lost), self._outlook())
+        if claim.missed:
+            self.warn(f"it has missed a run at {self._text(claim.missed)}, and any since. {self._outlook()}")
+        return self._date(claim.due) if claim.due else None
+
+    async def report(self, outcome: int, error: str, began: float | None) -> None:
+        """Begin to report the last claim, and wait a moment for that, also when cancelled."""
+
+        async def run(attempt: Attempt, reported: trio.Event) -> None:
+            try:
+                with suppress(trio.ClosedResourceError):
+                    await attempt.report(outcome, error, began)
+            finally:
+                reported.set()
+
+        if began is not None:
+            self._last = self._claim.due
+        if self._attempt.may_have_run and not self._calls.nursery.cancel_scope.cancel_called:
+            self._attempt.may_have_run, self._reported = False, trio.Event()
+            self._calls.nursery.start_soon(run, self._attempt, self._reported)
+            with trio.move_on_after(REPORT_SECONDS, shield=True):
+                await self._reported.wait()
+
+    def warn(self, text: str) -> None:
+        """About a run that is late."""
+        if trio.current_time() >= self._warned + QUIET_SECONDS:
+            self._warned = trio.current_time()
+            logger.warning("%s: %s", self._title, text)
+
+    def _outlook(self) -> str:
+        return "A run starts now" if self._claim.due else f"The next run is due at {self.next_text}"
+
+    def _date(self, time: float) -> datetime:
+        return datetime.fromtimestamp(time, self.rule.zone if isinstance(self.rule, Cron) else UTC)
+
+    def _text(self, time: float) -> str:
+        return self._date(time).isoformat(" ", "seconds")

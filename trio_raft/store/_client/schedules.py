@@ -1,0 +1,79 @@
+"""The calls about schedules, for singletons and the shell.  Each raises UpgradeNeeded while a member runs 0.4.0."""
+
+import secrets
+from collections.abc import AsyncIterator
+from typing import Any, NamedTuple
+
+import attrs
+import trio
+
+from trio_raft import NoLeader, RaftError, Rejected
+from trio_raft.store._client.calls import OUTAGE_PAUSE, Calls
+from trio_raft.store._client.renewal import error_bytes
+from trio_raft.store._client.values import unpack
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format.schedules import Claim, Schedule, schedule_in
+
+
+@attrs.define
+class Attempt:
+    """One claim.  However ``claim`` ends, ``report`` must follow if ``may_have_run`` is true."""
+
+    _calls: Calls
+    _name: str
+    id: str = attrs.field(factory=lambda: secrets.token_hex(8), init=False)
+    may_have_run: bool = attrs.field(default=False, init=False)
+    """Has the store given it a run, or is that in doubt?"""
+    _sent: float = attrs.field(default=0.0, init=False)
+
+    async def claim(self, command: v3.StoreClaimV3) -> Claim:
+        self.may_have_run, self._sent = True, trio.current_time()
+        try:
+            [packed] = await self._calls.propose(command)
+        except (Rejected, NoLeader):
+            self.may_have_run = False
+            raise
+        result = Claim(*unpack(packed))
+        self.may_have_run = bool(result.due)
+        return result
+
+    async def report(self, outcome: int, error: str = "", began: float | None = None) -> None:
+        """Try until the store has it.  UNUSED gives the run back.  ``began``: on Trio's clock."""
+        text = error_bytes(error)[: v3.RUN_ERROR_BYTES].decode(errors="ignore").encode()
+        began = self._sent if began is None else began
+        while True:
+            try:
+                if outcome == v2.UNUSED:
+                    await self._calls.writes.wait()  # So a claim that is in doubt cannot follow: see ``after_writes``.
+                delay, seconds = max(began - self._sent, 0.0), max(trio.current_time() - began, 0.0)
+                await self._calls.propose(v3.StoreEndRunV3(self._name, self.id, outcome, text, delay, seconds))
+            except (Rejected, ValueError):
+                return  # A member runs 0.4.0, so the claim had no effect either.
+            except RaftError:
+                await trio.sleep(OUTAGE_PAUSE)
+            else:
+                return
+
+
+class Listed(NamedTuple):
+    schedule: Schedule
+    """Its last run counts as lost if that has neither an outcome nor its lock."""
+    is_held: bool
+    holder: Any
+    """What the holder of its lock publishes."""
+    time: float
+    """Log time."""
+
+
+async def list_schedules(calls: Calls, prefix: str = "") -> AsyncIterator[list[Listed]]:
+    """In pages, in the order of their names."""
+    await calls.propose(v2.StoreCommitV2([], {}, "", ""))  # Only an entry tells the store the time.
+    start = ""
+    while True:
+        _, start, *rows = await calls.query(v3.StoreSchedulesV3(prefix, start, v1.MOST_ITEMS))
+        fields = [unpack(row) for row in rows]
+        yield [Listed(schedule_in(each), held, unpack(value) if held else None, at) for each, held, value, at in fields]
+        if not start:
+            return

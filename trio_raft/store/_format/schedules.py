@@ -1,0 +1,84 @@
+"""What the store remembers of periodic work.  All times are log time, and 0 stands for none.
+
+House rule: snapshots and answers hold these tuples field by field.  A new field goes at the end, with a default.
+"""
+
+import math
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format import commands_v3 as v3
+
+RUNNING, UNKNOWN = 5, 6
+"""Beside the outcomes of jobs.  UNKNOWN: there was no run, or 0.4.0 has made it."""
+
+OUTCOMES = {
+    v3.DONE: "done",
+    v2.FAILED: "failed",
+    v2.CANCELLED: "cancelled",
+    v3.LOST: "lost",
+    RUNNING: "running",
+    UNKNOWN: "",
+}
+
+OVERDUE_SECONDS = 60.0
+"""Enough for an election, a dead holder's lease and a restart."""
+
+
+class Run(NamedTuple):
+    id: str = ""
+    lease: str = ""
+    holder: bytes = b""
+    started: float = 0.0
+    ended: float = 0.0
+    outcome: int = UNKNOWN
+    error: bytes = b""
+
+
+class Schedule(NamedTuple):
+    name: str
+    cron: str
+    """The expression and its zone; or empty."""
+    period: float
+    lead: float
+    """A run may start so many seconds early."""
+    base: float = 0.0
+    """When the present period began."""
+    next: float = 0.0
+    requested: float = 0.0
+    """When an operator asked for a run that has not started yet."""
+    is_due: bool = False
+    last: Run = Run()
+    before: tuple[float, float, float, Run] | None = None
+    """``base``, ``next``, ``requested`` and ``last`` before the last claim, while that may be given back."""
+
+    @property
+    def due(self) -> float:
+        return min(self.next, self.requested or math.inf)
+
+    @property
+    def overdue(self) -> float:
+        """When somebody should look."""
+        return self.due + self.lead + OVERDUE_SECONDS
+
+
+def schedule_in(fields: Sequence[Any]) -> Schedule:
+    """From its unpacked fields."""
+    plain = Schedule(*fields)
+    before = plain.before and (*plain.before[:3], Run(*plain.before[3]))
+    return plain._replace(last=Run(*plain.last), before=before)
+
+
+class Claim(NamedTuple):
+    """The result of ``StoreClaimV3``."""
+
+    time: float
+    due: float = 0.0
+    """What the caller's run is for, if it has got one."""
+    next: float = 0.0
+    """0 if the caller's instants were out of date.  It must claim again, with those around ``time``."""
+    missed: float = 0.0
+    """The first instant that gets no run of its own."""
+    lost: float = 0.0
+    """The start of the last run, if that has lost its lock without an outcome."""
