@@ -22,7 +22,7 @@ FEWEST_ABANDONED = 16
 """A singleton stops while it has so many abandoned calls.  So does a worker, or at twice its concurrency."""
 
 
-class Call:
+class FunctionCall:
     """It starts at once."""
 
     def __init__(self, function: Foreign, lease: Lease, note_begin: Callable[[], object] = bool) -> None:

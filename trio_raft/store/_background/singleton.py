@@ -13,7 +13,7 @@ from typing import Any, Protocol
 import attrs
 import trio
 
-from trio_raft.store._background.call import ABANDON_SECONDS, FEWEST_ABANDONED, Call
+from trio_raft.store._background.call import ABANDON_SECONDS, FEWEST_ABANDONED, FunctionCall
 from trio_raft.store._background.period_keys import KeyCalls, PeriodKey
 from trio_raft.store._background.process import this_process
 from trio_raft.store._background.tasks import Background, Foreign
@@ -66,7 +66,7 @@ class Singleton:
     _time_limit: float
     _timetable: Timetable | None = attrs.field(default=None, init=False)
     _key: PeriodKey | None = attrs.field(default=None, init=False)
-    _abandoned: list[Call] = attrs.field(factory=list[Call], init=False)
+    _abandoned: list[FunctionCall] = attrs.field(factory=list[FunctionCall], init=False)
     _pause: float = attrs.field(default=0.0, init=False)
 
     async def run(self) -> None:
@@ -140,7 +140,7 @@ class Singleton:
         """Raises LeaseLost and _GiveUp.  Cancelled: so is the function, and it has ended or was abandoned."""
         await trio.lowlevel.checkpoint_if_cancelled()
         lock.check()
-        call, stopped = Call(self._function, lock), None
+        call, stopped = FunctionCall(self._function, lock), None
         try:
             await self._watch(call, timetable)
             if not call.ended.is_set():
@@ -161,7 +161,7 @@ class Singleton:
         if run.outcome != v3.DONE:
             raise _GiveUp
 
-    async def _watch(self, call: Call, timetable: Timetable | None) -> None:
+    async def _watch(self, call: FunctionCall, timetable: Timetable | None) -> None:
         """Wait for its end or its time limit.  A run that delays the next is logged, at growing intervals."""
         warn_at = math.inf if timetable is None else timetable.next_at
         while not (call.ended.is_set() or call.has_lasted(self._time_limit)):
@@ -172,13 +172,13 @@ class Singleton:
                 timetable.warn(text + (". To end such runs, pass time_limit" if self._time_limit == math.inf else ""))
                 warn_at = now + max(now - call.began, 1.0)
 
-    def _log_stop(self, call: Call, run: _Run, outcome: int, why: str) -> None:
+    def _log_stop(self, call: FunctionCall, run: _Run, outcome: int, why: str) -> None:
         if outcome == v2.FAILED:
             logger.error("%s: its run %s%s", self._background.name, why, run.outlook)
         elif run.outlook and call.has_begun:
             logger.warning("%s: its run %s%s", self._background.name, why, run.outlook)
 
-    async def _interrupt(self, lock: Lock, call: Call) -> None:
+    async def _interrupt(self, lock: Lock, call: FunctionCall) -> None:
         """Wait for the call's end, until its time limit has passed or the store has closed."""
 
         async def wait(done: trio.Event) -> None:
@@ -204,7 +204,7 @@ class Singleton:
                 text = "%s abandons its call, which has not ended, and may overlap with the next run"
                 logger.warning(text, self._background.name)
 
-    def _judge(self, call: Call, run: _Run, stopped: tuple[int, str] | None) -> None:
+    def _judge(self, call: FunctionCall, run: _Run, stopped: tuple[int, str] | None) -> None:
         if not call.has_begun:
             return
         name, error, run.began = self._background.name, call.error if call.ended.is_set() else None, call.began
@@ -232,6 +232,6 @@ class Singleton:
                     nursery.start_soon(_cancel_at_end, call, nursery.cancel_scope)
 
 
-async def _cancel_at_end(call: Call, scope: trio.CancelScope) -> None:
+async def _cancel_at_end(call: FunctionCall, scope: trio.CancelScope) -> None:
     await call.ended.wait()
     scope.cancel()

@@ -17,7 +17,7 @@ import trio
 
 from trio_raft import lease_clock
 from trio_raft._values.annotations import evaluated_signature
-from trio_raft.store._background.call import ABANDON_SECONDS, FEWEST_ABANDONED, Call
+from trio_raft.store._background.call import ABANDON_SECONDS, FEWEST_ABANDONED, FunctionCall
 from trio_raft.store._background.long_jobs import LongJobs
 from trio_raft.store._background.process import Process, this_process
 from trio_raft.store._background.shutdown import Shutdown
@@ -195,7 +195,7 @@ class Worker:
                 await self._isolate(delivery)
             if not self._may_begin or delivery.scope.cancel_called:
                 return v2.UNUSED, ""
-            call = Call(self._function, job, partial(setattr, delivery, "has_begun", True))
+            call = FunctionCall(self._function, job, partial(setattr, delivery, "has_begun", True))
             if limit == math.inf:
                 await call.ended.wait()
             while not (call.ended.is_set() or call.has_lasted(limit)):
@@ -225,7 +225,7 @@ class Worker:
                     await self._process.changed.park()
             self._holding.calls.nursery.start_soon(let_others_in)
 
-    async def _judge(self, delivery: Delivery, call: Call) -> _Outcome:
+    async def _judge(self, delivery: Delivery, call: FunctionCall) -> _Outcome:
         """The call has ended, or must."""
         job, stopped = delivery.job, None
         if not (call.ended.is_set() and (call.was_in_time or job.is_finished)):
@@ -246,7 +246,7 @@ class Worker:
             return v2.UNUSED, ""
         return v2.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout or sys.exit"
 
-    def _why_stopped(self, delivery: Delivery, call: Call) -> _Outcome:
+    def _why_stopped(self, delivery: Delivery, call: FunctionCall) -> _Outcome:
         job, late = delivery.job, self.now() - delivery.job._safe_until  # noqa: SLF001
         if (self._is_cut_off and late < 0) or (job.is_finished and not call.has_lasted(self._options.time_limit)):
             return v2.UNUSED, ""
@@ -270,7 +270,7 @@ class Worker:
         logger.error("%s: attempt %d at the job %s has failed", self._name, job.attempt, job.id, exc_info=error)
         return v2.FAILED, "".join(traceback.format_exception_only(leaves_of(error)[0])).strip()
 
-    async def _interrupt(self, job: Job[Any], call: Call, *, is_orderly: bool) -> None:
+    async def _interrupt(self, job: Job[Any], call: FunctionCall, *, is_orderly: bool) -> None:
         """In an orderly stop, a task keeps its lease until it has ended, and a thread gives it up at once."""
         if call.cancel is None or not is_orderly:
             job.lost.set()
@@ -286,7 +286,7 @@ class Worker:
 
     # ------------------------------------------------------------------------------------ calls that do not end
 
-    def _abandon(self, job: Job[Any], call: Call) -> None:
+    def _abandon(self, job: Job[Any], call: FunctionCall) -> None:
         call.abandon(self._name)
         self._abandoned += 1
         self._holding.calls.nursery.start_soon(self._outwait, call)
@@ -300,7 +300,7 @@ class Worker:
             for callback in at_bound:
                 callback()
 
-    async def _outwait(self, call: Call) -> None:
+    async def _outwait(self, call: FunctionCall) -> None:
         await call.ended.wait()
         self._abandoned -= 1
         if self._abandoned == self._most_abandoned - 1 and not self._stopping.is_set():

@@ -2,6 +2,6 @@
 
 Reading order: ``leases`` and ``values`` (the public classes of arguments and results); ``calls`` (sending, and the
 choice of the store format) with ``batcher``, ``writes`` and ``refusals``; ``renewal`` (holding a lease, a lock or a
-job) with ``blocks``; ``party`` (holding the jobs of a worker) with ``deliveries``; ``watch``; ``own`` (calls of the
-program's own machine, which runs beside the store).
+job) with ``blocks``; ``party`` (holding the jobs of a worker) with ``deliveries``; ``schedules``; ``watch``; ``own``
+(calls of the program's own machine, which runs beside the store).
 """
