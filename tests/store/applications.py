@@ -23,6 +23,7 @@ from trio_raft.store._client.values import unpack
 from trio_raft.store._format.commands_v1 import STAMP, as_text
 from trio_raft.store._format.records import PUT
 from trio_raft.store._machine import history as _history
+from trio_raft.store._machine.schedules import tolerance
 from trio_raft.testing import run, running_cluster
 from trio_raft.testing._faults.nemesis import Nemesis
 from trio_raft.testing._swarm.seed_run import FAULT_FUNCTIONS
@@ -163,7 +164,8 @@ class Applications(Simulation):
             last[name] = revision
             self.counts["samples that are current" if is_current else "samples that are not current"] += 1
         for earlier, later in itertools.pairwise(self.starts["report"]):
-            if later - earlier < 0.98 * EVERY:  # The members' clocks drift by a hundredth.
+            # A late run keeps the rhythm, and the members' clocks drift by a hundredth.
+            if later - earlier < 0.98 * EVERY - tolerance(EVERY):
                 self.problems["once per period"] = f"reports start at {earlier} and {later}"
         self.counts += {"reports": len(self.starts["report"]), "leaders": len(self.starts["leader"])}
         self.counts += {"jobs": len(self.done)}

@@ -17,7 +17,7 @@ from tests.support.extent import extent, seeds
 from trio_raft.store import Delete, InvalidArgument, Job, Push, Put, StoreMachine, use_store
 from trio_raft.store._background import mirror
 from trio_raft.store._background.singleton import Singleton
-from trio_raft.store._machine import history, leases
+from trio_raft.store._machine import history, leases, schedules
 from trio_raft.testing import running_cluster
 
 
@@ -91,7 +91,7 @@ async def test_all_three_resume_after_an_outage_and_log_two_lines(raft_cluster, 
             assert (len(report.starts) - reports, len(lead.starts), send.ends) == (1, 2, ["done"])
             await trio.sleep(30)
     for name in ("mirror", "singleton 'report'", "singleton 'lead'", "worker"):
-        began, ended = lines(caplog, name)
+        began, ended = [line for line in lines(caplog, name) if "has missed a run" not in line]
         assert ("is interrupted" in began, "command" in began, len(began) < 200) == (True, False, True)
         assert "has resumed" in ended
 
@@ -105,12 +105,12 @@ async def test_each_trouble_is_logged_whichever_task_has_it(raft_cluster, caplog
             assert ["has resumed" in line for line in lines(caplog, "worker")] == [False, True] * number
 
 
-async def test_an_outage_after_a_refusal_is_logged(raft_cluster, caplog):
+async def test_an_outage_after_a_refusal_is_logged(raft_cluster, caplog, monkeypatch):
     async with two_stores(raft_cluster) as (cluster, store, _):
-        await store.set_quota(0)
+        monkeypatch.setattr(leases, "MOST_LEASES", 0)
         async with store.singleton("report", Runs(), every=600):
             await trio.sleep(3)
-            await store.set_quota(1000)
+            monkeypatch.undo()
             await trio.sleep(10)
             cluster.partition(["app"])
             await trio.sleep(9)
@@ -119,12 +119,12 @@ async def test_an_outage_after_a_refusal_is_logged(raft_cluster, caplog):
     assert ["has resumed" in line for line in lines(caplog, "singleton")] == [False, True] * 2
 
 
-async def test_a_refusal_ends_in_the_log_also_where_the_next_attempt_waits(raft_cluster, caplog):
+async def test_a_refusal_ends_in_the_log_also_where_the_next_attempt_waits(raft_cluster, caplog, monkeypatch):
     async with two_stores(raft_cluster) as (_, store, other):
-        await store.set_quota(0)
+        monkeypatch.setattr(leases, "MOST_LEASES", 0)
         async with store.singleton("report", Runs(), every=600), other.singleton("report", Runs(), every=600):
             await trio.sleep(32)
-            await store.set_quota(1000)
+            monkeypatch.undo()
             await trio.sleep(15)
     assert ["has resumed" in line for line in lines(caplog, "singleton")] == [False, False, True, True]
 
@@ -244,6 +244,12 @@ async def test_closing_the_store_first_ends_them_quietly(raft_cluster, caplog):
         (InvalidArgument, "period", lambda store: store.singleton("a", Runs(), every=0)),
         (TypeError, "'5s'", lambda store: store.singleton("a", Runs(), every="daily")),
         (InvalidArgument, "months", lambda store: store.singleton("a", Runs(), every="1M")),
+        (InvalidArgument, "every or cron", lambda store: store.singleton("a", Runs(), every=1, cron="@daily")),
+        (InvalidArgument, "cron", lambda store: store.singleton("a", Runs(), cron="0 3 30 2 *")),
+        (InvalidArgument, "cron", lambda store: store.singleton("a", Runs(), cron="")),
+        (InvalidArgument, "zone", lambda store: store.singleton("a", Runs(), cron="@daily", zone="Europe/Bonn")),
+        (InvalidArgument, "zone", lambda store: store.singleton("a", Runs(), every="1d", zone="UTC")),
+        (InvalidArgument, "time_limit", lambda store: store.singleton("a", Runs(), time_limit=0)),
         (InvalidArgument, "ttl", lambda store: store.singleton("a", Runs(), ttl=1)),
         (InvalidArgument, "queue", lambda store: store.worker("", Runs())),
         (InvalidArgument, "concurrency", lambda store: store.worker("a", Runs(), concurrency=0)),
@@ -305,7 +311,7 @@ async def test_a_mirror_stays_current_under_large_commits(raft_cluster):
 # ---------------------------------------------------------------------------------------- singleton
 
 
-async def test_a_period_lasts_through_deploys_and_missed_ones_are_not_made_up(raft_cluster):
+async def test_a_period_lasts_through_deploys_and_missed_ones_get_one_run(raft_cluster):
     report = Runs(1)
     async with two_stores(raft_cluster) as (_, *stores):
         for store in stores * 4:
@@ -316,33 +322,6 @@ async def test_a_period_lasts_through_deploys_and_missed_ones_are_not_made_up(ra
         async with stores[0].singleton("report", report, every=8), stores[1].singleton("report", report, every=8):
             await trio.sleep(18)
     assert report.gaps()[3:] == [8, 8]
-
-
-async def test_a_slow_claim_does_not_shorten_the_period(raft_cluster):
-    report = Runs()
-    async with two_stores(raft_cluster) as (_, store, other):
-        put = store.put
-
-        async def answered_late(*arguments, **options):
-            await put(*arguments, **options)
-            await trio.sleep(3)
-
-        store.put = answered_late
-        async with store.singleton("report", report, every=20):
-            await trio.sleep(8)
-        async with other.singleton("report", report, every=20):
-            await trio.sleep(30)
-    assert [20 <= gap <= 23 for gap in report.gaps()] == [True]
-
-
-async def test_a_shorter_period_does_not_wait_for_the_longer_one(raft_cluster):
-    report = Runs()
-    async with one_store(raft_cluster) as store:
-        async with store.singleton("report", report, every="1d"):
-            await trio.sleep(1)
-        async with store.singleton("report", report, every=10):
-            await trio.sleep(25)
-    assert report.gaps() == [11, 10]
 
 
 async def test_a_long_run_is_followed_by_one_run(raft_cluster):
@@ -389,18 +368,6 @@ async def test_ending_the_lock_cancels_the_function(raft_cluster):
         await store.end_lock("lead", token := lead.lease.token)
         await trio.sleep(2)
         assert (lead.ends, lead.lease.token > token) == (["cancelled"], True)
-
-
-async def test_a_full_store_is_one_trouble(raft_cluster, caplog):
-    report = Runs()
-    async with one_store(raft_cluster) as store:
-        await store.set_quota(0)
-        async with store.singleton("report", report, every=60):
-            await trio.sleep(30)
-            await store.set_quota(1000)
-            await trio.sleep(6)
-    began, _ = lines(caplog, "singleton")
-    assert ("StoreFull" in began, report.ends) == (True, ["done"])
 
 
 @pytest.mark.parametrize(
@@ -533,8 +500,9 @@ async def give_up_at_first_error(self):
         await self._lead()
 
 
-async def do_not_wait(*_):
-    await trio.lowlevel.checkpoint()
+def forget_other_holders(schedule, claim, time, by_period=schedules._by_period):
+    is_new = claim.lease != schedule.last.lease
+    return (schedule, time, 0.0) if is_new else by_period(schedule, claim, time)
 
 
 async def delete_a_key(cluster, application, other):
@@ -597,7 +565,7 @@ async def staged(situation, seed, clusters):
     [
         (mirror.Follower, "_apply", keep_deleted_keys, delete_a_key, "some revision"),
         (mirror.Mirror, "is_current", True, write_behind_a_partition, "is_current"),
-        (Singleton, "_wait_for_expiry", do_not_wait, deploy_as_a_period_begins, "once per period"),
+        (schedules, "_by_period", forget_other_holders, deploy_as_a_period_begins, "once per period"),
         (Singleton, "run", give_up_at_first_error, outlast_the_leases, "resumes"),
     ],
 )

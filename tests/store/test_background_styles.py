@@ -77,18 +77,6 @@ def test_functions_run_in_the_loop_and_context_of_their_block(place):
     on_asyncio(place, program)
 
 
-def test_a_blocked_loop_does_not_shorten_a_period(tmp_path):
-    async def program(store):
-        starts = asyncio.Queue()
-        await store.put("ready", True)
-        async with store.singleton("a", lambda _: starts.put(time.monotonic()), every=0.5):
-            time.sleep(0.4)  # noqa: ASYNC251
-            unblocked, first, second = time.monotonic(), await starts.get(), await starts.get()
-        assert second - min(unblocked, first) >= 0.5
-
-    on_asyncio(tmp_path, program)
-
-
 def test_a_mirror_changes_only_between_turns_of_the_loop(tmp_path):
     async def program(store):
         async with store.mirror() as keys:
