@@ -198,6 +198,7 @@ class Schedules:
     def _remove(self, name: str) -> None:
         self._unlist(name)
         del self.by_name[name]
+        self._notify((_TOPIC, name))
         self.next_expiry = self._waiting[0][0] if self._waiting else math.inf
 
     def _unlist(self, name: str) -> None:
