@@ -50,7 +50,9 @@ SLOW = (
     *files("tests/rules", "cluster"),
     *files("tests/storage", "log_store_crashes notes_damage"),
     *files("tests/store", "background batches block_edges dead_waiters digest model outages repairs retries"),
-    *files("tests/store", "thresholds under_faults watches worker_commands workers_under_faults"),
+    *files(
+        "tests/store", "schedules_under_faults thresholds under_faults watches worker_commands workers_under_faults"
+    ),
     *files("tests/tasks", "cancel clients election faulty_members joining leadership session_series"),
     *files("tests/tasks", "snapshot_sending start_errors"),
     *files("tests/tools", "cli manners startup"),

@@ -1,0 +1,479 @@
+"""Periodic singletons in the simulator, with changed rules, wrong clocks, and faults aimed at due runs.
+
+A seed repeats its run.  The counts say how late runs have started, by what had last disturbed them.
+
+python -m tests.store.schedules --seeds 0:500 --processes 2
+"""
+
+import bisect
+import itertools
+import math
+import random
+import sys
+from collections import Counter
+from contextlib import suppress
+from unittest import mock
+
+import attrs
+import trio
+
+from tests.store.driving import commit_v2, put
+from tests.store.promises import BrokenPromise
+from tests.store.simulated import SHAPES, main, plan_of
+from trio_raft import RaftError, Snapshots, Timeouts, testing
+from trio_raft._calls import command_codec
+from trio_raft._server.core.log_time import LogClock
+from trio_raft._types.entry import seconds_of
+from trio_raft.store import StoreMachine, use_store
+from trio_raft.store._client.calls import Calls
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._machine.schedules import Schedules
+
+NAME, TTL, TIME_LIMIT, GRACE = "report", 10.0, 4.0, 1.0
+
+MINUTES = {"* * * * *": range(60), "*/2 * * * *": range(0, 60, 2), "1-59/2 * * * *": range(1, 60, 2)}
+"""The instants of each expression, without the library."""
+
+TIMEOUTS = Timeouts(heartbeat_timeout=4, election_timeout=4, retry_backoff=0.5, outcome_timeout=20, verify_interval=600)
+"""Heartbeats and dials would take most of the CPU time."""
+
+ROUNDING = 0.25
+"""Seconds by which the run's estimate of log time may be wrong."""
+
+
+def bounds_for(timeouts):
+    """A due run starts at most so many seconds after each of these has ended.  An outage ends with a leader."""
+    steady, reconnect = 0.5 + timeouts.heartbeat_timeout / 5, 3 + 2 * timeouts.heartbeat_timeout
+    dead = 1.05 * TTL + 2 * steady  # Log time may be slowed to meet the wall clocks.
+    return {"its due time": steady, "a deploy": steady + 0.5, "a death": dead + 2, "an outage": dead + reconnect}
+
+
+@attrs.frozen
+class Choices:
+    """What a seed draws from."""
+
+    rules: tuple = (
+        *((1, 2), (2, 5), (8, 20), (8, 20, 3), (20,), (20, 8), (8, "* * * * *")),
+        *(("* * * * *",), ("* * * * *",), ("* * * * *", "*/2 * * * *"), ("1-59/2 * * * *", "* * * * *")),
+    )
+    """Each deploy goes on to the next period or expression."""
+    behaviours: tuple = ("returns",) * 6 + ("raises", "hangs", "ignores cancel")
+    strikes: tuple = (1, 2, 2)
+    aims: tuple = ("a claim", "a claim", "a due time", "a due time", "any time")
+    faults: tuple = (
+        *("deploy", "deploy", "deploy", "holder dies", "holder cut off", "holder deaf", "leader dies", "leader paused"),
+        *("outage", "outage", "outage with a deploy", "start now"),
+    )
+    seconds: tuple = (1, 3, 6, TTL + 2, 25)
+    long_outages: tuple = (0, 0, 0, 70, 130)
+    delays: tuple = (0, 0.001, 0.002, 0.003, 0.004, 0.006)
+    """From a claim to the fault: it is on its way, is appended, or is committed."""
+    dates: tuple = (0, 0, 0, 0, -3600, -20, 20, 3600)
+    """How far a member's wall clock is set ahead before a fault."""
+    is_full: tuple = (False, False, True)
+    timeouts: Timeouts = TIMEOUTS
+
+
+@attrs.define(eq=False)
+class Life:
+    """Of one process."""
+
+    host: str
+    rule: float | str
+    scope: trio.CancelScope = attrs.field(factory=trio.CancelScope, repr=False)
+    ended: trio.Event = attrs.field(factory=trio.Event, repr=False)
+    ended_at: float = math.inf
+    is_dead: bool = False
+
+
+@attrs.define(eq=False)
+class Run:
+    """A claim that the store has granted.  ``claimed`` and ``due`` are log time, and the others are Trio's."""
+
+    life: Life
+    lease: str
+    claimed: float
+    due: float
+    rule_since: float
+    """The log time at which the store was told this rule."""
+    is_given_back: bool = False
+    reported: float = math.inf
+    began: float | None = None
+    ended: float = math.inf
+    lock: object = attrs.field(default=None, repr=False)
+    ignores_cancel: bool = False
+
+
+def is_cron(rule):
+    return isinstance(rule, str)
+
+
+def instant_after(expression, time):
+    return next(60.0 * minute for minute in itertools.count(int(time // 60) + 1) if minute % 60 in MINUTES[expression])
+
+
+class Periodic:
+    """The processes and faults of one run."""
+
+    def __init__(self, seed, choices):
+        self.seed, self.draw, self.numbers = seed, random.Random(f"{seed}/schedules"), itertools.count()
+        self.choices, self.bounds = choices, bounds_for(choices.timeouts)
+        self.rules = itertools.cycle(self.draw.choice(choices.rules))
+        self.first_rule, self.rule_at = next(self.rules), {}
+        self.problems, self.counts = {}, Counter()
+        self.lives, self.life_of_calls, self.life_of_claim = {}, {}, {}
+        self.runs, self.seen, self.requests = {}, set(), set()
+        self.stored_rule, self.rule_since, self.holder = None, 0.0, None
+        self.times, self.log_times = [], []
+        """Trio's time and log time, whenever a leader has read its clock."""
+        self.troubles = []
+        """The beginning, the end, and the key in ``bounds``."""
+        self.hit, self.has_wrong_clocks = trio.Event(), False
+
+    # ------------------------------------------------------------------------------------ processes
+
+    async def supervise(self, nursery, place):
+        async def live(life):
+            async with self.cluster.open_client(life.host) as client:
+                await self.live(life, client)
+
+        while True:
+            nursery.start_soon(live, life := self.new_life(place, f"process{next(self.numbers)}"))
+            await life.ended.wait()
+            await trio.sleep(0.2)
+
+    async def live_beside(self, node):
+        while node.node_id == "n1":
+            life = self.new_life("n1", "n1")
+            await self.live(life, node)
+            await trio.sleep(0.2)
+
+    def new_life(self, place, host):
+        self.lives[place] = Life(host, self.rule_at.get(place, self.first_rule))
+        return self.lives[place]
+
+    async def live(self, life, source):
+        options = {"cron" if is_cron(life.rule) else "every": life.rule, "time_limit": TIME_LIMIT}
+        try:
+            async with use_store(source, timeouts=self.choices.timeouts) as store:
+                self.life_of_calls[id(store._calls)] = life
+                with life.scope:
+                    async with store.singleton(
+                        NAME, lambda lock: self.call(life, lock), ttl=TTL, grace=GRACE, **options
+                    ):
+                        await trio.sleep_forever()
+        finally:
+            self.end(life)
+
+    def end(self, life, *, is_dead=False):
+        life.is_dead |= is_dead
+        life.ended_at = min(life.ended_at, trio.current_time())
+        life.ended.set()
+
+    async def call(self, life, lock):
+        if life.is_dead:  # Its tasks are still ending.
+            return
+        now = trio.current_time()
+        run = next(each for each in reversed(self.runs.values()) if each.lease == lock.lease_id)
+        if run.began is not None or run.is_given_back or abs(lock.due.timestamp() - run.due) > 1e-5:
+            self.problems["due"] = f"a call for {lock.due} has no claim of its own after {run}"
+        for other in self.calls():
+            is_abandoned = other.ignores_cancel and other.lock.lost.is_set()
+            if now < min(other.ended, other.life.ended_at) and not is_abandoned:
+                self.problems["no overlap"] = f"a call begins at {now} beside {other}"
+        behaviour = self.draw.choice(self.choices.behaviours)
+        run.began, run.lock, run.ignores_cancel = now, lock, behaviour == "ignores cancel"
+        self.counts += {f"call: {behaviour}": 1, f"runs of {'cron' if is_cron(life.rule) else 'every'}": 1}
+        if run.ignores_cancel:
+            run.ended = now + TIME_LIMIT + 1  # Then it is abandoned.
+            with trio.CancelScope(shield=True):
+                await trio.sleep(TIME_LIMIT + 3)
+            return
+        try:
+            await trio.sleep(math.inf if behaviour == "hangs" else self.draw.choice([0, 0, 0.3, 2.5]))
+        finally:
+            run.ended = trio.current_time()
+        if behaviour == "raises":
+            raise ConnectionError
+
+    def calls(self):
+        return [run for run in self.runs.values() if run.began is not None]
+
+    # ------------------------------------------------------------------------------------ what the store does
+
+    def note_command(self, calls, command):
+        """A process is about to send it."""
+        if isinstance(command, v3.StoreClaimV3):
+            self.holder = self.life_of_claim[command.run] = self.life_of_calls[id(calls)]
+            if command.period or command.following > self.log_time(trio.current_time()):
+                self.hit.set()
+
+    def note_claim(self, command, result):
+        """Each member applies it, also again after a restart."""
+        if command.run not in self.seen and result.next:
+            self.seen.add(command.run)
+            life = self.life_of_claim[command.run]
+            if life.rule != self.stored_rule:
+                self.counts["changes of the rule"] += self.stored_rule is not None
+                self.stored_rule, self.rule_since = life.rule, result.time
+            if result.due:
+                self.runs[command.run] = Run(life, command.lease, result.time, result.due, self.rule_since)
+
+    def note_end(self, command, time):
+        if (run := self.runs.get(command.run)) is not None and run.reported == math.inf:
+            run.reported = time
+            run.is_given_back = command.outcome == v2.UNUSED and run is next(reversed(self.runs.values()))
+
+    def note_log_time(self, seconds):
+        self.times.append(trio.current_time())
+        self.log_times.append(max([seconds, *self.log_times[-1:]]))
+
+    def log_time(self, time):
+        place = max(bisect.bisect(self.times, time) - 1, 0)
+        return self.log_times[place] + time - self.times[place]
+
+    def trio_time(self, log_time):
+        """When log time got there.  It may step in an outage."""
+        place = min(bisect.bisect(self.log_times, log_time), len(self.times) - 1)
+        return max(self.times[place] - (self.log_times[place] - log_time), self.times[max(place - 1, 0)])
+
+    # ------------------------------------------------------------------------------------ faults
+
+    async def take_aim(self, aim):
+        self.hit, draw = trio.Event(), self.draw
+        schedules = [machine._state.schedules.by_name.get(NAME) for machine in self.cluster.machines.values()]
+        left = max([each.next for each in schedules if each], default=0) - self.log_time(trio.current_time())
+        if aim == "a claim":
+            with trio.move_on_after(max(left, 0) + 5):
+                await self.hit.wait()
+            await trio.sleep(draw.choice(self.choices.delays))
+        else:
+            await trio.sleep(max(left + draw.uniform(-1, 1), 0) if aim == "a due time" else draw.uniform(0, 5))
+
+    async def strike(self):
+        draw, cluster, choices = self.draw, self.cluster, self.choices
+        if date := draw.choice(choices.dates):
+            cluster.set_date(draw.choice(cluster.ids), date)
+            self.has_wrong_clocks = True
+            self.counts["wall clocks set"] += 1
+        await self.take_aim(aim := draw.choice(choices.aims))
+        fault, began, kind = draw.choice(choices.faults), trio.current_time(), "an outage"
+        victim = self.holder if self.holder and not self.holder.ended.is_set() else self.lives[0]
+        self.counts += {f"fault: {fault}": 1, f"aimed at {aim}": 1}
+        if fault == "start now":
+            with suppress(RaftError):
+                await self.operate(v3.StoreRepairScheduleV3(NAME, remove=False))
+            return
+        if fault == "deploy":
+            await self.deploy(victim)
+            return
+        if fault == "holder dies" and victim.host != "n1":
+            kind = "a death"
+            if draw.random() < 0.5:  # Or its host has lost power.
+                cluster.network.hang_up(victim.host)
+            cluster.network.freeze(victim.host)
+            self.end(victim, is_dead=True)
+            victim.scope.cancel()
+        else:
+            await self.interrupt(fault, victim)
+            if fault in ("holder cut off", "holder deaf") and victim.host != "n1":  # The other process is healthy.
+                self.troubles.append((began, began, "a death"))
+                began = trio.current_time()
+        self.troubles.append((began, trio.current_time(), kind))
+
+    async def operate(self, *commands):
+        async with self.cluster.open_client("operator") as client:
+            for command in commands:
+                await client.propose(command)
+
+    async def interrupt(self, fault, victim):
+        draw, cluster = self.draw, self.cluster
+        seconds, leader = draw.choice(self.choices.seconds), getattr(cluster.leader(), "node_id", "n1")
+        if fault in ("holder cut off", "holder deaf"):
+            others = [each for each in cluster.ids if each != victim.host]
+            if others:
+                cluster.partition(others, [victim.host], one_way=fault == "holder deaf")
+        elif fault == "leader paused":
+            cluster.pause(leader)
+        else:
+            victims = {"leader dies": [leader], "holder dies": ["n1"]}.get(fault, cluster.ids)
+            if "n1" in victims and "n1" in self.lives:
+                self.end(self.lives["n1"], is_dead=True)
+            if fault == "outage with a deploy":
+                victim.scope.cancel()
+            await draw.choice([cluster.kill, cluster.crash])(*victims)
+            if fault == "outage" and is_cron(victim.rule):
+                seconds = draw.choice(self.choices.long_outages) or seconds
+        await trio.sleep(seconds)
+        cluster.heal()
+        cluster.resume()
+        await cluster.start()
+        await cluster.wait_leader()
+
+    async def deploy(self, first):
+        """One process after the other, in which time the lock may move between the old rule and the new."""
+        rule = next(self.rules)
+        for place in sorted(self.lives, key=lambda place: (self.lives[place] is not first, self.draw.random())):
+            life, began, self.rule_at[place] = self.lives[place], trio.current_time(), rule
+            life.scope.cancel()
+            await life.ended.wait()
+            self.troubles.append((began, trio.current_time(), "a deploy"))
+            await trio.sleep(self.draw.choice([0, 0.5, 3]))
+
+    # ------------------------------------------------------------------------------------ the run
+
+    async def run(self):
+        draw, timeouts = self.draw, self.choices.timeouts
+        snapshots = Snapshots(threshold_entries=40, trailing_entries=2, keep=1, chunk_bytes=4096)
+        size = 3 if self.seed % 16 == 7 else 1  # Three members cost five times as much.
+        settings = plan_of(self.seed, "tests.store.schedules").settings
+        settings = attrs.evolve(settings, size=size, snapshots=snapshots, timeouts=timeouts)
+        await trio.sleep(40)  # The first minute ends soon.
+        async with testing.running_cluster(StoreMachine, settings) as self.cluster, trio.open_nursery() as nursery:
+            await self.cluster.wait_leader()
+            if draw.choice(self.choices.is_full):
+                await self.operate(commit_v2(put("ballast")), v2.StoreQuotaV2(1))
+                self.counts["full stores"] += 1
+            self.troubles.append((0, trio.current_time() + 0.5, "a deploy"))
+            if has_member := size > 1 or draw.random() < 0.25:
+                self.cluster.run_beside(self.live_beside)
+            for place in range(2 - has_member):
+                nursery.start_soon(self.supervise, nursery, place)
+            for _ in range(draw.choice(self.choices.strikes)):
+                await trio.sleep(draw.choice([1, 1, 5, self.bounds["an outage"]]))
+                await self.strike()
+            await self.check_that_runs_resume()
+            self.judge()
+            nursery.cancel_scope.cancel()
+
+    async def check_that_runs_resume(self):
+        began, rules = trio.current_time(), [self.first_rule, *self.rule_at.values()]
+        longest = max(126 if is_cron(rule) else 1.05 * rule for rule in rules) + TIME_LIMIT + self.bounds["an outage"]
+        while not any(run.began > began for run in self.calls()):
+            if trio.current_time() > began + longest:
+                self.problems["starts in time"] = f"no run has started in the {longest} s after {began}"
+                return
+            await trio.sleep(1)
+
+    # ------------------------------------------------------------------------------------ the checks
+
+    def judge(self):
+        """``used``: the last claim that has used a period.  ``unused``: those since then that must not have."""
+        used, unused, last_call, last_instant = None, [], None, 0.0
+        for run in self.runs.values():
+            if run.began is None:
+                is_excused = not run.is_given_back and self.could_not_report(run.life)
+                self.counts[f"claims without a call, {'that use a period' if is_excused else 'that use none'}"] += 1
+                used, unused = (run, []) if is_excused else (used, [*unused, run])
+                continue
+            is_by_hand = any((used.claimed if used else 0) <= time <= run.claimed for time in self.requests)
+            if is_cron(run.life.rule):
+                last_instant = self.judge_instant(run, last_instant, is_by_hand)
+            elif last_call is not None and not is_by_hand:
+                self.judge_period(last_call, run)
+            self.judge_delay(run, used, "uses no period" if unused else "starts in time")
+            used, unused, last_call = run, [], run
+
+    def could_not_report(self, life):
+        """It has died, or closed its store in an outage."""
+        outages = [(began, ended + self.bounds[kind]) for began, ended, kind in self.troubles if kind == "an outage"]
+        return life.is_dead or any(began <= life.ended_at <= ended for began, ended in outages)
+
+    def judge_instant(self, run, last, is_by_hand):
+        """Returns the last instant that had a run."""
+        expression = run.life.rule
+        if is_by_hand and run.due == run.claimed and run.due > last:
+            return last
+        if run.due != instant_after(expression, run.due - 1) or run.due > self.log_time(run.began) + ROUNDING:
+            self.problems["due"] = f"{run} is for no past instant of its expression"
+        if run.due <= last:
+            self.problems["once"] = f"{run} follows the run for {last}"
+        if instant_after(expression, run.due) <= run.claimed:
+            self.problems["made up once"] = f"{run} is not for the latest instant"
+        self.counts["runs that make up several instants"] += last > 0 and instant_after(expression, last) < run.due
+        return run.due
+
+    def judge_period(self, earlier, later):
+        period, story = later.life.rule, f"{earlier} and {later} share a period"
+        if later.due < earlier.due + period - 1e-5:
+            self.problems["once"] = story
+        if is_cron(earlier.life.rule):
+            return
+        tolerance = max(min(each / 2, max(1, each / 100)) for each in (period, earlier.life.rule))
+        if self.has_wrong_clocks:
+            gap = self.log_time(later.began) - self.log_time(earlier.began)
+        else:
+            gap = later.began - earlier.began
+        if gap >= period - tolerance - ROUNDING:
+            return
+        if earlier.reported > later.claimed:  # Only its report tells the store that a call began long after its claim.
+            self.counts["starts too close to a late one that could not report"] += 1
+        else:
+            self.problems["once"] = story
+
+    def judge_delay(self, run, used, promise):
+        """The run must have started when it was due, or within the bound of each trouble that was in its way."""
+        rule, since = run.life.rule, used.claimed if used else 0
+        if is_cron(rule):
+            due = instant_after(rule, max(since, run.rule_since))
+        else:
+            due = max(since, self.log_time(used.began) if used.began else 0) + rule if used else 0
+        due = self.trio_time(min([due, *(time for time in self.requests if time > since)]))
+        ends = [min(each.ended, each.life.ended_at) for each in self.calls() if each.began < run.began]
+        # A new period counts only from the trouble that has brought its process the lock.
+        changes = [began for began, _, _ in self.troubles if since < self.log_time(began) <= run.rule_since + ROUNDING]
+        due = max([due, *ends, *changes])
+        after, start = "its due time", due
+        for began, ended, kind in sorted(self.troubles):
+            deadline = start + self.bounds[after]
+            if began <= min(deadline, run.began) and ended + self.bounds[kind] > deadline:
+                after, start = kind, ended
+        if run.began > start + self.bounds[after]:
+            text = f"{run} starts {run.began - start:.2f} s after {after}. It was due at {due}, and follows {used}"
+            self.problems[promise] = f"{text}. Troubles: {self.troubles}"
+        if (delay := run.began - start) > 0 and (start >= due or run.began > due + self.bounds["its due time"]):
+            limit = math.ceil(delay * 4) / 4 if delay < 1 else math.ceil(delay)
+            self.counts[f"starts after {after}, within {limit:5.2f} s"] += 1
+
+
+def run_seed(seed, **choices):
+    """Raises BrokenPromise and SimulationFailed.  Returns how often each thing happened."""
+    periodic, propose, read = Periodic(seed, Choices(**choices)), Calls.propose, LogClock.read
+    claim, end_run, repair = Schedules.claim, Schedules.end_run, Schedules.repair
+
+    def noting_propose(calls, command, **options):
+        periodic.note_command(calls, command)
+        return propose(calls, command, **options)
+
+    def noting_read(clock, configuration):
+        if time := read(clock, configuration):
+            periodic.note_log_time(seconds_of(time))
+        return time
+
+    def noting_claim(schedules, command, write):
+        periodic.note_claim(command, result := claim(schedules, command, write))
+        return result
+
+    def noting_end_run(schedules, command, write):
+        periodic.note_end(command, schedules._leases.time)
+        end_run(schedules, command, write)
+
+    def noting_repair(schedules, command, write):
+        repair(schedules, command, write)
+        periodic.requests.add(schedules._leases.time)
+
+    with (
+        mock.patch.object(command_codec, "Shapes", SHAPES),
+        mock.patch.object(Calls, "propose", noting_propose),
+        mock.patch.object(LogClock, "read", noting_read),
+        mock.patch.multiple(Schedules, claim=noting_claim, end_run=noting_end_run, repair=noting_repair),
+    ):
+        testing.run(periodic.run, seed=seed)
+    if periodic.problems:
+        raise BrokenPromise(periodic.problems)
+    return periodic.counts
+
+
+if __name__ == "__main__":
+    sys.exit(main(run_seed, __doc__))

@@ -1,0 +1,98 @@
+"""Periodic singletons keep their promises in the simulator, and the checks notice those that do not.
+
+More seeds: ``python -m tests.store.schedules --seeds 0:500 --processes 2``.
+"""
+
+import attrs
+import pytest
+
+from tests.store.promises import BrokenPromise
+from tests.store.schedules import run_seed
+from tests.support.extent import seeds
+from trio_raft.store._background.singleton import Singleton
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._machine import schedules
+from trio_raft.store._machine.schedules import Schedules
+
+CALM = {"behaviours": ("returns",), "strikes": (1,), "dates": (0,), "is_full": (False,), "aims": ("any time",)}
+SCENES = {
+    "shorter period": CALM | {"rules": ((30, 3),), "faults": ("deploy",)},
+    "longer period": CALM | {"rules": ((8, 20),), "faults": ("deploy",)},
+    "lost claim": CALM | {"rules": ((40,),), "aims": ("a claim",), "faults": ("holder deaf",), "seconds": (12,)},
+    "long outage": CALM | {"rules": (("* * * * *",),), "faults": ("outage",), "long_outages": (100,)},
+    "hang": CALM | {"rules": ((2,),), "behaviours": ("hangs",), "strikes": (2,), "faults": ("start now",)},
+}
+
+
+@pytest.mark.parametrize("seed", [*seeds(2, 7), pytest.param(7, marks=pytest.mark.soak)])
+def test_seed_keeps_the_promises(seed):
+    """With one member and with three."""
+    counts = run_seed(seed)
+    assert counts["runs of cron"] + counts["runs of every"]
+
+
+def test_seed_repeats_its_run():
+    assert run_seed(3) == run_seed(3)
+
+
+@pytest.mark.parametrize("scene", SCENES)
+def test_promises_hold_in_each_scene(scene):
+    assert run_seed(0, **SCENES[scene])
+
+
+# ------------------------------------------------------------------------------------ deliberate faults
+
+
+def keep_first_period(patch):
+    by_period, periods = schedules._by_period, {}
+
+    def keeping(schedule, claim, time):
+        period = periods.setdefault(schedule.name, claim.period)
+        return by_period(schedule, attrs.evolve(claim, period=period), time)
+
+    patch.setattr(schedules, "_by_period", keeping)
+
+
+def give_nothing_back(patch):
+    end_run = Schedules.end_run
+    patch.setattr(Schedules, "end_run", lambda self, end, write: end.outcome == v2.UNUSED or end_run(self, end, write))
+
+
+def make_up_nothing(patch):
+    by_cron = schedules._by_cron
+
+    def skipping(schedule, claim, time):
+        return by_cron(schedule._replace(next=claim.following) if time > claim.instant + 2 else schedule, claim, time)
+
+    patch.setattr(schedules, "_by_cron", skipping)
+
+
+def leave_hung_call(patch):
+    async def leaving(self, lock, call):
+        pass
+
+    patch.setattr(Singleton, "_interrupt", leaving)
+
+
+@pytest.mark.parametrize(
+    ("plant", "promise", "scene"),
+    [
+        (keep_first_period, "starts in time", "shorter period"),
+        (keep_first_period, "once", "longer period"),
+        (give_nothing_back, "uses no period", "lost claim"),
+        (make_up_nothing, "starts in time", "long outage"),
+        (leave_hung_call, "no overlap", "hang"),
+    ],
+)
+def test_deliberate_fault_is_caught(plant, promise, scene, monkeypatch):
+    """One of the first seeds finds it, by the check of the promise that it breaks."""
+    plant(monkeypatch)
+    broken = set()
+    for seed in range(6):
+        try:
+            run_seed(seed, **SCENES[scene])
+        except BrokenPromise as error:
+            broken |= error.promises
+        if promise in broken:
+            break
+    assert promise in broken
