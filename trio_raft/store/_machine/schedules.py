@@ -98,9 +98,12 @@ class Schedules:
 
     def end_run(self, end: v3.StoreEndRunV3, write: Write) -> None:
         schedule, time = self.by_name.get(end.name), self._leases.time
-        if schedule is None or schedule.before is None or schedule.last.id != end.run:
+        if schedule is None or schedule.last.id != end.run:
             return
-        if end.outcome == v2.UNUSED:
+        # A run is the last one again when the shell gives back a later claim.  It still owes its outcome.
+        if schedule.before is None and (end.outcome == v2.UNUSED or schedule.last.outcome != RUNNING):
+            return
+        if schedule.before is not None and end.outcome == v2.UNUSED:
             base, due, requested, last = schedule.before
             due = due if schedule.cron or not base else base + schedule.period
             new = schedule._replace(base=base, next=due, requested=requested or schedule.requested, last=last)
