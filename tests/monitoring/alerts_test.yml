@@ -198,3 +198,31 @@ tests:
           - exp_labels: {cluster_id: c, severity: warning}
             exp_annotations:
               summary: "A job of c has been due for over an hour. Find its queue with trio-raft queue list, and check the workers."
+  - interval: 1m
+    input_series:
+      - {series: 'trio_raft_is_leader{cluster_id="c", node_id="n1"}', values: 1x5 stale}
+      - {series: 'trio_raft_is_leader{cluster_id="c", node_id="n2"}', values: 0x6 1x30}
+      - {series: 'trio_raft_is_leader{cluster_id="c", node_id="n3"}', values: 0x40}
+      - {series: 'trio_raft_store_overdue_schedules{cluster_id="c", node_id="n1"}', values: 0 0 1x3 stale}
+      - {series: 'trio_raft_store_overdue_schedules{cluster_id="c", node_id="n2"}', values: 0 0 1x7 0x20}
+      - {series: 'trio_raft_store_overdue_schedules{cluster_id="c", node_id="n3"}', values: 1x40}
+      - {series: 'trio_raft_store_failed_schedules{cluster_id="c", node_id="n1"}', values: 0x5 stale}
+      - {series: 'trio_raft_store_failed_schedules{cluster_id="c", node_id="n2"}', values: 0x8 1 0 0 1 stale}
+      - {series: 'trio_raft_store_failed_schedules{cluster_id="c", node_id="n3"}', values: 1x40}
+    alert_rule_test:
+      - {alertname: TrioRaftScheduleOverdue, eval_time: 3m}
+      - {alertname: TrioRaftScheduleOverdue, eval_time: 11m}
+      - alertname: TrioRaftScheduleOverdue
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {cluster_id: c, severity: warning}
+            exp_annotations:
+              summary: "A schedule of c is overdue. Find it with trio-raft schedule list, and check its holder."
+      - {alertname: TrioRaftScheduleFailed, eval_time: 8m}
+      - {alertname: TrioRaftScheduleFailed, eval_time: 26m}
+      - alertname: TrioRaftScheduleFailed
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {cluster_id: c, severity: warning}
+            exp_annotations:
+              summary: "A run of a schedule of c has failed. Read its error with trio-raft schedule list."

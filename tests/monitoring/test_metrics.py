@@ -174,10 +174,15 @@ async def test_scrape_leaves_out_an_asyncio_node_that_hangs(tmp_path, monkeypatc
 
 
 async def test_manual_and_files_name_the_metrics(raft_cluster):
+    async def idle(_lock):
+        pass
+
     async with raft_cluster(StoreMachine) as cluster:
         leader = await cluster.wait_leader()
         async with use_store(leader) as store:
             await RawStore(store).grant(60)  # Without such a lease, its gauges are absent.
+            async with store.singleton("daily", idle, every="1d"):  # Likewise.
+                await trio.sleep(1)
         text = generate_latest(registry_of(leader)).decode()
     metrics = re.findall(r"^# HELP trio_raft_(\w+) (.*)\n# TYPE \w+ (\w+)$", text, re.MULTILINE)
     table = re.findall(r"^\| `(\w+)` \| (gauge|counter|histogram) \| (.*) \|$", MANUAL.read_text(), re.MULTILINE)

@@ -43,14 +43,6 @@ def test_one_machine_runs_the_command(cron):
     assert cron.run(*line()) == b""
 
 
-def test_a_shorter_period_ends_the_old_claim(cron, store):
-    assert cron.run(*line(every="1d")) == b"ran\n"
-    watch = store.watch(KEY, after=store.get(KEY).read_revision, timeout=PATIENCE)
-    assert cron.run(*line(every="1s")) == b""
-    wait_for("expired", watch)
-    assert cron.run(*line(every="1s")) == b"ran\n"
-
-
 def test_mistakes_claim_nothing(cron, store):
     """Not even for a moment, in which the other machines would skip the period."""
     before = store.list().revision

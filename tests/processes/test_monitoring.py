@@ -171,6 +171,8 @@ def test_prometheus_answers_the_dashboard(start, addresses, web, tmp_path):
     queries = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
     assert len(queries) > 20
     with sync.connect_store(members, tls=TLS.from_directory(tmp_path / "tls" / "client")) as store:
+        with store.singleton("daily", lambda _: None, every="1d"):
+            until(lambda: store.get("trio_raft/started/daily"))
         for query in queries:
             until(lambda: store.put("key", 1) and has_data(query))  # noqa: B023
     assert dashboard["templating"]["list"][1]["query"] == "label_values(trio_raft_term, cluster_id)"

@@ -12,6 +12,7 @@ from trio_raft import Figure, StateMachine
 from trio_raft.store import Push, StoreFull, StoreMachine
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._machine.leases import MOST_LEASES
 
 
@@ -163,3 +164,41 @@ async def test_own_machine_adds_its_figures(raft_cluster, in_thread):
         await store.put("key", 1)
         await until_status(cluster.nodes["n1"], "healthy", ("figures_failed", "n1"))
         assert {"keys": 1, "seats": 7}.items() <= (await values(cluster.nodes["n1"])).items()
+
+
+async def test_schedules_that_fail_and_are_overdue(raft_cluster, caplog):
+    class Own(StateMachine[int, None]):
+        """As many figures as fit beside the store's in 0.4.0."""
+
+        def apply(self, entry):
+            pass
+
+        def status_figures(self, time):
+            return [Figure(f"own_{number}", 1) for number in range(25)]
+
+    async def fail(_lock):
+        raise ValueError("secret")
+
+    async def counts():
+        found = await values(leader)
+        return [found.get(name) for name in ("schedules", "overdue_schedules", "failed_schedules")]
+
+    async with raft_cluster(lambda: StoreMachine(Own()), SETTINGS, size=1) as cluster, client_store(cluster) as store:
+        web, leader = await web_of(cluster), await cluster.wait_leader()
+        await store.put("key", 1)
+        assert await counts() == [None] * 3
+        async with store.singleton("secret", fail, every=10):
+            await trio.sleep(5)
+        await trio.sleep(60)
+        assert await counts() == [1, 0, 1]
+        await trio.sleep(10)
+        notice = problem(await until_status(leader, "healthy", ("schedule_overdue", "")), "schedule_overdue")
+        assert (notice.text, "trio-raft schedule list" in notice.remedy) == ("1 schedule is overdue", True)
+        await trio.sleep(70)
+        assert [each.levelname for each in caplog.records if notice.text in each.message] == ["WARNING"]
+        [name] = cluster.ids
+        metrics = (await web.get(f"http://{name}/metrics")).text
+        assert [value for _, value in samples_of(metrics, "trio_raft_store_overdue_schedules")] == [1]
+        assert "secret" not in metrics + (await web.get(f"http://{name}/status")).text
+        await store._calls.propose(v3.StoreRepairScheduleV3("secret", remove=True))
+        await until_status(leader, "healthy")

@@ -117,6 +117,18 @@ groups:
             trio_raft_store_oldest_job_seconds and on (cluster_id, node_id) trio_raft_is_leader == 1
           ))[2m:10s])
 
+      - record: cluster:trio_raft_store_overdue_schedules:leader
+        expr: >-
+          last_over_time((max by (cluster_id) (
+            trio_raft_store_overdue_schedules and on (cluster_id, node_id) trio_raft_is_leader == 1
+          ))[2m:10s])
+
+      - record: cluster:trio_raft_store_failed_schedules:leader
+        expr: >-
+          last_over_time((max by (cluster_id) (
+            trio_raft_store_failed_schedules and on (cluster_id, node_id) trio_raft_is_leader == 1
+          ))[2m:10s])
+
       - alert: TrioRaftNearlyFull
         expr: cluster:trio_raft_figure_used_ratio:leader >= 0.8 unless cluster:trio_raft_figure_full:leader == 1
         for: 2m
@@ -153,3 +165,21 @@ groups:
           summary: >-
             A job of {{ $labels.cluster_id }} has been due for over an hour.
             Find its queue with trio-raft queue list, and check the workers.
+
+      - alert: TrioRaftScheduleOverdue
+        expr: cluster:trio_raft_store_overdue_schedules:leader > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A schedule of {{ $labels.cluster_id }} is overdue.
+            Find it with trio-raft schedule list, and check its holder.
+
+      # A schedule does not count as failed while its next run lasts. The range bridges such runs.
+      - alert: TrioRaftScheduleFailed
+        expr: max_over_time(cluster:trio_raft_store_failed_schedules:leader[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A run of a schedule of {{ $labels.cluster_id }} has failed.
+            Read its error with trio-raft schedule list.

@@ -27,6 +27,11 @@ _REPAIR_STATUSES = (
     "lock or job; 4 that holder no longer has the lock; 5 the store is unavailable, and nothing was written; 6 the "
     "outcome of the write is unknown, or only a part is done; 130 interrupted; 141 closed pipe."
 )
+_SCHEDULE_STATUSES = (
+    "Exit status: 0 success; 1 the store refused, or you declined; 2 wrong arguments, or --yes is missing; 3 no such "
+    "schedule; 4 a process still holds the schedule, or it was removed meanwhile; 5 the store is unavailable, and "
+    "nothing was written; 6 the outcome of the write is unknown; 130 interrupted; 141 closed pipe."
+)
 
 
 def add_key_commands(verbs: Verbs) -> None:
@@ -92,6 +97,7 @@ def add_repair_commands(verbs: Verbs) -> None:
     unlock.add_argument("--token", help="only from the holder with this token (default: from all holders)")
     _add_yes(unlock, "ending a lock without --token")
     _add_queue_commands(verbs)
+    _add_schedule_commands(verbs)
     _add_repair_command(verbs, "quota", "usage", "show the store's size, quota and counts")
     quota = _add_repair_command(verbs, "quota", "quota", "show or set the store's quota")
     quota.add_argument("size", metavar="SIZE", nargs="?", help="the new quota: bytes, or a size such as 800MiB")
@@ -121,6 +127,22 @@ def _add_queue_commands(groups: Verbs) -> None:
         parser.add_argument("targets", metavar="ID", nargs="+", help="the id of a job; with --all, the queue")
         parser.add_argument("--all", action="store_true", help=f"all jobs of {queue}")
     _add_yes(delete, "deleting all jobs")
+
+
+def _add_schedule_commands(groups: Verbs) -> None:
+    verbs = groups.add_parser(
+        "schedule",
+        help="list, start or remove periodic work",
+        description="List, start or remove the schedules of singletons and of lock --every.",
+    ).add_subparsers(required=True, title="commands", metavar="COMMAND")
+    listing = _add_repair_command(verbs, "schedules", "list", "list the schedules with their last and next runs")
+    listing.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only the schedules with this prefix")
+    start = _add_repair_command(verbs, "schedules", "start", "request a run now, without waiting for it")
+    remove = _add_repair_command(verbs, "schedules", "remove", "remove a schedule that no process runs any more")
+    for parser in (start, remove):
+        parser.add_argument("name", metavar="NAME", help="the name of the schedule")
+    _add_yes(remove, "removing")
+    listing.epilog = start.epilog = remove.epilog = _SCHEDULE_STATUSES
 
 
 def _add_repair_command(verbs: Verbs, module: str, verb: str, text: str) -> argparse.ArgumentParser:

@@ -24,6 +24,7 @@ from trio_raft._settings.variables import (
     variable_of,
 )
 from trio_raft.store import Page, Store, connect_store
+from trio_raft.store._client.calls import Calls
 
 T = TypeVar("T")
 
@@ -44,6 +45,11 @@ class Connection:
     def __init__(self, store: Store, timeout: float) -> None:
         self.store = store
         self.timeout = timeout
+
+    @property
+    def calls(self) -> Calls:
+        """For schedules, which have no public calls."""
+        return self.store._calls  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
 
     @contextmanager
     def reading(self) -> Iterator[None]:

@@ -12,7 +12,7 @@ import shutil
 import signal
 import sys
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import suppress
 
 import trio
 
@@ -20,12 +20,14 @@ from trio_raft._cli.console import prepare_signals, say
 from trio_raft._cli.runner import Failure, report
 from trio_raft._cli.store.connection import Connection, Unavailable, connect
 from trio_raft._cli.store.locks import named
-from trio_raft._cli.store.period import claim_period
+from trio_raft._cli.store.period import Period
 from trio_raft._cli.store.process_group import open_group, signal_group
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft.store import Conflict, LeaseLost, Lock
 from trio_raft.store._background.process import this_process
 from trio_raft.store._format.commands_v1 import StoreLockV1
+from trio_raft.store._format.commands_v2 import FAILED, UNUSED
+from trio_raft.store._format.commands_v3 import DONE, LOST
 
 CHECK_SECONDS = 0.1
 LONGEST_GRACE = 5.0
@@ -90,6 +92,7 @@ class _Run:
         self._process: trio.Process | None = None
         self._started: trio.Event | None = None
         """Exists once the command is being started, and is set when that has worked or failed."""
+        self._command_status: int | None = None
         self._releasing = trio.CancelScope()
         self._release_seconds = math.inf
         self._status = 1
@@ -132,10 +135,33 @@ class _Run:
         options = self._options
         async with connect(options) as connection:
             try:
-                async with self._claim(connection) as is_due:
-                    return await self._wait_and_run(connection) if is_due else 0
+                return await (self._wait_and_run if options.every is None else self._run_if_due)(connection)
             except Conflict as refusal:
                 raise Conflict(f"{refusal}{await _holders(connection, options.name)}") from None
+
+    async def _run_if_due(self, connection: Connection) -> int:
+        period = Period(connection, self._options.name, self._options.every)
+        try:
+            return await self._wait_and_run(connection) if await period.claim() else 0
+        finally:
+            if period.needs_report:
+                await self._report_run(connection, period)
+
+    async def _report_run(self, connection: Connection, period: Period) -> None:
+        """Also when cancelled.  It shares its time with the wait for the release."""
+        if self._process is None:
+            outcome, error = UNUSED, ""
+        elif self._command_status is None:
+            outcome, error = LOST, "the lock was lost, so the command was terminated"
+        else:
+            outcome, error = (FAILED, f"exit status {self._command_status}") if self._command_status else (DONE, "")
+        deadline = min(self._releasing.deadline, trio.current_time() + connection.timeout)
+        with trio.CancelScope(deadline=deadline, shield=True) as self._releasing:
+            await period.report(outcome, error)
+            return
+        if outcome == UNUSED:
+            problem = f"the period of {self._options.name!r} may count as used, although the command did not start"
+            say(f"warning: {problem}. To ask for a run: trio-raft schedule start", stream=sys.stderr)
 
     async def _wait_and_run(self, connection: Connection) -> int:
         options = self._options
@@ -147,18 +173,12 @@ class _Run:
         with trio.move_on_after(seconds) as waiting:
             async with request as lock:
                 waiting.deadline = math.inf
-                status = await self._command(lock)
+                status = self._command_status = await self._command(lock)
             await self._wait_until_released(connection, lock)
             return status
         if not wait or store.why_not_connected:
             raise Unavailable(seconds, store.why_not_connected)
         raise Conflict(f"the lock {options.name!r} was not granted within {seconds:g} s")
-
-    def _claim(self, connection: Connection) -> AbstractAsyncContextManager[bool]:
-        name, period = self._options.name, self._options.every
-        if period is None:
-            return nullcontext(enter_result=True)
-        return claim_period(connection, name, period, was_used=lambda: self._process is not None)
 
     async def _wait_until_released(self, connection: Connection, lock: Lock) -> None:
         """The release goes on while the store is open.  If it takes too long, say so."""

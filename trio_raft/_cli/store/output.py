@@ -6,6 +6,7 @@ House rule: every text from the store goes through ``cell``, so that it can forg
 import argparse
 import json
 from collections.abc import AsyncIterable, Callable, Mapping, Sequence
+from datetime import UTC, datetime
 from typing import TypeVar
 
 from trio_raft._cli.console import write_lines
@@ -31,6 +32,10 @@ def value_cell(value: object) -> str:
     return text if len(text) <= LONGEST_VALUE else f"{text[:LONGEST_VALUE]}..."
 
 
+def date_cell(seconds: float | None) -> str:
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}" if seconds else "-"
+
+
 def counted(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
@@ -51,16 +56,17 @@ async def write_items(pages: AsyncIterable[Page[T]], plain: Callable[[T], Mappin
     write_json({"items": [plain(item) async for page in pages for item in page.items]})
 
 
-async def write_table(pages: AsyncIterable[Page[T]], heading: str, rows_of: Callable[[T], list[list[str]]]) -> None:
-    """Page by page, so a later page may have wider columns."""
-    rows = [heading.split()]
+async def write_table(pages: AsyncIterable[Page[T]], heading: str, rows_of: Callable[[T], list[list[str]]]) -> int:
+    """Page by page, so a later page may have wider columns.  Returns the number of items."""
+    rows, count = [heading.split()], 0
     widths = [0] * len(rows[0])
     async for page in pages:
         rows += [row for item in page.items for row in rows_of(item)]
         for row in rows:
             widths = [max(width, min(len(text), WIDEST_COLUMN)) for width, text in zip(widths, row, strict=True)]
         write_lines(_aligned(row, widths) for row in rows)
-        rows = []
+        rows, count = [], count + len(page.items)
+    return count
 
 
 def _aligned(row: Sequence[str], widths: Sequence[int]) -> str:

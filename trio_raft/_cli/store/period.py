@@ -3,43 +3,62 @@
 The claim comes before the lock.  So the others end at once, and a wait for the lock does not shift the next period.
 """
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
-
-import trio
+from contextlib import suppress
 
 from trio_raft._cli.store.connection import Connection
 from trio_raft._errors import RaftError
-from trio_raft.store import Conflict, Store
-from trio_raft.store._format.commands_v3 import STARTED
+from trio_raft.store import Conflict, Store, StoreFull
+from trio_raft.store._background.process import this_process
+from trio_raft.store._client.schedules import Attempt
+from trio_raft.store._client.values import pack
+from trio_raft.store._errors import UpgradeNeeded
+from trio_raft.store._format.commands_v2 import UNUSED
+from trio_raft.store._format.commands_v3 import STARTED, StoreClaimV3
 
-CLAIMED_SHARE = 0.9
+LEAD_SHARE = 0.1
 """Of the period.  Cron's next start may be a little early, or an hour early when summer time begins."""
 
 
-@asynccontextmanager
-async def claim_period(
-    connection: Connection, name: str, period: float, *, was_used: Callable[[], bool]
-) -> AsyncIterator[bool]:
-    """Yields whether the period is ours.  If it was not used by the end of the block, a later start may have it."""
-    store, key = connection.store, STARTED + name
-    with connection.reading():
-        revision = await _claim(store, key, period)
-    try:
-        yield revision is not None
-    finally:
-        if revision is not None and not was_used():
-            with trio.move_on_after(connection.timeout, shield=True), suppress(RaftError):
-                await store.delete(key, expect=revision)
+class Period:
+    """One claim.  However ``claim`` ends, ``report`` must follow if ``needs_report`` is true."""
+
+    def __init__(self, connection: Connection, name: str, seconds: float) -> None:
+        self._connection, self._name, self._seconds = connection, name, seconds
+        self._attempt = Attempt(connection.calls, name)
+        self._revision: str | None = None
+        """Of the key, if that alone is our claim."""
+
+    @property
+    def needs_report(self) -> bool:
+        return self._attempt.may_have_run or self._revision is not None
+
+    async def claim(self) -> bool:
+        """Is the period ours?"""
+        name, seconds, holder = self._name, self._seconds, pack(this_process(), "holder")
+        with self._connection.reading():
+            with suppress(UpgradeNeeded, StoreFull):  # A member runs 0.4.0, or the table of schedules is full.
+                command = StoreClaimV3(name, "", self._attempt.id, holder, period=seconds, lead=LEAD_SHARE * seconds)
+                return bool((await self._attempt.claim(command)).due)
+            self._revision = await _claim_key(self._connection.store, STARTED + name, seconds)
+            return self._revision is not None
+
+    async def report(self, outcome: int, error: str) -> None:
+        """After UNUSED, a later start may have the period.  The caller limits the time."""
+        if self._attempt.may_have_run:
+            await self._attempt.report(outcome, error)
+        elif self._revision is not None and outcome == UNUSED:
+            with suppress(RaftError):
+                await self._connection.store.delete(STARTED + self._name, expect=self._revision)
 
 
-async def _claim(store: Store, key: str, period: float) -> str | None:
-    """The revision of our claim, or None if the period is taken."""
+async def _claim_key(store: Store, key: str, period: float) -> str | None:
+    """As 0.4.0 does.  Returns the revision of our claim, or None if the period is taken."""
+    ttl = (1 - LEAD_SHARE) * period
     while True:
         with suppress(Conflict):
             if (item := await store.get(key)) is None:
-                return await store.put(key, period, ttl=CLAIMED_SHARE * period, expect=None)
+                return await store.put(key, period, ttl=ttl, expect=None)
             if not (isinstance(item.value, int | float) and item.value <= period):
                 # The period was shortened.  That run may have begun a moment ago, so it counts for one more of ours.
-                await store.put(key, period, ttl=CLAIMED_SHARE * period, expect=item.revision)
+                await store.put(key, period, ttl=ttl, expect=item.revision)
             return None

@@ -13,7 +13,6 @@ import re
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from itertools import islice
 from pathlib import PurePath
 from typing import Any
 
@@ -41,6 +40,12 @@ QUIET_SECONDS = 60.0
 """A problem is logged again only after it was absent so long, because a value may swing around its limit."""
 
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,63}")
+
+_OVERDUE_SCHEDULES = "store_overdue_schedules"
+"""The one figure that is a problem without a limit.  Its prefix is reserved for the store."""
+
+_OF_SCHEDULES = frozenset({"store_schedules", _OVERDUE_SCHEDULES, "store_failed_schedules"})
+"""They do not count towards ``MOST_FIGURES``, so a machine beside the store keeps the room that it had in 0.4.0."""
 
 logger = logging.getLogger("trio_raft.node")
 
@@ -118,10 +123,11 @@ class Figures:
         found: dict[str, Figure] = {}
         failure, began = "", self._clock.stopwatch()
         try:
-            for place, item in enumerate(islice(self._hook(time), MOST_FIGURES + 1), start=1):
-                if place > MOST_FIGURES:
+            for place, item in enumerate(self._hook(time), start=1):
+                if place > MOST_FIGURES + len(_OF_SCHEDULES.intersection(found)):
                     failure = f"gave more than {MOST_FIGURES} figures"
-                elif (figure := _checked(item)) is None or figure.name in found:
+                    break
+                if (figure := _checked(item)) is None or figure.name in found:
                     failure = (
                         f"gave an item, number {place}, that is no Figure with a valid, new name and a finite value"
                     )
@@ -181,3 +187,6 @@ def problems_of(figures: Iterable[Figure]) -> Iterator[Problem]:
         elif each.limit is not None and each.value >= NEARLY_FULL * each.limit:
             text = f"{what} is at {percent_text(each.value, each.limit)} of the limit ({amount})"
             yield Problem("nearly_full", ServerId(""), text, remedy, degrades=False)
+        elif each.name == _OVERDUE_SCHEDULES and each.value > 0:
+            text = f"{amount} {'schedule is' if each.value == 1 else 'schedules are'} overdue"
+            yield Problem("schedule_overdue", ServerId(""), text, remedy, degrades=False)

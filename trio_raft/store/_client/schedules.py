@@ -1,7 +1,7 @@
 """The calls about schedules, for singletons and the shell.  Each raises UpgradeNeeded while a member runs 0.4.0."""
 
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from typing import Any, NamedTuple
 
 import attrs
@@ -67,7 +67,7 @@ class Listed(NamedTuple):
     """Log time."""
 
 
-async def list_schedules(calls: Calls, prefix: str = "") -> AsyncIterator[list[Listed]]:
+async def list_schedules(calls: Calls, prefix: str = "") -> AsyncGenerator[list[Listed]]:
     """In pages, in the order of their names."""
     await calls.propose(v2.StoreCommitV2([], {}, "", ""))  # Only an entry tells the store the time.
     start = ""

@@ -1,6 +1,6 @@
 """What the store reports to the status and the metrics.
 
-House rule: only totals, each of which the state keeps up to date.  A name of a key, lock or queue never appears.
+House rule: only totals, each of which the state keeps up to date.  No name of a key, lock, queue or schedule appears.
 """
 
 from collections.abc import Iterator
@@ -24,6 +24,10 @@ _FEWER_LEASES = (
     "This limit is fixed. Stop programs that hold or wait for many leases, locks or jobs; theirs then expire"
 )
 _REVOKE = "This limit is fixed. Find the program that takes leases and never revokes them, or give those a shorter ttl"
+_FIND_SCHEDULE = (
+    "Find it with trio-raft schedule list. Start its program, or end a run that hangs. If it is retired, remove it "
+    "with trio-raft schedule remove"
+)
 
 
 def figures_of(state: State, time: float) -> Iterator[Figure]:
@@ -43,6 +47,11 @@ def figures_of(state: State, time: float) -> Iterator[Figure]:
     if state.format > 1 or len(jobs) == jobs.failed:
         meaning = "Time since the oldest unfinished job became due, without failed jobs"
         yield Figure("store_oldest_job_seconds", round(jobs.age_of_oldest(time), 3), meaning)
+    if (schedules := state.schedules).by_name:
+        yield Figure("store_schedules", len(schedules.by_name), "Schedules of singletons and of lock --every")
+        meaning = "Schedules whose run should have started over a minute ago"
+        yield Figure("store_overdue_schedules", schedules.overdue(time), meaning, remedy=_FIND_SCHEDULE)
+        yield Figure("store_failed_schedules", schedules.failed, "Schedules whose last run failed, or was cut off")
 
 
 def _is_full(state: State, time: float) -> bool:
