@@ -156,3 +156,22 @@ def test_full_table_forgets_only_an_ended_period_that_nobody_runs(monkeypatch):
     driver.advance(30)
     assert claim(driver, "new", period=10.0).due == driver.time
     assert names_in(driver) == ["cron", "held", "long", "new"]
+
+
+def test_a_cron_line_that_hangs_is_overdue_although_later_ones_claim_their_periods():
+    def start(run):
+        assert Claim(*msgpack.unpackb(driver.apply(v3.StoreClaimV3("a", "", run, b"", period=30.0, lead=3.0))[0])).due
+
+    def overdue():
+        return driver.machine._state.schedules.overdue(driver.time)
+
+    driver, seen = Driver(), []
+    start("hung")
+    driver.apply(v2.StoreLockV2("lease", 1000.0, "a", 1, b"", True))
+    for number in range(5):
+        driver.advance(30)
+        start(f"waiting {number}")
+        driver.apply(v3.StoreEndRunV3("a", f"waiting {number - 1}", v2.UNUSED, b"", 0.0, 0.0))
+        seen.append(overdue())
+    driver.apply(v3.StoreEndRunV3("a", "hung", v3.DONE, b"", 0.0, 0.0))
+    assert (seen, overdue()) == ([0, 0, 0, 1, 1], 0)

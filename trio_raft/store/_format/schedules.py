@@ -52,6 +52,8 @@ class Schedule(NamedTuple):
     last: Run = Run()
     before: tuple[float, float, float, Run] | None = None
     """``base``, ``next``, ``requested`` and ``last`` before the last claim, while that may be given back."""
+    blocked: float = 0.0
+    """Since when claims of the shell wait for the lock of a run that has not ended."""
 
     @property
     def due(self) -> float:
@@ -60,7 +62,7 @@ class Schedule(NamedTuple):
     @property
     def overdue(self) -> float:
         """When somebody should look."""
-        return self.due + self.lead + OVERDUE_SECONDS
+        return min(self.due, self.blocked or math.inf) + self.lead + OVERDUE_SECONDS
 
 
 def schedule_in(fields: Sequence[Any]) -> Schedule:

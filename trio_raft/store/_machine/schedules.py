@@ -45,11 +45,11 @@ class Schedules:
         self.failed = 0
         self.next_expiry = math.inf
         self._keys, self._leases, self._notify = keys, leases, notify
-        self._waiting, self._due = SortedList[tuple[float, str]](), SortedList[tuple[float, str]]()
-        """By the time at which each is due, and at which each is overdue."""
+        self._waiting, self._by_overdue = SortedList[tuple[float, str]](), SortedList[tuple[float, str]]()
+        """Those that are not due, by the time at which they will be; and all, by the time at which they are overdue."""
 
     def overdue(self, time: float) -> int:
-        return self._due.bisect_left((time, ""))
+        return self._by_overdue.bisect_left((time, ""))
 
     def when_due(self, name: str) -> Answer:
         if (schedule := self.by_name.get(name)) is not None and not schedule.is_due:
@@ -77,7 +77,7 @@ class Schedules:
         if claim.cron and not claim.instant <= time < claim.following:
             return Claim(time)
         old = self.by_name.get(claim.name) or self._new(claim)
-        if claim.lease and old.last.lease and self.last_run(old) != old.last:
+        if self.last_run(old) != old.last:
             old, lost = old._replace(last=self.last_run(old)), old.last.started
         schedule = old._replace(cron=claim.cron, period=claim.period, lead=claim.lead)
         schedule, due, missed = (_by_cron if claim.cron else _by_period)(schedule, claim, time)
@@ -90,6 +90,7 @@ class Schedules:
                 requested=0.0,
                 last=Run(claim.run, claim.lease, claim.holder, time, 0.0, RUNNING),
                 before=(schedule.base, schedule.next, schedule.requested, schedule.last),
+                blocked=(schedule.blocked or time) * (not claim.lease and schedule.last.outcome == RUNNING),
             )
         if due or schedule.period != old.period:
             self._write_key(schedule, write)
@@ -98,6 +99,8 @@ class Schedules:
 
     def end_run(self, end: v3.StoreEndRunV3, write: Write) -> None:
         schedule, time = self.by_name.get(end.name), self._leases.time
+        if schedule is not None and schedule.blocked and end.outcome != v2.UNUSED:
+            self.put(schedule := schedule._replace(blocked=0.0))
         if schedule is None or schedule.last.id != end.run:
             return
         # A run is the last one again when the shell gives back a later claim.  It still owes its outcome.
@@ -144,7 +147,7 @@ class Schedules:
                 time = self._leases.time
                 if new is not None:
                     due = schedule.next if schedule.cron else time + (_period_in(new[0]) or schedule.period)
-                    self.put(schedule._replace(base=time, next=due, requested=0.0, last=Run(started=time), before=None))
+                    self.put(Schedule(*schedule[:4], base=time, next=due, last=Run(started=time)))
                 elif not schedule.cron and self._keys.get(key) is not None:
                     self._request(schedule)
 
@@ -184,9 +187,8 @@ class Schedules:
         self._unlist(schedule.name)
         self.by_name[schedule.name] = schedule
         self.failed += schedule.last.outcome in _FAILURES
-        if schedule.is_due:
-            self._due.add((schedule.overdue, schedule.name))
-        else:
+        self._by_overdue.add((schedule.overdue, schedule.name))
+        if not schedule.is_due:
             self._waiting.add((schedule.due, schedule.name))
         self.next_expiry = self._waiting[0][0] if self._waiting else math.inf
 
@@ -195,8 +197,8 @@ class Schedules:
 
     def _forgettable(self) -> str | None:
         """One whose period has ended, and that nobody runs.  Its next start would be the same without it."""
-        names = (name for _, name in self._due)
-        return next((name for name in names if self.by_name[name].period and not self._leases.holders(name)), None)
+        due = (each for _, name in self._by_overdue if (each := self.by_name[name]).is_due and each.period)
+        return next((each.name for each in due if not self._leases.holders(each.name)), None)
 
     def _remove(self, name: str) -> None:
         self._unlist(name)
@@ -207,9 +209,8 @@ class Schedules:
     def _unlist(self, name: str) -> None:
         if (old := self.by_name.get(name)) is not None:
             self.failed -= old.last.outcome in _FAILURES
-            if old.is_due:
-                self._due.remove((old.overdue, name))
-            else:
+            self._by_overdue.remove((old.overdue, name))
+            if not old.is_due:
                 self._waiting.remove((old.due, name))
 
 
