@@ -113,6 +113,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="let every job of those workers fail for so long (default: %(default)s)",
     )
     parser.addoption(
+        "--schedule-minutes",
+        type=int,
+        default=10,
+        help="disturb a job that runs each minute for so many minutes, at most 10 (default: %(default)s)",
+    )
+    parser.addoption(
         "--outage-seconds",
         type=float,
         default=15,

@@ -36,12 +36,15 @@ class Processes:
         self.running, self.outputs, self.stops = {}, {}, Counter()
         self._lives = count()
 
+    def command_of_application(self, name):
+        return ["tests.processes.queue_worker", name.partition("-")[0], self.directory, *self.addresses]
+
     async def start(self, name):
         if name in SERVERS:
             command = ["trio_raft", "serve", f"--node-id={name}", f"--data-directory={self.directory / name}"]
             command += [f"--members={node}={address}" for node, address in zip(SERVERS, self.addresses, strict=True)]
         else:
-            command = ["tests.processes.queue_worker", name.partition("-")[0], self.directory, *self.addresses]
+            command = self.command_of_application(name)
         self.outputs[name] = self.directory / f"{name}.{next(self._lives)}.log"
         with self.outputs[name].open("wb") as output:
             self.running[name] = await trio.lowlevel.open_process(
