@@ -255,9 +255,9 @@ async def client(members, only=None):
         yield store
 
 
-async def main(role, members, *arguments):
+async def main(role, members, *arguments, kind=User):
     async with globals()[role](json.loads(members), *arguments) as store, trio.open_nursery() as nursery:
-        user = User(store, nursery)
+        user = kind(store, nursery)
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
             name, *arguments = json.loads(line)
             print(json.dumps(await getattr(user, name)(*arguments)), flush=True)  # noqa: T201

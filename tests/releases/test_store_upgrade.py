@@ -20,6 +20,8 @@ APPLICATIONS = ("old client", "new client")
 class StoreCluster(Cluster):
     """Processes of ``store_user.py``.  The client ``via n1`` can reach only ``n1``."""
 
+    program = "tests.releases.store_user"
+
     def __init__(self, *arguments):
         super().__init__(*arguments)
         self.releases, self.workers, self.shared = {}, [], 0
@@ -33,7 +35,7 @@ class StoreCluster(Cluster):
         options, self.releases[name] = self.python_of(release), release
         with self.log_of(name).open("wb") as log:
             self.processes[name] = await trio.lowlevel.open_process(
-                [sys.executable, "-m", "tests.releases.store_user", *arguments],
+                [sys.executable, "-m", self.program, *arguments],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
