@@ -99,6 +99,14 @@ def test_a_full_store_runs_the_job_that_frees_it(memory, rule, caplog):
     assert (list(memory.list("seen/").items), lines(caplog, "")) == ([], [])
 
 
+def test_a_run_that_the_store_cannot_record_is_due_by_the_wall_clock(memory, monkeypatch):
+    monkeypatch.setattr("trio_raft.store._machine.schedules.MOST_SCHEDULES", 0)
+    before = datetime.now(UTC)
+    live(memory, "1m", runs := [], every="1h")
+    [lock] = runs
+    assert before <= lock.due <= datetime.now(UTC)
+
+
 def test_deleting_the_key_starts_a_run_and_a_new_period(memory):
     runs = []
     with memory.singleton("job", runs.append, every="1d"):
@@ -262,6 +270,16 @@ def test_a_changed_rule_runs_for_no_past_instant(memory, old, new, expected):
     memory.advance("4h")
     live(memory, "1d", runs, **new)
     assert hours(runs) == expected
+
+
+@pytest.mark.parametrize(("cron", "expected"), [("0 4 * * *", [16]), ("0 2 * * *", [])])
+def test_a_missed_run_passes_to_a_later_instant_of_a_changed_expression(memory, caplog, cron, expected):
+    live(memory, "1h", runs := [], cron="0 3 * * *")
+    memory.advance("16h")
+    live(memory, "1h", runs, cron=cron)
+    assert hours(runs) == expected
+    [line] = lines(caplog, "singleton")
+    assert "missed a run at 2027-01-05 03:00:00+00:00" in line
 
 
 def test_a_run_by_hand_waits_for_the_present_one_and_moves_no_instant(memory):

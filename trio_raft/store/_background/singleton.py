@@ -8,6 +8,7 @@ import math
 import traceback
 from collections.abc import Awaitable
 from contextlib import AbstractAsyncContextManager, suppress
+from datetime import UTC, datetime
 from typing import Any, Protocol
 
 import attrs
@@ -130,7 +131,8 @@ class Singleton:
         with self._background.busy():
             await key.claim(lock)
             try:
-                await self._call(lock, run)
+                # Log time is not known here.
+                await self._call(lock._for_run(datetime.now(UTC)), run)  # noqa: SLF001
             finally:
                 key.note_start(trio.current_time() if run.began is None else run.began)
 
