@@ -25,7 +25,9 @@ from trio_raft._calls import command_codec
 from trio_raft._server.core.log_time import LogClock
 from trio_raft._types.entry import seconds_of
 from trio_raft.store import StoreMachine, use_store
+from trio_raft.store._background.tasks import LAST_SECONDS
 from trio_raft.store._client.calls import Calls
+from trio_raft.store._client.renewal import CLOSE_SECONDS
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._machine.schedules import Schedules
@@ -37,6 +39,9 @@ MINUTES = {"* * * * *": range(60), "*/2 * * * *": range(0, 60, 2), "1-59/2 * * *
 
 TIMEOUTS = Timeouts(heartbeat_timeout=4, election_timeout=4, retry_backoff=0.5, outcome_timeout=20, verify_interval=600)
 """Heartbeats and dials would take most of the CPU time."""
+
+LONGEST_STOP = LAST_SECONDS + CLOSE_SECONDS - 0.1
+"""After the grace period, a call has so long to end before its store is closed."""
 
 ROUNDING = 0.25
 """Seconds by which the run's estimate of log time may be wrong."""
@@ -85,6 +90,8 @@ class Life:
     ended: trio.Event = attrs.field(factory=trio.Event, repr=False)
     ended_at: float = math.inf
     is_dead: bool = False
+    cut_offs: list = attrs.field(factory=list)
+    """The beginning and the end of each."""
 
 
 @attrs.define(eq=False)
@@ -279,6 +286,7 @@ class Periodic:
             await self.interrupt(fault, victim)
             if fault in ("holder cut off", "holder deaf") and victim.host != "n1":  # The other process is healthy.
                 self.troubles.append((began, began, "a death"))
+                victim.cut_offs.append((began, trio.current_time()))
                 began = trio.current_time()
         self.troubles.append((began, trio.current_time(), kind))
 
@@ -318,7 +326,9 @@ class Periodic:
             life, began, self.rule_at[place] = self.lives[place], trio.current_time(), rule
             life.scope.cancel()
             await life.ended.wait()
-            self.troubles.append((began, trio.current_time(), "a deploy"))
+            # A call that outlasts its store keeps the lock until the ttl has passed.
+            is_kept = any(run.life is life and run.ended >= began + GRACE + LONGEST_STOP for run in self.calls())
+            self.troubles.append((began, trio.current_time(), "a death" if is_kept else "a deploy"))
             await trio.sleep(self.draw.choice([0, 0.5, 3]))
 
     # ------------------------------------------------------------------------------------ the run
@@ -363,7 +373,7 @@ class Periodic:
         used, unused, last_call, last_instant = None, [], None, 0.0
         for run in self.runs.values():
             if run.began is None:
-                is_excused = not run.is_given_back and self.could_not_report(run.life)
+                is_excused = not run.is_given_back and (self.could_not_report(run.life) or self.was_overtaken(run))
                 self.counts[f"claims without a call, {'that use a period' if is_excused else 'that use none'}"] += 1
                 used, unused = (run, []) if is_excused else (used, [*unused, run])
                 continue
@@ -379,6 +389,12 @@ class Periodic:
         """It has died, or closed its store in an outage."""
         outages = [(began, ended + self.bounds[kind]) for began, ended, kind in self.troubles if kind == "an outage"]
         return life.is_dead or any(began <= life.ended_at <= ended for began, ended in outages)
+
+    def was_overtaken(self, run):
+        """Its process was cut off from the claim until the next one.  Nobody else can know that there was no call."""
+        claims = [self.trio_time(each.claimed) for each in self.runs.values() if each.claimed >= run.claimed][:2]
+        back = self.bounds["an outage"] - self.bounds["a death"]
+        return any(began - 1 <= claims[0] < claims[-1] <= ended + back for began, ended in run.life.cut_offs)
 
     def judge_instant(self, run, last, is_by_hand):
         """Returns the last instant that had a run."""
