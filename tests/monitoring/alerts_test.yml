@@ -217,7 +217,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster_id: c, severity: warning}
             exp_annotations:
-              summary: "A schedule of c is overdue. Find it with trio-raft schedule list, and check its holder."
+              summary: "A schedule of c is overdue. See which with trio-raft schedule list, and check its holder."
       - {alertname: TrioRaftScheduleFailed, eval_time: 8m}
       - {alertname: TrioRaftScheduleFailed, eval_time: 26m}
       - alertname: TrioRaftScheduleFailed

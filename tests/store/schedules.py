@@ -104,7 +104,9 @@ class Run:
     due: float
     rule_since: float
     """The log time at which the store was told this rule."""
+    repeats_failure: bool
     is_given_back: bool = False
+    has_succeeded: bool = False
     reported: float = math.inf
     began: float | None = None
     ended: float = math.inf
@@ -225,11 +227,14 @@ class Periodic:
                 self.counts["changes of the rule"] += self.stored_rule is not None
                 self.stored_rule, self.rule_since = life.rule, result.time
             if result.due:
-                self.runs[command.run] = Run(life, command.lease, result.time, result.due, self.rule_since)
+                last = [run for run in self.runs.values() if not run.is_given_back][-1:]
+                repeats = any(run.due == result.due and not run.has_succeeded for run in last)
+                self.runs[command.run] = Run(life, command.lease, result.time, result.due, self.rule_since, repeats)
 
     def note_end(self, command, time):
         if (run := self.runs.get(command.run)) is not None and run.reported == math.inf:
             run.reported = time
+            run.has_succeeded = command.outcome == v3.DONE and run is next(reversed(self.runs.values()))
             run.is_given_back = command.outcome == v2.UNUSED and run is next(reversed(self.runs.values()))
 
     def note_log_time(self, seconds):
@@ -399,7 +404,7 @@ class Periodic:
     def judge_instant(self, run, last, is_by_hand):
         """Returns the last instant that had a run."""
         expression = run.life.rule
-        if is_by_hand and run.due == run.claimed and run.due > last:
+        if is_by_hand and ((run.due == run.claimed and run.due > last) or run.repeats_failure):
             return last
         if run.due != instant_after(expression, run.due - 1) or run.due > self.log_time(run.began) + ROUNDING:
             self.problems["due"] = f"{run} is for no past instant of its expression"

@@ -300,6 +300,20 @@ def test_a_run_by_hand_waits_for_the_present_one_and_moves_no_instant(memory):
     assert hours(runs) == [1, 1, 15]
 
 
+def test_a_run_by_hand_after_a_failure_is_for_the_same_instant(memory):
+    def job(lock):
+        runs.append(lock)
+        assert len(runs) > 1
+
+    runs = []
+    with memory.singleton("job", job, cron="0 23 * * *"):
+        for _ in range(2):
+            memory.advance("13h")
+            memory._call(None, lambda store: store._calls.propose(v3.StoreRepairScheduleV3("job", remove=False)))
+        memory.advance()
+    assert hours(runs) == [11, 11, 26]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe"])
 def test_a_year_of_nights_has_one_run_each(memory, zone):
@@ -351,6 +365,17 @@ def test_a_hung_run_is_logged_at_growing_intervals(memory, caplog):
         answer.set()
     assert [line.split("lasted ")[1].split(",")[0] for line in found] == ["60 s", "120 s", "240 s"]
     assert "due at 2027-01-04 12:01:00+00:00" in found[0]
+
+
+async def test_a_missed_run_does_not_hide_a_hung_one(raft_cluster, caplog):
+    async with one_store(raft_cluster) as store:
+        async with store.singleton("a", Runs(), every=3):
+            await trio.sleep(2)
+        await trio.sleep(6)
+        async with store.singleton("a", Runs(5), every=3):
+            await trio.sleep(4)
+    missed, hung = lines(caplog, "singleton")
+    assert ("has missed a run" in missed, "has lasted 3 s" in hung) == (True, True)
 
 
 async def test_a_time_limit_cancels_the_run_and_the_lock_moves_on(raft_cluster, caplog):

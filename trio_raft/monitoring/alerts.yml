@@ -173,7 +173,7 @@ groups:
         annotations:
           summary: >-
             A schedule of {{ $labels.cluster_id }} is overdue.
-            Find it with trio-raft schedule list, and check its holder.
+            See which with trio-raft schedule list, and check its holder.
 
       # A schedule does not count as failed while its next run lasts. The range bridges such runs.
       - alert: TrioRaftScheduleFailed

@@ -171,7 +171,8 @@ class Singleton:
                 await call.ended.wait()
             if timetable is not None and not call.ended.is_set() and (now := trio.current_time()) >= warn_at:
                 text = f"its run has lasted {now - call.began:.0f} s, and delays the one due at {timetable.next_text}"
-                timetable.warn(text + (". To end such runs, pass time_limit" if self._time_limit == math.inf else ""))
+                advice = ". To end such runs, pass time_limit" if self._time_limit == math.inf else ""
+                timetable.warn("long", text + advice)
                 warn_at = now + max(now - call.began, 1.0)
 
     def _log_stop(self, call: FunctionCall, run: _Run, outcome: int, why: str) -> None:

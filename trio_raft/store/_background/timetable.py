@@ -31,7 +31,7 @@ REPORT_SECONDS = 0.5
 """The end of a run waits so long for its report, which then goes on in the background."""
 
 QUIET_SECONDS = 60.0
-"""Between two warnings about late runs.  With a short period, each run may be late."""
+"""Between two warnings of one kind.  With a short period, each run may be late."""
 
 Rule = float | Cron
 """A period in seconds, or instants."""
@@ -60,7 +60,7 @@ class Timetable:
         """The latest log time that is known, and the instant of the last run that began here."""
         self._attempt = Attempt(calls, name)
         self._reported: trio.Event | None = None
-        self._warned = -math.inf
+        self._warned: dict[str, float] = {}
 
     @property
     def next_at(self) -> float:
@@ -101,7 +101,7 @@ class Timetable:
             text = "%s: the run that started at %s was cut off, because its process died or lost the lock. %s"
             logger.warning(text, self._title, self._text(claim.lost), self._outlook())
         if claim.missed:
-            self.warn(f"it has missed a run at {self._text(claim.missed)}, and any since. {self._outlook()}")
+            self.warn("missed", f"it has missed a run at {self._text(claim.missed)}, and any since. {self._outlook()}")
         return self._date(claim.due) if claim.due else None
 
     async def report(self, outcome: int, error: str, began: float | None) -> None:
@@ -122,14 +122,15 @@ class Timetable:
             with trio.move_on_after(REPORT_SECONDS, shield=True):
                 await self._reported.wait()
 
-    def warn(self, text: str) -> None:
+    def warn(self, kind: str, text: str) -> None:
         """About a run that is late."""
-        if trio.current_time() >= self._warned + QUIET_SECONDS:
-            self._warned = trio.current_time()
+        if trio.current_time() >= self._warned.get(kind, -math.inf) + QUIET_SECONDS:
+            self._warned[kind] = trio.current_time()
             logger.warning("%s: %s", self._title, text)
 
     def _outlook(self) -> str:
-        return "A run starts now" if self._claim.due else f"The next run is due at {self.next_text}"
+        due = self._claim.due
+        return f"The run for {self._text(due)} starts now" if due else f"The next run is due at {self.next_text}"
 
     def _date(self, time: float) -> datetime:
         return datetime.fromtimestamp(time, self.rule.zone if isinstance(self.rule, Cron) else UTC)

@@ -25,7 +25,7 @@ _FEWER_LEASES = (
 )
 _REVOKE = "This limit is fixed. Find the program that takes leases and never revokes them, or give those a shorter ttl"
 _FIND_SCHEDULE = (
-    "Find it with trio-raft schedule list. Start its program, or end a run that hangs. If it is retired, remove it "
+    "See which with trio-raft schedule list. Start its program, or end a run that hangs. If it is retired, remove it "
     "with trio-raft schedule remove"
 )
 

@@ -82,7 +82,8 @@ class Schedules:
         schedule = old._replace(cron=claim.cron, period=claim.period, lead=claim.lead)
         schedule, due, missed = (_by_cron if claim.cron else _by_period)(schedule, claim, time)
         if schedule.requested and not due:
-            due = time
+            # An operator who has mended the cause of a failure wants the work of that run.
+            due = schedule.base if old.cron == claim.cron != "" and old.last.outcome in _FAILURES else time
         if due:
             schedule = schedule._replace(
                 base=due,
