@@ -343,6 +343,28 @@ class NoLeader(RaftError):
         self.why = why
 
 
+class TimedOutUnsent(NoLeader, TimeoutError):
+    """The ``timeout`` of a blocking call has passed, and it has certainly written nothing."""
+
+    def __init__(self, waited: float, why: str) -> None:
+        super().__init__(waited, why or "a leader is known, but it has not answered in time")
+        reason = f" ({why})" if why else ""
+        self.args = (f"the cluster has not answered within {waited} s{reason}; nothing was written",)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A pool of processes sends it to the parent, as it does any TimeoutError."""
+        return TimedOutUnsent, (self.waited, self.why), {"args": self.args, **vars(self)}
+
+
+def note_in_doubt(cancelled: BaseException) -> None:
+    """This cancel has ended a write that may still be applied.  Whoever has caused it can ask ``is_in_doubt``."""
+    vars(cancelled)["_is_in_doubt"] = True
+
+
+def is_in_doubt(cancelled: BaseException) -> bool:
+    return "_is_in_doubt" in vars(cancelled)
+
+
 class ProposalDropped(RaftError):
     """The command was accepted, but dropped before it was appended; it will never be committed.
 

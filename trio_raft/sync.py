@@ -323,10 +323,15 @@ class Store(Generic[OwnT_co]):
         self._call(timeout, lambda store: store.delete_job(job_id))
 
     def mirror(
-        self, prefix: str = "", *, value_type: TypeForm[ValueT] = ANY, timeout: Duration | None = None
+        self,
+        prefix: str = "",
+        *,
+        value_type: TypeForm[ValueT] = ANY,
+        wait: bool | Duration = True,
+        timeout: Duration | None = None,
     ) -> Blocks[Mirror[ValueT]]:
         """Keep a local copy of the keys that begin with the prefix during a block.  ``timeout`` is for loading it."""
-        return self._blocks(timeout, lambda store, _: store.mirror(prefix, value_type=value_type))
+        return self._blocks(timeout, lambda store, _: store.mirror(prefix, value_type=value_type, wait=wait))
 
     def singleton(
         self,
@@ -499,7 +504,8 @@ def _in_threads(function: Callable[[Any], object]) -> Any:
 async def _wait(seconds: float | None, store: on_trio.Store, function: Callable[[], Awaitable[T]]) -> T:
     """For a lock, job or change.  That none comes is no fault of the cluster, so the error does not blame it."""
     try:
-        return await within(_ANSWER_SECONDS if seconds == 0 else seconds, lambda: store.why_not_connected, function)
+        longest = _ANSWER_SECONDS if seconds == 0 else seconds
+        return await within(longest, lambda: store.why_not_connected, function, may_write=False)
     except TimeoutError:
         if seconds == 0 or store.why_not_connected:
             raise
@@ -533,6 +539,7 @@ def connect_store(
     insecure: bool = False,
     timeouts: Timeouts | None = None,
     machine: type[OwnT] | None = None,
+    fail_fast: bool = False,
 ) -> Store[OwnT]:
     """A client of a store: see ``trio_raft.store.connect_store``."""
     return Store(
@@ -544,5 +551,6 @@ def connect_store(
             insecure=insecure,
             timeouts=timeouts,
             machine=machine,
+            fail_fast=fail_fast,
         )
     )

@@ -330,17 +330,18 @@ def test_a_year_of_nights_has_one_run_each(memory, zone):
     ("zone", "days"),
     [("Europe/Berlin", (82, 299)), ("America/New_York", (68, 306)), ("Australia/Lord_Howe", (89, 271))],
 )
-def test_quarters_of_an_hour_go_through_the_changes_of_the_clock(memory, zone, days):
+@pytest.mark.parametrize("quarter", extent([None], range(4)))
+def test_quarters_of_an_hour_go_through_the_changes_of_the_clock(memory, zone, days, quarter):
     """``days``: from ``NOON`` to the day of each change."""
     now = 0
-    for first, length in extent([(day, 1) for day in days], [(0, 365)]):
+    for first, length in [(day, 1) for day in days] if quarter is None else [(92 * quarter, 92)]:
         memory.advance(timedelta(days=first - now))
         runs, now = [], first + length
         with memory.singleton(f"from {first}", runs.append, cron="*/15 * * * *", zone=zone):
             memory.advance(timedelta(days=length))
         seconds = [lock.due.timestamp() - NOON.timestamp() for lock in runs]
         assert seconds == [*range(86400 * first + 900, 86400 * now + 1, 900)]
-        assert len({lock.due.utcoffset() for lock in runs}) == 2
+        assert len({lock.due.utcoffset() for lock in runs}) == 1 + sum(first <= day < now for day in days)
 
 
 # ---------------------------------------------------------------------------------------- trouble

@@ -20,6 +20,7 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, cast
 import trio
 
 from trio_raft._bridge.thread import Block, Bridge, BridgedCall, bridge_for, refuse_green_threads
+from trio_raft._errors import TimedOutUnsent, is_in_doubt
 
 T = TypeVar("T")
 ValueT = TypeVar("ValueT")
@@ -67,8 +68,13 @@ def start_thread(
     trio.lowlevel.start_thread_soon(run, lambda outcome: finish(getattr(outcome, "error", None)), "trio_raft function")
 
 
-async def within(seconds: float | None, why: Callable[[], str], function: Callable[[], Awaitable[T]]) -> T:
-    """Await the function.  Raises TimeoutError after so many seconds; ``why`` may add a reason."""
+async def within(
+    seconds: float | None, why: Callable[[], str], function: Callable[[], Awaitable[T]], may_write: bool = True
+) -> T:
+    """Await the function.  Raises TimeoutError after so many seconds; ``why`` may add a reason.
+
+    Unless a write may have been sent, the error is also a NoLeader.
+    """
     if seconds is None:
         return await function()
     if not isinstance(cast("object", seconds), int | float):
@@ -76,7 +82,13 @@ async def within(seconds: float | None, why: Callable[[], str], function: Callab
     if not 0 <= seconds <= sys.float_info.max and seconds != math.inf:
         raise ValueError("timeout must be 0 or more seconds, or None")
     with real_timeout.get()(seconds):
-        return await function()
+        try:
+            return await function()
+        except trio.Cancelled as cancelled:
+            may_write &= is_in_doubt(cancelled)
+            raise
+    if not may_write:
+        raise TimedOutUnsent(seconds, why())
     reason = f" ({why()})" if why() else ""
     raise TimeoutError(f"the cluster has not answered within {seconds} s{reason}; a command may still be applied")
 

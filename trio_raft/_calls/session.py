@@ -27,6 +27,7 @@ from trio_raft._errors import (
     RaftError,
     SessionExpired,
     StorageFull,
+    note_in_doubt,
     twin_of,
 )
 from trio_raft._runtime.environment import Clock
@@ -196,7 +197,11 @@ class Session(Generic[CommandT, ResultT]):
             if ticket is not None and not self._times_first_copy:
                 # As in ``Node.propose``: without another coroutine for each of many callers.
                 ticket.begin_wait()
-                await trio.lowlevel.wait_task_rescheduled(ticket.abandon)
+                try:
+                    await trio.lowlevel.wait_task_rescheduled(ticket.abandon)
+                except trio.Cancelled as cancelled:
+                    note_in_doubt(cancelled)
+                    raise
                 try:
                     return ticket.outcome()
                 except Exception:
@@ -245,7 +250,12 @@ class Session(Generic[CommandT, ResultT]):
         """End a call at ``outcome_timeout``, with an error that says whether its command may be applied (X1)."""
         call, earlier_outage = _Call(began, ticket), self._outage
         with self._clock.move_on_at(began + self._outcome_timeout):
-            yield call
+            try:
+                yield call
+            except trio.Cancelled as cancelled:
+                if call.ticket is not None or call.lost is not None:
+                    note_in_doubt(cancelled)
+                raise
             return
         reason = f"timeouts.outcome_timeout, {self._outcome_timeout:g} s, has passed"
         if call.ticket is not None or call.lost is not None:

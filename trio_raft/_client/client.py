@@ -59,7 +59,7 @@ class Client(Generic[MachineT_co]):
     """A connection to a cluster from a program outside it.  Created by ``open_client``.  Many tasks may use it."""
 
     def __init__(self, members: Members, codecs: CallCodecs) -> None:
-        self._members = members
+        self._members, self._outage = members, members.outage
         self._codecs = codecs
         encoder = CommandEncoder(codecs.commands, members.clock, members.timeouts, most_bytes=LARGEST_COMMAND)
         self._encoder = encoder

@@ -23,6 +23,7 @@ import trio
 from trio_raft._calls.command_codec import downgraded
 from trio_raft._calls.machine_types import CallCodecs
 from trio_raft._client.link import Link, PendingCall, lineage_behind, why_no_leader
+from trio_raft._client.outage import Outage
 from trio_raft._errors import HandshakeRefused, NoLeader, ProtocolError
 from trio_raft._runtime.environment import Environment, random_id
 from trio_raft._runtime.event_hub import EventHub
@@ -96,6 +97,7 @@ class Members:
         self.clock, self.timeouts = environment.clock, config.timeouts
         self.cluster_id = config.cluster_id
         self.link: Link | None = None
+        self.outage = Outage(self.clock, config.timeouts.heartbeat_timeout, self.why_not_connected)
         self.on_restore: list[Callable[[], None]] = []
         """Called when this client moves to a restored cluster, before any call goes there."""
         self._config = config
@@ -262,6 +264,7 @@ class Members:
             has_served |= await self._use(channel, name)
             channel, self._leader = self._leader, None
             name = name if channel is None else channel.peer
+        self.outage.look()
         return has_served
 
     def _places(self) -> Sequence[tuple[ServerId, str]]:
@@ -342,7 +345,7 @@ class Members:
         self._note_restore(link, channel.peer_cluster_id)
         reason = "the client was closed"
         try:
-            self._lot.unpark_all()
+            self._wake_calls()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._prefer_leader, link)
                 nursery.start_soon(self._leave_without_leader, link)
@@ -353,7 +356,7 @@ class Members:
             self._problems[name], self._left = reason, link.member
             self._stranger, self._has_logged_stranger = "", False
             link.end(reason)
-            self._lot.unpark_all()
+            self._wake_calls()
             await channel.drop()
         self._told = link.members or self._told
         return bool(link.members)
@@ -383,6 +386,7 @@ class Members:
             await link.leader_lot.park()
             if link.no_leader and not link.problem:
                 self._told, began = link.members or self._told, self.clock.now()
+                self.outage.look()
                 async with trio.open_nursery() as search:
                     for places in self._other_places(link.member):
                         search.start_soon(self._ask_other, link, places, began, search.cancel_scope)
@@ -395,7 +399,11 @@ class Members:
                 if self._leader is not None:
                     # The member would keep the calls under way for two election timeouts.  Repeating them is safe.
                     link.retire("it had no leader", at_once=True)
-            self._lot.unpark_all()
+            self._wake_calls()
+
+    def _wake_calls(self) -> None:
+        self._lot.unpark_all()
+        self.outage.look()
 
     def _other_places(self, present: ServerId) -> list[list[tuple[ServerId, str]]]:
         """The places of each other member.  It gets one connection at a time, which counts towards ``max_clients``."""

@@ -79,7 +79,7 @@ class SyncClient(Generic[MachineT_co]):
 
         Raises the errors of ``Client.propose``, and those of every call: ConfigurationError; RuntimeError inside a Trio
         program, and under gevent; ``trio.ClosedResourceError``; and TimeoutError after ``timeout`` seconds.  After
-        that, and after Ctrl-C, the command may still be applied, once.
+        that, unless it is also a NoLeader, and after Ctrl-C, the command may still be applied, once.
         """
         taken = take_command(self._client.get().value, command)
         return cast("ResultT", self._call(lambda client: client.propose(taken, key=key, urgent=urgent), timeout))

@@ -200,12 +200,14 @@ class Store(Generic[OwnT_co]):
         """Delete a job."""
         await self._call(self._inner.delete_job, job_id)
 
-    def mirror(self, prefix: str = "", *, value_type: TypeForm[ValueT] = ANY) -> AsyncBlocks[Mirror[ValueT]]:
+    def mirror(
+        self, prefix: str = "", *, value_type: TypeForm[ValueT] = ANY, wait: bool | Duration = True
+    ) -> AsyncBlocks[Mirror[ValueT]]:
         """Keep a local copy of the keys that begin with the prefix during a block.
 
         It changes only between two turns of this event loop, so reads without an ``await`` between them agree.
         """
-        open_one = partial(self._inner._mirror, prefix, value_type, self._portal.on_loop)  # noqa: SLF001
+        open_one = partial(self._inner._mirror, prefix, value_type, wait, self._portal.on_loop)  # noqa: SLF001
         return AsyncBlocks(partial(self._portal.enter, open_one), current_task)
 
     def singleton(
@@ -302,6 +304,7 @@ async def connect_store(
     insecure: bool = False,
     timeouts: Timeouts | None = None,
     machine: type[OwnT] | None = None,
+    fail_fast: bool = False,
 ) -> AsyncIterator[Store[OwnT]]:
     """Use a store from outside its cluster during a block: see ``trio_raft.store.connect_store``."""
     opening = partial(
@@ -312,6 +315,7 @@ async def connect_store(
         insecure=insecure,
         timeouts=timeouts,
         machine=machine,
+        fail_fast=fail_fast,
     )
     async with in_own_thread(opening) as (portal, store):
         yield Store(portal, store)

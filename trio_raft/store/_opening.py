@@ -14,6 +14,7 @@ from trio_raft import (
     TLS,
     Client,
     Config,
+    ConfigurationError,
     Node,
     NoLeader,
     OutcomeUnknown,
@@ -33,7 +34,7 @@ from trio_raft.store._machine.state import NOT_A_STORE
 from trio_raft.store._machine.thresholds import with_store_thresholds
 from trio_raft.store._store import Store
 
-stand_ins: list[Callable[[Timeouts | None, Any], AbstractAsyncContextManager[Store]]] = []
+stand_ins: list[Callable[[Timeouts | None, Any, bool], AbstractAsyncContextManager[Store]]] = []
 """While a test has a ``MemoryStore``: what ``connect_store`` opens in place of a client."""
 
 
@@ -81,11 +82,15 @@ async def connect_store(
     insecure: bool = False,
     timeouts: Timeouts | None = None,
     machine: type[OwnT] | None = None,
+    fail_fast: bool = False,
 ) -> AsyncIterator[Store[OwnT]]:
     """Use a store from outside its cluster during a block.  Arguments and errors: as for ``open_client``.
 
     ``cluster_id`` defaults to ``store``.  ``tls`` may be a directory of certificates, as for the shell's ``--tls``.
     ``machine``: the class of the members' own machine, if you want to call it.
+
+    ``fail_fast``: once no member has served this client for ``timeouts.heartbeat_timeout``, its calls raise NoLeader
+    at once.  A write that was sent before raises OutcomeUnknown.  Mirrors, singletons, workers and leases wait as ever.
 
     Without ``members``, what is not given comes from the shell's variables ``TRIO_RAFT_ADDRESS``,
     ``TRIO_RAFT_CLUSTER_ID``, ``TRIO_RAFT_TLS`` and ``TRIO_RAFT_INSECURE``.  Without those, this reaches
@@ -93,7 +98,7 @@ async def connect_store(
     """
     _require_trio("connect_store")
     if stand_ins:
-        async with stand_ins[-1](timeouts, machine) as store:
+        async with stand_ins[-1](timeouts, machine, fail_fast) as store:
             yield store
         return
     if members is None:
@@ -102,26 +107,33 @@ async def connect_store(
     cluster_id, tls = variables.DEFAULT_CLUSTER if cluster_id is None else cluster_id, variables.as_tls(tls)
     kind = StoreMachine if machine is None else class_for_clients(machine)
     opening = open_client(members, cluster_id, kind, tls=tls, insecure=insecure, timeouts=timeouts)
-    async with opening as client, use_store(client, timeouts=timeouts) as store:
+    async with opening as client, use_store(client, timeouts=timeouts, fail_fast=fail_fast) as store:
         yield store
 
 
 @asynccontextmanager
 async def use_store(
-    source: Node[StoreMachine[OwnT]] | Client[StoreMachine[OwnT]], *, timeouts: Timeouts | None = None
+    source: Node[StoreMachine[OwnT]] | Client[StoreMachine[OwnT]],
+    *,
+    timeouts: Timeouts | None = None,
+    fail_fast: bool = False,
 ) -> AsyncIterator[Store[OwnT]]:
     """The store on a node or client of a ``StoreMachine``, for example a simulated one.  Pass its ``timeouts``.
 
     The end of the block cancels the blocks and waits of other tasks, and waits for their releases while they make
     progress, also when cancelled.  It gives up after two seconds without any.
+
+    ``fail_fast``: as for ``connect_store``.  With a node, it raises ConfigurationError.
     """
+    if fail_fast and not isinstance(source, Client):
+        raise ConfigurationError("fail_fast", "is for clients. On a member, look at why_not_connected before a call")
     body_error: BaseException | None = None
     async with _calls_to(source, timeouts or Timeouts()) as calls_in, trio.open_nursery() as nursery:
         holding = Holding(calls_in(await _shielded_nursery(nursery)))
         try:
             on_restore = source._on_restore(holding.lose_all) if isinstance(source, Client) else nullcontext()  # noqa: SLF001
             with on_restore, holding.body:
-                yield Store(holding, source)
+                yield Store(holding, source, fail_fast=fail_fast)
         except BaseException as error:
             body_error = error  # Raised below, so that it is in no group.
         # Shielded, or a cancel from outside would replace the error.

@@ -16,6 +16,7 @@ from zoneinfo import ZoneInfo
 import trio
 
 from trio_raft import Client, Node, StateMachine
+from trio_raft._errors import note_in_doubt
 from trio_raft.store._background.call import as_foreign
 from trio_raft.store._background.mirror import Follower, Mirror, Publish
 from trio_raft.store._background.process import Process
@@ -24,6 +25,7 @@ from trio_raft.store._background.tasks import Background, check_function
 from trio_raft.store._background.timetable import rule_of
 from trio_raft.store._background.worker import Options, Worker, annotated_value_type
 from trio_raft.store._client.blocks import AsyncBlocks, must_be_entered
+from trio_raft.store._client.impatient import Guard, guarded, no_guard
 from trio_raft.store._client.leases import Job, Lease, Lock, ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, OwnCalls, QuestionT, ResultT
 from trio_raft.store._client.renewal import Holding
@@ -86,9 +88,19 @@ class Store(Generic[OwnT_co]):
     function.  Each block has its own lease.
     """
 
-    def __init__(self, holding: Holding, source: Node[StoreMachine[OwnT_co]] | Client[StoreMachine[OwnT_co]]) -> None:
-        self._holding, self._calls = holding, holding.calls
-        self._own, self._process = OwnCalls(holding.calls, source), Process(holding.calls.nursery)
+    def __init__(
+        self,
+        holding: Holding,
+        source: Node[StoreMachine[OwnT_co]] | Client[StoreMachine[OwnT_co]],
+        *,
+        fail_fast: bool = False,
+    ) -> None:
+        self._until_outage: Guard = source._outage.failing_fast if isinstance(source, Client) else no_guard  # noqa: SLF001
+        self._guard = self._until_outage if fail_fast else no_guard
+        self._patient: Store[OwnT_co] = Store(holding, source) if fail_fast else self
+        """For mirrors and singletons."""
+        self._holding, self._calls = holding, guarded(holding.calls, self._guard)
+        self._own, self._process = OwnCalls(self._calls, source), Process(holding.calls.nursery)
         self.node = source if isinstance(source, Node) else None
         """The server in this program, for example to add members.  None for a client."""
 
@@ -138,8 +150,9 @@ class Store(Generic[OwnT_co]):
         while True:
             try:
                 count, following = await self._calls.propose(v2.StoreDeletePrefixV2(prefix, start, bool(atomic), lease))
-            except Exception as error:
+            except BaseException as error:
                 if deleted:
+                    note_in_doubt(error)
                     error.add_note(f"{deleted} keys were deleted before this error. Call delete_prefix again")
                 raise
             deleted, start = deleted + count, following.decode()
@@ -214,7 +227,7 @@ class Store(Generic[OwnT_co]):
     @asynccontextmanager
     async def _lease(self, ttl: Duration) -> AsyncIterator[Lease]:
         seconds = as_seconds(ttl)
-        async with self._holding.hold(Lease, seconds, lambda new: v1.StoreLeaseV1(new, seconds)) as (lease, _):
+        async with self._holding.hold(Lease, seconds, partial(v1.StoreLeaseV1, ttl=seconds), self._guard) as (lease, _):
             yield lease
 
     def lock(
@@ -240,7 +253,7 @@ class Store(Generic[OwnT_co]):
         def request(lease: str) -> v2.StoreLockV2:
             return v2.StoreLockV2(lease, seconds, name, limit, value.data, bool(wait))
 
-        async with self._holding.hold(Lock, seconds, request) as (lock, (token, _, _)):
+        async with self._holding.hold(Lock, seconds, request, self._guard) as (lock, (token, _, _)):
             lock.token = as_text(token)
             yield lock
 
@@ -304,7 +317,7 @@ class Store(Generic[OwnT_co]):
         (asked := request("any")).validate()
         if not asked.wait and not await self.queue_length(asked.queue):  # So polling an empty queue writes nothing.
             raise Conflict(f"the queue {asked.queue!r} has no job")
-        async with self._holding.hold_job(request) as job:
+        async with self._holding.hold_job(request, self._guard) as job:
             job.value = from_plain(job.value, value_type, f"the job {job.id}")
             yield job
 
@@ -349,18 +362,27 @@ class Store(Generic[OwnT_co]):
 
     # ------------------------------------------------------------------------------------ in the background
 
-    def mirror(self, prefix: str = "", *, value_type: TypeForm[ValueT] = ANY) -> AsyncBlocks[Mirror[ValueT]]:
+    def mirror(
+        self, prefix: str = "", *, value_type: TypeForm[ValueT] = ANY, wait: bool | Duration = True
+    ) -> AsyncBlocks[Mirror[ValueT]]:
         """Keep a local copy of the keys that begin with the prefix during a block, through outages of any length.
 
-        The block begins when the copy is loaded, so in an outage it waits.  A key whose value does not fit
-        ``value_type`` is left out, and logged.
-        """
-        return AsyncBlocks(partial(self._mirror, prefix, value_type, None), trio.lowlevel.current_task)
+        The block begins when the copy is loaded, so in an outage it waits.  With a duration as ``wait``, it begins
+        after that time at the latest, or as soon as the client knows of an outage; with False, at once.  Then the copy
+        is empty and not current until it is loaded.
 
-    def _mirror(self, prefix: str, value_type: Any, publish: Publish | None) -> AbstractAsyncContextManager[Mirror]:
+        A key whose value does not fit ``value_type`` is left out, and logged.
+        """
+        return AsyncBlocks(partial(self._mirror, prefix, value_type, wait, None), trio.lowlevel.current_task)
+
+    def _mirror(
+        self, prefix: str, value_type: Any, wait: bool | Duration, publish: Publish | None
+    ) -> AbstractAsyncContextManager[Mirror]:
         check_value_type(value_type)
+        seconds = math.inf if wait is True else 0.0 if wait is False else _bounded("wait", wait, 0)
         background = Background(self._holding, f"the mirror of {(prefix := typed('the prefix', prefix, str))!r}")
-        return Follower(background, prefix, partial(self.watch, prefix), value_type).follow(publish)
+        follower = Follower(background, prefix, partial(self._patient.watch, prefix), value_type)
+        return follower.follow(publish, seconds, self._guard if wait is True else self._until_outage)
 
     def singleton(
         self,
@@ -400,7 +422,7 @@ class Store(Generic[OwnT_co]):
         @asynccontextmanager
         async def run() -> AsyncIterator[None]:
             background = Background(self._holding, f"the singleton {name!r}")
-            singleton = Singleton(self, self._calls, background, name, foreign, rule, seconds, limit)
+            singleton = Singleton(self._patient, self._holding.calls, background, name, foreign, rule, seconds, limit)
             with self._process.block(foreign.owner, lambda: None) as shutdown:
                 async with background.run(singleton.run, grace=grace, shutdown=shutdown):
                     yield

@@ -7,14 +7,15 @@ import math
 import os
 import weakref
 from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, Mapping, ValuesView
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import trio
 
-from trio_raft import lease_clock
+from trio_raft import NoLeader, lease_clock
 from trio_raft.store._background.tasks import Background
+from trio_raft.store._client.impatient import Guard
 from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.values import Batch, Change
 from trio_raft.store._client.watch import Watch
@@ -43,15 +44,17 @@ class _Items(dict[str, Any]):
         error = KeyError(key)
         if key in self.misfits:
             error.add_note(self.misfits[key])
+        elif not self.revision:
+            error.add_note("The mirror has not loaded its keys yet. Use get, with a default")
         raise error
 
 
 class Mirror(Mapping[str, ValueT]):
     """A read-only mapping of the keys under a prefix, without the prefix.  Made by ``Store.mirror``.
 
-    Any thread may read it, and no read waits.  It always equals the store at some revision.  Two reads may see two
-    revisions, so use ``dict(mirror)`` or ``items()`` for keys that belong together.  Readers share its values: do not
-    change them.  In a forked child, reading raises RuntimeError.
+    Any thread may read it, and no read waits.  Once loaded, it equals the store at some revision.  Two reads may see
+    two revisions, so use ``dict(mirror)`` or ``items()`` for keys that belong together.  Readers share its values: do
+    not change them.  In a forked child, reading raises RuntimeError.
     """
 
     def __init__(self, prefix: str) -> None:
@@ -63,7 +66,7 @@ class Mirror(Mapping[str, ValueT]):
 
     @property
     def revision(self) -> str:
-        """The revision of the store that it shows."""
+        """The revision of the store that it shows.  Empty until it has loaded its keys."""
         return self._items.revision
 
     @property
@@ -111,10 +114,13 @@ class Follower:
         self._publish: Publish = lambda show: show()
 
     @asynccontextmanager
-    async def follow(self, publish: Publish | None) -> AsyncIterator[Mirror[Any]]:
+    async def follow(self, publish: Publish | None, wait: float, guard: Guard) -> AsyncIterator[Mirror[Any]]:
+        """``wait``: seconds.  If it is finite, the block begins although the guard has ended the wait."""
+        passing = () if wait == math.inf else (NoLeader,)
         async with self._background.run(self._run, grace=0):
-            await self._is_loaded.wait()
-            if not self._mirror.revision:
+            with suppress(*passing), trio.move_on_after(wait), guard(may_write=False):
+                await self._is_loaded.wait()
+            if self._is_loaded.is_set() and not self._mirror.revision:
                 raise trio.ClosedResourceError("the store is closed")
             self._publish = publish or self._publish
             try:

@@ -10,7 +10,7 @@ from typing import Any
 import attrs
 import trio
 
-from trio_raft._errors import twin_of
+from trio_raft._errors import note_in_doubt, twin_of
 from trio_raft.store._format.commands_v2 import BATCH_BYTES, MOST_BATCHED
 
 SendTogether = Callable[[list[bytes]], Awaitable[Sequence[Any]]]
@@ -60,7 +60,12 @@ class Batcher:
                 await trio.lowlevel.checkpoint_if_cancelled()
                 if not self._is_closed and (self._gathering or not self._nursery.cancel_scope.cancel_called):
                     batch = self._join(task := trio.lowlevel.current_task(), packed)
-                    await trio.lowlevel.wait_task_rescheduled(partial(self._leave, batch, task))
+                    try:
+                        await trio.lowlevel.wait_task_rescheduled(partial(self._leave, batch, task))
+                    except trio.Cancelled as cancelled:
+                        if batch.sending is not None and self._if_interrupted is not None:
+                            note_in_doubt(cancelled)
+                        raise
                     if isinstance(outcome := batch.outcomes.get(task), Exception):
                         raise twin_of(outcome)
                     if outcome is not None:

@@ -18,6 +18,7 @@ import trio
 
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft.store._client.calls import RETRY_SECONDS, Calls, Send
+from trio_raft.store._client.impatient import Guard, no_guard
 from trio_raft.store._client.leases import Job, Lease
 from trio_raft.store._client.values import unpack
 from trio_raft.store._errors import Conflict, LeaseLost
@@ -72,7 +73,7 @@ class Holding:
 
     @asynccontextmanager
     async def hold(
-        self, kind: type[LeaseT], ttl: float, request: Callable[[str], v1.Request]
+        self, kind: type[LeaseT], ttl: float, request: Callable[[str], v1.Request], guard: Guard = no_guard
     ) -> AsyncIterator[tuple[LeaseT, list[Any]]]:
         """Wait for what a request asks, and keep it during a block.  If the lease is lost, that raises LeaseLost."""
         patience = self.calls.patience
@@ -81,12 +82,15 @@ class Holding:
             lease, grant = kind(ttl), None
             command = request(lease.lease_id)
             command.validate()
-            await trio.lowlevel.checkpoint_if_cancelled()
+            with guard(may_write=False):
+                await trio.lowlevel.checkpoint_if_cancelled()
             self.check_open()
             keeper, ending = _Keeper(self, lease, command), (v2.UNUSED, "")
             try:
                 with keeper.block:
-                    if (grant := await keeper.acquire(gives_up)) is not None:
+                    with guard(may_write=False):  # The release undoes the request.
+                        grant = await keeper.acquire(gives_up)
+                    if grant is not None:
                         try:
                             yield lease, grant
                             if (job := _as_job(lease)) is not None and not job.is_finished:
@@ -111,9 +115,9 @@ class Holding:
                 gives_up, is_last_try = trio.current_time() + patience / 3, True
 
     @asynccontextmanager
-    async def hold_job(self, request: Callable[[str], v2.StoreTakeV2]) -> AsyncIterator[Job]:
+    async def hold_job(self, request: Callable[[str], v2.StoreTakeV2], guard: Guard = no_guard) -> AsyncIterator[Job]:
         """``hold`` for a job, whose value is plain."""
-        async with self.hold(Job, request("any").ttl, request) as (job, (job_id, value, attempt, *error)):
+        async with self.hold(Job, request("any").ttl, request, guard) as (job, (job_id, value, attempt, *error)):
             job.id, job.value, job.attempt = v1.as_text(job_id), unpack(value), attempt
             job.error = b"".join(error).decode(errors="replace")
             yield job

@@ -17,6 +17,7 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.machine_types import CallCodecs
 from trio_raft._client.client import LARGEST_COMMAND
+from trio_raft._client.outage import Outage
 from trio_raft._runtime.environment import TrioClock, unix_time
 from trio_raft._runtime.topics import listeners
 from trio_raft._server.machine.expiry import expire_of
@@ -45,6 +46,7 @@ class Server:
         self.connections: list[Connection] = []
         self.outages = 0
         """Those that last now."""
+        self.outage = Outage(TrioClock(), 0.0, lambda: WHY if self.outages else "")
         self._began = unix_time()
         self._index, self._term = 0, 1
         self._expire, self._not_before = expire_of(self._whole), -math.inf
@@ -102,6 +104,7 @@ class Server:
     def count_outage(self, change: int) -> None:
         """An outage begins, or ends with an election."""
         self.outages += change
+        self.outage.look()
         self._term += not self.outages
         self.expire()
         self.wake_all()
@@ -137,7 +140,7 @@ class Connection(Client[Any]):
     process: Process
 
     def __init__(self, server: Server, timeouts: Timeouts, machine: Any) -> None:
-        self._server, self._codecs = server, _codecs_of(machine)
+        self._server, self._codecs, self._outage = server, _codecs_of(machine), server.outage
         self._encoder = CommandEncoder(self._codecs.commands, TrioClock(), timeouts, most_bytes=LARGEST_COMMAND)
         if machine is not None:
             server.require_machine(machine)
