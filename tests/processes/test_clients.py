@@ -180,7 +180,7 @@ def test_timeout_without_trio(ports: list[int]) -> None:
             with pytest.raises(TimeoutError, match=r"has not answered within 0\.1 s") as caught:
                 client.propose("late", timeout=0.1)
             text = str(caught.value)
-        assert "failed: connection refused); a command may still be applied" in text
+        assert "failed: connection refused); nothing was written" in text
 
 
 def test_wrong_settings_without_trio() -> None:

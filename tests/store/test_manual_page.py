@@ -86,3 +86,18 @@ def test_calls_have_the_same_parameters_without_trio(package):
             assert parameters(getattr(package.Store, name)) == parameters(call) + added * (name not in never_wait)
     for name in ("open_store", "connect_store"):
         assert parameters(getattr(package, name)) == parameters(getattr(on_trio, name))
+
+
+async def test_the_example_for_outages_starts_in_one(raft_store):
+    [block] = re.findall(r"```python\n(async def serve_always.*?)```", (DOCS / "store.md").read_text(), flags=re.DOTALL)
+    exec(block, names := {"connect_store": on_trio.connect_store})
+
+    async def handle_requests(store, flags):
+        with pytest.raises(on_trio.NoLeader):
+            await store.push("mail", 1)
+        seen.append((dict(flags), flags.is_current))
+
+    seen = []
+    async with raft_store.outage():
+        await names["serve_always"](handle_requests)
+    assert seen == [({}, False)]
