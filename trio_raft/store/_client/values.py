@@ -18,6 +18,9 @@ from trio_raft.store._client.leases import Lease, ValueT
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format.commands_v1 import STAMP, VALUE_BYTES, as_text
 from trio_raft.store._format.commands_v3 import STATES
+from trio_raft.store._typed.bases import as_base, base_of, lazy_advice
+from trio_raft.store._typed.kinds import class_of
+from trio_raft.store._typed.misfit import Misfit
 from trio_raft.store._typed.values import ANY, DEEPEST, from_plain, is_typed, to_plain
 
 T = TypeVar("T")
@@ -213,7 +216,7 @@ def pack(value: Any, name: object) -> bytes:
     for _ in range(DEEPEST + 1):
         inner: list[Any] = []
         for each in level:
-            kind = each.__class__
+            kind = type(each)
             room -= len(each) if kind in (str, bytes, list, dict) else 0
             if room < 0:
                 raise InvalidArgument(f"the value has more than {VALUE_BYTES} bytes")
@@ -225,37 +228,71 @@ def pack(value: Any, name: object) -> bytes:
             elif kind is float and not math.isfinite(each):
                 raise InvalidArgument(f"the value contains {each}, which JSON does not have")
             elif each is not None and kind not in (str, bytes, bool, int, float):
-                inner += (converted := converted or _Converted(name)).add(each)
+                inner += (converted := converted or _Converted(value, name)).add(each)
         if not (level := inner):
             try:
-                return msgpack.packb(value, default=converted.plain_of if converted else None)
+                return converted.packed() if converted else msgpack.packb(value)
             except (OverflowError, UnicodeEncodeError):
                 raise InvalidArgument("the value contains an integer beyond 64 bits, or a lone surrogate") from None
     raise InvalidArgument(f"the value contains itself, or is nested more than {DEEPEST} levels deep")
 
 
 class _Converted:
-    """The plain forms of the typed values inside one value."""
+    """The plain forms of the typed values and subclasses inside one value."""
 
-    def __init__(self, name: object) -> None:
+    def __init__(self, whole: object, name: object) -> None:
+        self._whole, self._has_subclasses = whole, False
         self._what, self._room = f"the value for {name!r:.100}", VALUE_BYTES
         self._forms: dict[int, Any] = {}
 
     def add(self, value: object) -> list[Any]:
         """Convert a value, and return what is inside it."""
         if not is_typed(value):
-            raise TypeError(
-                f"the value contains a {type(value).__name__}; convert it to JSON types or bytes, or make it a field "
-                f"of a dataclass"
-            )
+            try:
+                return self._add_subclass(value)
+            except Misfit as misfit:
+                problem = Misfit(misfit.problem, *self._path_to(value))
+                raise TypeError(f"{self._what} cannot be stored: {problem}") from None
         plain = self._forms[id(value)] = to_plain(value, self._what)
-        self._room -= len(msgpack.packb(plain))  # At once, because many small objects may share one huge field.
-        if self._room < 0:
-            raise InvalidArgument(f"{self._what} has more than {VALUE_BYTES} bytes")
+        self._use(len(msgpack.packb(plain)))  # At once, because many small objects may share one huge field.
         return [*plain.values()] if plain.__class__ is dict else [plain]
 
-    def plain_of(self, value: object) -> Any:
-        return self._forms[id(value)]
+    def _add_subclass(self, value: Any) -> list[Any]:
+        if (base := base_of(class_of(value))) is None:
+            advice = lazy_advice(value) or "; convert it to JSON types or bytes, or make it a field of a dataclass"
+            raise Misfit(f"the value contains a {type(value).__name__}{advice}")
+        self._use(0 if base in (int, float) else base.__len__(value))
+        plain = self._forms[id(value)] = as_base(value)
+        self._has_subclasses = True
+        if base is dict:
+            return [*(typed("each key of a dict", key, str) for key in plain), *plain.values()]
+        return plain if base is list else [plain] if base is float else []
+
+    def _use(self, size: int) -> None:
+        self._room -= size
+        if self._room < 0:
+            raise InvalidArgument(f"{self._what} has more than {VALUE_BYTES} bytes")
+
+    def _path_to(self, wanted: object) -> tuple[object, ...]:
+        """Searches in the order of ``pack``, and so within its limits."""
+        places: list[tuple[Any, tuple[object, ...]]] = [(self._whole, ())]
+        for part, path in places:
+            if part is wanted:
+                return path
+            if (plain := self._forms.get(id(part), part)).__class__ is dict:
+                places += [(item, (*path, [key])) for key, item in plain.items()]
+            elif plain.__class__ is list:
+                places += [(item, (*path, index)) for index, item in enumerate(plain)]
+        return ()
+
+    def packed(self) -> bytes:
+        return msgpack.packb(self._whole, default=self._plain_of, strict_types=self._has_subclasses)
+
+    def _plain_of(self, value: Any) -> Any:
+        """With strict types, msgpack also asks for the keys of dicts, and for integers that are too large."""
+        if type(value) is int:
+            raise OverflowError
+        return self._forms[id(value)] if id(value) in self._forms else str.__str__(value)
 
 
 def unpack(data: bytes) -> Any:
@@ -295,7 +332,7 @@ def as_stamp(what: str, text: str) -> bytes:
 
 
 def as_seconds(seconds: Duration, what: str = "ttl") -> float:
-    if type(seconds) is int:
+    if isinstance(seconds, int) and type(seconds) is not bool:
         return float(seconds) if abs(seconds) < 1 << 1000 else math.inf if seconds > 0 else -math.inf
     if isinstance(seconds, float):
         return float(seconds)
@@ -324,6 +361,6 @@ def typed(what: str, value: T, kind: type[Any]) -> T:
     if type(value) is kind:
         return value
     if not isinstance(value, kind) or (kind is int and type(value) is bool):
-        raise TypeError(f"{what} must be of type {kind.__name__}, not {type(value).__name__}")
-    # A str that is an enum's member means its value.
-    return cast("T", str.__str__(value)) if isinstance(value, str) else value
+        raise TypeError(f"{what} must be of type {kind.__name__}, not {type(value).__name__}{lazy_advice(value)}")
+    # An enum's member means its value.
+    return cast("T", str.__str__(value) if isinstance(value, str) else kind(value) if kind is int else value)

@@ -29,6 +29,7 @@ from uuid import UUID
 import attrs
 
 from trio_raft._values.hints import is_alias
+from trio_raft.store._typed.bases import as_base, base_of, lazy_advice
 from trio_raft.store._typed.kinds import (
     CACHED,
     behind,
@@ -88,7 +89,9 @@ _UNSET = object()
 def _write_primitive(value: Any) -> Any:
     kind = class_of(value)
     if kind not in PRIMITIVES:
-        raise Misfit(f"the type {kind.__name__} cannot be stored")
+        if base_of(kind):
+            return write(as_base(value))
+        raise Misfit(f"the type {kind.__name__} cannot be stored{lazy_advice(value)}")
     if (kind is int and not -(1 << 63) <= value < 1 << 64) or (kind is float and not math.isfinite(value)):
         raise Misfit("a number must be finite, and an integer must fit into 64 bits")
     if kind is str and not value.isascii() and value.encode(errors="ignore").decode() != value:
@@ -143,7 +146,7 @@ def _write_model(value: Any) -> Any:
 
 
 def _sort_sets(value: Any, plain: Any) -> None:
-    """pydantic writes a set in the order of its hashes."""
+    """pydantic writes a set in the order of its hashes, and an OrderedDict as if nothing had been moved."""
     kind, form = class_of(value), class_of(plain)
     if getattr(kind, "__pydantic_root_model__", False):
         _sort_sets(value.root, plain)
@@ -152,7 +155,14 @@ def _sort_sets(value: Any, plain: Any) -> None:
             _sort_sets(getattr(value, field.name, None), plain.get(field.key, plain.get(field.name)))
     elif kind is form is dict:
         _sort_sets([*value.values()], [*plain.values()])
-    elif form is list and kind in (list, tuple, set, frozenset):
+    elif form is base_of(kind) is dict:
+        with suppress(Misfit):  # A serializer may have made it storable.
+            items = {_write_key(key): item for key, item in as_base(value).items()}
+            if items.keys() == plain.keys():
+                for key, item in items.items():
+                    plain[key] = plain.pop(key)
+                    _sort_sets(item, plain[key])
+    elif form is list and (kind in (list, tuple, set, frozenset) or base_of(kind) is list):
         for item, written in zip(value, plain, strict=False):
             _sort_sets(item, written)
         if kind in (set, frozenset):

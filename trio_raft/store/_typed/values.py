@@ -19,6 +19,7 @@ from typing import Any
 from trio_raft._values.hints import Hint
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format.commands_v1 import VALUE_BYTES
+from trio_raft.store._typed.bases import as_base, base_of
 from trio_raft.store._typed.converter import PRIMITIVES, fields_in, is_readable, read, write
 from trio_raft.store._typed.kinds import (
     CACHED,
@@ -124,7 +125,7 @@ def _parts(value: Any) -> Iterable[tuple[Any, Any]]:
 def _size(value: Any, depth: int, known: dict[int, tuple[Any, int]]) -> int:
     """At most the bytes that the value takes.  Raises Misfit beyond the limits, which bounds all later steps."""
     cls = class_of(value)
-    if cls in (str, bytes, bytearray):
+    if issubclass(cls, (str, bytes, bytearray)):
         size = 1 + len(value)
     elif cls in PRIMITIVES:
         size = 1
@@ -153,7 +154,7 @@ def _check_round_trip(value: Any, plain: Any) -> None:
     cls = class_of(value)
     # Only the reader says what ``T`` is in a ``Box[T]``.  So the values in such fields are checked as their own types.
     if not is_typed(value):
-        unbound = [*_parts(value)]
+        unbound = [*_parts(value if isinstance(value, Enum) else as_base(value))]
     elif is_model(cls) or not (names := _generic_fields(cls)):
         return _compare(value, read(plain, _checked(cls)))
     else:
@@ -178,6 +179,8 @@ def _compare(before: Any, after: Any) -> None:
     if before is after:
         return
     cls = class_of(before)
+    if cls is not type(after) and base_of(cls) and (base_of(cls) is type(after) or type(after) is float):
+        cls = class_of(before := as_base(before))
     if cls is not type(after) and (cls, class_of(after)) != (int, float):
         raise Misfit(f"its {name_of(cls)} would come back as {name_of(class_of(after))}")
     if cls in PRIMITIVES:

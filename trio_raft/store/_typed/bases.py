@@ -1,0 +1,88 @@
+"""Subclasses of the plain types, such as a rendered template, a ``StrEnum`` or a ``Counter``.
+
+House rule: a subclass is stored as its base only if that loses no data.  Its behaviour is not data.
+"""
+
+import functools
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum
+from typing import Any
+
+from trio_raft.store._typed.kinds import CACHED, class_of
+from trio_raft.store._typed.misfit import Misfit
+
+_LAZY_TEXTS = {"Promise", "LazyString", "_LazyString", "LazyProxy"}
+"""The classes of lazy translations in Django, Flask-Babel, speaklater and Babel."""
+
+
+def _copy_list(value: Any) -> list[Any]:
+    items: list[Any] = class_of([]).copy(value)
+    if items != [*value]:
+        raise _hides_items(value, "list")
+    return items
+
+
+def _copy_dict(value: Any) -> dict[Any, Any]:
+    """In the order of the subclass, which after ``move_to_end`` is not that of its base."""
+    held, shown = dict(class_of({}).items(value)), {key: value[key] for key in [*value]}
+    if held != shown or held != dict(value.items()):
+        raise _hides_items(value, "dict")
+    return {key: held[key] for key in shown}
+
+
+def _hides_items(value: Any, base: str) -> Misfit:
+    return Misfit(f"its {class_of(value).__name__} holds other items than it shows; convert it to a {base} yourself")
+
+
+_COPIES: dict[Any, Callable[[Any], Any]] = {
+    # Not ``str(value)``, which a subclass may override: Django's returns itself.
+    str: str.__str__,
+    int: int.__int__,
+    float: float.__float__,
+    bytes: bytes.__bytes__,
+    list: _copy_list,
+    dict: _copy_dict,
+}
+
+
+@functools.lru_cache(CACHED)
+def base_of(cls: Any) -> Any:
+    """The plain type that this class extends.  None if it extends none, or is plain itself."""
+    return None if cls is bool else next((base for base in cls.__mro__[1:] if base in _COPIES), None)
+
+
+def as_base(value: Any) -> Any:
+    """A shallow copy of exactly the plain type that the value's class extends, or else the value.  Raises Misfit."""
+    if (base := base_of(cls := class_of(value))) is None:
+        return value
+    plain = _COPIES[base](value)
+    if isinstance(value, Enum):  # A label belongs to the class, and a reader that names the class gets it back.
+        if value.value != plain:
+            raise Misfit(f"its {cls.__name__} has a value that differs from its {base.__name__}; pass one of them")
+    elif (names := _attributes(value)) and not _reduces_to(base, value):
+        advice = f"convert it to a plain {base.__name__}, or use a dataclass"
+        raise Misfit(f"its {cls.__name__} would lose its attribute {min(map(str, names))!r:.40}; {advice}")
+    return plain
+
+
+def _attributes(value: Any) -> set[Any]:
+    if getattr(value, "__dict__", None) is value:  # Its attributes are its items.
+        return set()
+    state: Any = object.__getstate__(value)
+    parts: Any = state if class_of(state) is tuple else [state]  # Those in slots come second.
+    return {name for part in parts if part for name in part} - {"__orig_class__"}  # As ``Counter[str]()`` has.
+
+
+def _reduces_to(base: Any, value: Any) -> bool:
+    """Does the class say that a copy of it is plain?  Django REST framework's results disown their serializer so."""
+    with suppress(Exception):
+        maker, _, *state = value.__reduce__()
+        return maker is base and not any(state)
+    return False
+
+
+def lazy_advice(value: object) -> str:
+    """For the end of an error: what to do if the value is a lazy translation, else nothing."""
+    is_lazy = any(each.__name__ in _LAZY_TEXTS for each in class_of(value).__mro__)
+    return "; it is a lazy text, such as a translation, so convert it with str()" if is_lazy else ""
