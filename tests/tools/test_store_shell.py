@@ -137,6 +137,107 @@ def test_runbook_raises_the_quota_of_a_filling_store(store, tool, empty):
     assert tool("put", "more", "x").status == 0
 
 
+def test_remedy_of_a_full_store_frees_it(store, tool, empty):
+    fill(store, [Put(f"hog/{n % 2}/{n}", bytes(200_000)) for n in range(4)])
+    fill(store, [Push("hogs", bytes(700_000))])
+    store.set_quota(store.usage().size)
+    try:
+        assert tool("put", "freed", "x").status == 1
+        lines = tool("usage").out.splitlines()
+        assert [line.split()[0] for line in lines[:6]] == ["size", "quota", "keys", "jobs", "leases", "BYTES"]
+        assert [line.split()[2:] for line in lines[6:8]] == [["4", "prefix", "hog/"], ["1", "queue", "hogs"]]
+        assert sum(int(line.split()[0].replace(",", "")) for line in lines[6:]) == store.usage().size
+        assert [each["name"] for each in tool("usage", "hog/", "--json").json["shares"]] == ["hog/0/", "hog/1/"]
+        assert tool("list", "--sizes", "hog/1").out == "hog/1/1\t200005\nhog/1/3\t200005\n"
+        item = {"key": "hog/1/1", "size": 200_005, "revision": store.get("hog/1/1").revision}
+        assert tool("list", "--sizes", "--json", "hog/1/1").json["items"] == [item]
+        assert tool("delete", "--prefix", "hog/", "--yes").status == 0
+        assert tool("queue", "delete", "--all", "hogs", "--yes").status == 0
+        assert "hog" not in tool("usage").out
+        assert tool("put", "freed", "x").status == 0
+    finally:
+        store.set_quota(1 << 30)
+
+
+def test_usage_joins_pages_and_sums_the_small_rows(store, tool, empty):
+    fill(store, [Put(f"wide/a:{n}", n, ttl=600 if n % 2 else None) for n in range(5100)])
+    fill(store, [Put(f"wide/é{n}", n) for n in range(1100)] + [Put(f"wide/{HOSTILE}", bytes(5000))])
+    store.push("wide/small", 1)
+    try:
+        usage = tool("usage", "--json").json
+        assert sum(each["size"] for each in usage["shares"]) == usage["size"]
+        assert "changed" not in [each["kind"] for each in usage["shares"]]
+        inside = tool("usage", "wide/", "--json").json["shares"]
+        assert [(each["kind"], each["name"], each["items"]) for each in (*inside[:3], *inside[20:])] == [
+            ("prefix", "wide/a:", 5100),
+            ("key", f"wide/{HOSTILE}", 1),
+            ("queue", "wide/small", 1),
+            ("other-key", None, 1100 - 17),
+        ]
+        assert is_text(tool("usage", "wide/").out, lines=5 + 1 + 21)
+        assert [line.count("\t") for line in tool("list", "--sizes", "wide/").out.splitlines()] == [1] * 6201
+    finally:
+        store.delete_prefix("wide/", atomic=False)
+
+
+@pytest.mark.parametrize(
+    ("old", "words", "advice"),
+    [
+        (True, ["false"], "held a boolean, and now holds text. If you meant a boolean, put it again with --type json"),
+        (5, ["6"], "--type json"),
+        (True, ["--type", "json", "0"], "true or false"),
+        ("5", ["--type", "json", "6"], "--type text"),
+        (b"a", ["b"], "--type bytes"),
+        (None, ["null"], "--type json"),
+        ("a", ["false"], ""),
+        (True, ["--type", "json", "false"], ""),
+        (1, ["--type", "json", "0.5"], ""),
+    ],
+)
+def test_put_warns_of_another_type(store, tool, old, words, advice):
+    store.delete("typed")
+    assert tool("put", "typed", *words).err == ""
+    for is_conditional in (False, True):
+        expect = ["--expect", store.put("typed", old)]
+        result = tool("put", "typed", *words, *expect * is_conditional)
+        assert (result.status, result.out) == (0, store.get("typed").revision + "\n")
+        assert advice in result.err
+        assert bool(result.err) == bool(advice)
+
+
+@pytest.mark.parametrize("overtaken", [1, 100])
+def test_put_warns_of_what_another_writer_has_just_put(store, tool, monkeypatch, overtaken):
+    get, left = Store.get, [True] * overtaken
+
+    async def get_and_be_overtaken(self, key):
+        item = await get(self, key)
+        if left:
+            await self.put(key, left.pop())
+        return item
+
+    store.put("raced", "text")
+    with monkeypatch.context() as patch:
+        patch.setattr(Store, "get", get_and_be_overtaken)
+        result = tool("put", "raced", "false")
+    assert (result.status, store.get("raced").value) == (0, "false")
+    assert "held a boolean" in result.err
+
+
+def test_only_a_terminal_shows_types_apart(store, tool, monkeypatch, empty):
+    fill(store, [Put("shown/a", "false"), Put("shown/b", False), Put("shown/c", "two\nlines")])
+    job_id = store.push("shown", "1")
+
+    def outputs():
+        gets = [tool("get", f"shown/{name}").out for name in "abc"]
+        jobs = tool("queue", "jobs", "shown").out.split()[-2], tool("queue", "show", job_id).out.split()[5]
+        return tool("list", "shown/").out.split()[1::2], gets, jobs
+
+    assert outputs() == (["false", "false", r"two\nlines"], ["false\n", "false\n", "two\nlines\n"], ("1", "1"))
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    gets = ['"false"\n', "false\n", "two\nlines\n"]
+    assert outputs() == (['"false"', "false", r'"two\nlines"'], gets, ('"1"', '"1"'))
+
+
 def test_runbook_finds_and_ends_a_stuck_lock(terminals, store, tool):
     holder = terminals.start("trio-raft lock --ttl 60 backup -- sh -c 'echo running; exec sleep 1000' secret")
     holder.wait_for("running")

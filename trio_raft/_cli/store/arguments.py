@@ -44,6 +44,7 @@ def add_key_commands(verbs: Verbs) -> None:
         parser.add_argument("key", metavar="KEY", help="the name of the key")
     for parser in (listing, watch):
         parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only the keys with this prefix")
+    listing.add_argument("--sizes", action="store_true", help="print the size of each value in bytes, not the value")
     _add_value(put)
     put.add_argument("--ttl", type=lenient_duration, metavar="TIME", help="the key expires after this time")
     conditions, scope = put.add_mutually_exclusive_group(), delete.add_mutually_exclusive_group()
@@ -52,7 +53,6 @@ def add_key_commands(verbs: Verbs) -> None:
     conditions.add_argument("--absent", action="store_true", help="only if the key does not exist")
     scope.add_argument("--prefix", action="store_true", help="delete all keys that begin with KEY")
     _add_yes(delete, "deleting by prefix")
-    delete.set_defaults(absent=False)
     watch.add_argument("--after", metavar="REVISION", help="only the changes after this revision")
 
 
@@ -98,7 +98,8 @@ def add_repair_commands(verbs: Verbs) -> None:
     _add_yes(unlock, "ending a lock without --token")
     _add_queue_commands(verbs)
     _add_schedule_commands(verbs)
-    _add_repair_command(verbs, "quota", "usage", "show the store's size, quota and counts")
+    usage = _add_repair_command(verbs, "quota", "usage", "show the store's size and quota, and what fills it")
+    usage.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="look inside this prefix")
     quota = _add_repair_command(verbs, "quota", "quota", "show or set the store's quota")
     quota.add_argument("size", metavar="SIZE", nargs="?", help="the new quota: bytes, or a size such as 800MiB")
     _add_yes(quota, "setting a quota below the present size")

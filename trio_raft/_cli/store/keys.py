@@ -1,19 +1,23 @@
-"""``trio-raft get``, ``put``, ``delete``, ``list`` and ``watch``."""
+"""``trio-raft get``, ``delete``, ``list`` and ``watch``, and the start of ``put``."""
 
 import argparse
 import json
 import re
 import sys
 from collections.abc import Awaitable, Callable
-from types import EllipsisType
+from functools import partial
 
-from trio_raft._cli.console import say, write_lines
+from trio_raft._cli.console import write_lines
 from trio_raft._cli.store.connection import Connection, Unavailable, run_connected
 from trio_raft._cli.store.destroying import can_ask, confirm, in_steps
 from trio_raft._cli.store.output import cell, counted, write_json, write_result
-from trio_raft._cli.store.values import as_line, escaped, read_value, to_json
+from trio_raft._cli.store.putting import put
+from trio_raft._cli.store.values import as_json, as_line, escaped, looks_like_other_type, read_value, shown, to_json
 from trio_raft._errors import NoLeader, RaftError
-from trio_raft.store import InvalidArgument, Item
+from trio_raft.store import InvalidArgument, Item, Page
+from trio_raft.store._errors import UpgradeNeeded
+from trio_raft.store._format.commands_v1 import MOST_ITEMS, STAMP, StoreListV1, as_text
+from trio_raft.store._format.commands_v3 import StoreSizesV3
 
 MOST_COUNTED_PAGES = 10
 """For the question before ``delete --prefix``.  A list reads the values too."""
@@ -45,22 +49,17 @@ async def _get(connection: Connection, options: argparse.Namespace) -> None:
     elif not isinstance(value, str | bytes):
         write_lines([as_line(value)])
     elif sys.stdout.isatty():
-        write_lines(map(escaped, value.split("\n")) if isinstance(value, str) else [as_line(value)])
+        if isinstance(value, str) and not looks_like_other_type(value):
+            write_lines(map(escaped, value.split("\n")))
+        else:
+            write_lines([as_json(value)])
     else:
         sys.stdout.buffer.write(f"{value}\n".encode() if isinstance(value, str) else value)
         sys.stdout.buffer.flush()
 
 
-async def _put(connection: Connection, options: argparse.Namespace) -> None:
-    revision = await connection.store.put(options.key, options.value, ttl=options.ttl, expect=_expected(options))
-    if options.json:
-        write_json({"key": options.key, "revision": revision})
-    else:
-        say(revision)
-
-
 async def _delete(connection: Connection, options: argparse.Namespace) -> None:
-    existed = await connection.store.delete(options.key, expect=_expected(options))
+    existed = await connection.store.delete(options.key, expect=... if options.expect is None else options.expect)
     if not existed:
         raise NotFound(options.key)
     if options.json:
@@ -101,15 +100,28 @@ async def _confirm_prefix(connection: Connection, options: argparse.Namespace) -
 async def _list(connection: Connection, options: argparse.Namespace) -> None:
     items: list[dict[str, object]] = []
     first_revision = ""
-    async for page in connection.pages(connection.store.list, options.prefix):
+    read = partial(_list_sizes, connection) if options.sizes else connection.store.list
+    async for page in connection.pages(read, options.prefix):
         # A watch from the first page's revision misses nothing that the later pages have missed.
         first_revision = first_revision or page.revision
         if options.json:
-            items += map(_plain, page.items)
+            items += map(_plain_size if options.sizes else _plain, page.items)
         else:
-            write_lines(f"{escaped(item.key)}\t{as_line(item.value)}" for item in page.items)
+            write_lines(f"{escaped(item.key)}\t{shown(item.value)}" for item in page.items)
     if options.json:
         write_json({"revision": first_revision, "items": items})
+
+
+async def _list_sizes(connection: Connection, prefix: str, *, start: str) -> Page[Item]:
+    """Each item has the size of its value in place of the value."""
+    try:
+        revision, following, *parts = await connection.calls.query(StoreSizesV3(prefix, start, MOST_ITEMS))
+        rows = [*zip(parts[::3], parts[1::3], parts[2::3], strict=True)]
+    except UpgradeNeeded:  # A member of 0.4.0 can only send the values.
+        revision, following, *parts = await connection.calls.query(StoreListV1(prefix, start, MOST_ITEMS))
+        rows = [(key, record, len(record) - STAMP.size) for key, record in zip(parts[::2], parts[1::2], strict=True)]
+    items = [Item(key, size, as_text(stamp), as_text(revision)) for key, stamp, size in rows]
+    return Page(items, as_text(revision), following or None)
 
 
 async def _watch(connection: Connection, options: argparse.Namespace) -> None:
@@ -123,26 +135,24 @@ async def _watch(connection: Connection, options: argparse.Namespace) -> None:
                     fields = {"revision": batch.revision, "kind": change.kind, "key": change.key}
                     lines.append(json.dumps(fields | {"value": to_json(change.value)} if values else fields))
                 else:
-                    lines.append("\t".join([batch.revision, change.kind, escaped(change.key), *map(as_line, values)]))
+                    lines.append("\t".join([batch.revision, change.kind, escaped(change.key), *map(shown, values)]))
             write_lines(lines)
     except NoLeader as error:
         resume = f". To resume, pass --after {watch.revision}" if watch.revision else ""
         raise Unavailable(error.waited, error.why + resume) from None
 
 
-def _expected(options: argparse.Namespace) -> str | EllipsisType | None:
-    if options.absent:
-        return None
-    return ... if options.expect is None else str(options.expect)
-
-
 def _plain(item: Item) -> dict[str, object]:
     return {"key": item.key, "value": to_json(item.value), "revision": item.revision}
 
 
+def _plain_size(item: Item) -> dict[str, object]:
+    return {"key": item.key, "size": item.value, "revision": item.revision}
+
+
 _VERBS: dict[str, Callable[[Connection, argparse.Namespace], Awaitable[None]]] = {
     "get": _get,
-    "put": _put,
+    "put": put,
     "delete": _delete,
     "list": _list,
     "watch": _watch,

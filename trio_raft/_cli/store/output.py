@@ -5,6 +5,7 @@ House rule: every text from the store goes through ``cell``, so that it can forg
 
 import argparse
 import json
+import sys
 from collections.abc import AsyncIterable, Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import TypeVar
@@ -28,7 +29,15 @@ def cell(text: str) -> str:
 
 
 def value_cell(value: object) -> str:
-    text = cell(value) if isinstance(value, str) else as_line(value)
+    return _cut(cell(value) if isinstance(value, str) else as_line(value))
+
+
+def typed_cell(value: object) -> str:
+    """In a terminal, every text has quotation marks, so that "1" differs from 1."""
+    return _cut(as_json(value)) if sys.stdout.isatty() else value_cell(value)
+
+
+def _cut(text: str) -> str:
     return text if len(text) <= LONGEST_VALUE else f"{text[:LONGEST_VALUE]}..."
 
 

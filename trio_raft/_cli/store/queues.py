@@ -11,7 +11,7 @@ from trio_raft._cli.store.advice import too_old
 from trio_raft._cli.store.connection import Connection, run_connected
 from trio_raft._cli.store.destroying import can_ask, confirm, in_steps
 from trio_raft._cli.store.locks import who
-from trio_raft._cli.store.output import cell, counted, date_cell, value_cell, write_items, write_result, write_table
+from trio_raft._cli.store.output import cell, counted, date_cell, typed_cell, write_items, write_result, write_table
 from trio_raft._cli.store.values import read_value, to_json
 from trio_raft._errors import OutcomeUnknown, RaftError
 from trio_raft.store import Conflict, InvalidArgument, JobInfo, QueueInfo
@@ -82,7 +82,7 @@ async def _show(connection: Connection, options: argparse.Namespace) -> None:
     texts = {
         "queue": cell(job.queue),
         "state": job.state,
-        "value": value_cell(job.value),
+        "value": typed_cell(job.value),
         "attempts": str(job.attempts),
         "due": date_cell(job.due),
         "holder": "-" if job.holder is None else who(job.holder),
@@ -164,7 +164,7 @@ def _queue_rows(queue: QueueInfo) -> list[list[str]]:
 def _job_rows(job: JobInfo) -> list[list[str]]:
     state = "taken" if job.is_taken else "waiting"
     error = cell(job.error) if job.error else "-"
-    return [[job.id, state, str(job.attempts), date_cell(job.due), value_cell(job.value), error]]
+    return [[job.id, state, str(job.attempts), date_cell(job.due), typed_cell(job.value), error]]
 
 
 _VERBS = {"list": _list, "push": _push, "jobs": _jobs, "show": _show, "requeue": _requeue, "delete": _delete}

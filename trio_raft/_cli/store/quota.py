@@ -2,15 +2,20 @@
 
 import argparse
 import re
+import sys
 
 import attrs
 
+from trio_raft._cli.console import say
+from trio_raft._cli.store.advice import too_old
 from trio_raft._cli.store.connection import Connection, run_connected
 from trio_raft._cli.store.destroying import confirm
 from trio_raft._cli.store.output import write_result
+from trio_raft._cli.store.shares import read_shares, table_of
 from trio_raft._settings.units import as_bytes
 from trio_raft._types.figure import size_text
 from trio_raft.store import InvalidArgument, Usage
+from trio_raft.store._errors import UpgradeNeeded
 from trio_raft.store._format.commands_v1 import StoreQuotaV1
 
 
@@ -26,7 +31,18 @@ async def _usage(connection: Connection, options: argparse.Namespace) -> None:
     with connection.reading():
         usage = await connection.store.usage()
     counts = f"keys    {usage.keys:,}", f"jobs    {usage.jobs:,}", f"leases  {usage.leases:,}"
-    write_result(options, attrs.asdict(usage), *_sizes(usage), *counts)
+    fields, lines = attrs.asdict(usage), [*_sizes(usage), *counts]
+    try:
+        shares = await read_shares(connection, options.prefix, usage.size)
+    except UpgradeNeeded:
+        if options.prefix:
+            raise too_old("0.4") from None
+        problem = "a member runs trio_raft 0.4 or older, which cannot say what fills the store"
+        say(f"warning: {problem}. Use trio-raft list --sizes and trio-raft queue list", stream=sys.stderr)
+    else:
+        fields["shares"] = [share._asdict() for share in shares]
+        lines += table_of(shares, usage.size)
+    write_result(options, fields, *lines)
 
 
 async def _quota(connection: Connection, options: argparse.Namespace) -> None:

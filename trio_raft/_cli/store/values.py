@@ -52,6 +52,20 @@ def as_line(value: object) -> str:
     return escaped(value) if isinstance(value, str) else as_json(value)
 
 
+def shown(value: object) -> str:
+    """For a list of values.  A terminal gets JSON, so that the text "false" differs from the boolean."""
+    return as_json(value) if sys.stdout.isatty() else as_line(value)
+
+
+def looks_like_other_type(text: str) -> bool:
+    """Could a reader take it for JSON, or for Python's ``True`` or ``False``?  Those are shown on one line."""
+    try:
+        json.loads(text.lower())
+    except (ValueError, RecursionError):
+        return False
+    return "\n" not in text.strip()
+
+
 def as_json(value: object) -> str:
     """One line.  JSON's readers expect Unicode, so in any other encoding it is ASCII."""
     return _json_escaped(json.dumps(to_json(value), ensure_ascii=not _encoding().startswith("utf")))

@@ -24,6 +24,8 @@ LATEST_TIME = 2e11
 STARTED = "trio_raft/started/"
 """Followed by the name of a schedule.  0.4.0 knows only this key, which has the period as its value and as its ttl."""
 STATES = "waiting", "delayed", "running", "failed"
+SEPARATORS = "/:"
+"""Each ends a prefix in ``StoreSharesV3``."""
 
 # ---------------------------------------------------------------------------------------------- commands
 
@@ -184,5 +186,30 @@ class StoreSchedulesV3(v1.StoreListV1):
     """A page.  Each row packs a ``Schedule``, whether its lock is held, the holder's value, and the log time."""
 
 
-NewQuery = StoreJobV3 | StoreDueV3 | StoreSchedulesV3
+@attrs.frozen
+class StoreSizesV3(v1.StoreListV1):
+    """A page, with the key, its revision and the size of its packed value for each item."""
+
+
+@attrs.frozen
+class StoreSharesV3:
+    """The answer has the next ``start`` and ``job``, and then name, number of items and bytes of each row.
+
+    A row is a queue, or the keys that agree up to the first of ``SEPARATORS`` after the prefix.  The last row may go on
+    in the next answer.  After the last answer, ``start`` is empty.
+    """
+
+    of_jobs: bool
+    prefix: str
+    start: str
+    job: str
+    """Where to go on in the queue ``start``."""
+
+    def validate(self) -> None:
+        v1.check_queue(self.prefix or "any")
+        v1.check_queue(self.start or "any")
+        v1.check_name("job", self.job or "any")
+
+
+NewQuery = StoreJobV3 | StoreDueV3 | StoreSchedulesV3 | StoreSizesV3 | StoreSharesV3
 Query = v2.Query | NewQuery

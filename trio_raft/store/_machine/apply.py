@@ -30,6 +30,7 @@ from trio_raft.store._machine.leases import LOCK, PLAIN, RELEASED, TAKE, LeaseSt
 from trio_raft.store._machine.listing import MOST_SCANNED, page, tokens_and_values, under
 from trio_raft.store._machine.numbered_leases import NumberedLease, owner_id
 from trio_raft.store._machine.raw_answers import answer_raw
+from trio_raft.store._machine.shares import shares
 from trio_raft.store._machine.state import State, unpacked
 from trio_raft.store._machine.transactions import Plan
 from trio_raft.store._machine.workers import Work, job_status
@@ -416,10 +417,8 @@ class PlainStore(StateMachine[Command, Result]):
                 if isinstance(question, v2.StoreEndV2) or (lease.grant is None and not lease.asked_in):
                     raise NotYet(question.lease)
                 return [*(self._grant_of(lease) or [])]
-            case v3.StoreJobV3():
-                return job_status(state, question)
-            case v3.StoreDueV3():
-                return state.schedules.when_due(question.name)
+            case v3.StoreJobV3() | v3.StoreSharesV3() | v3.StoreDueV3():
+                return self._answer_format_3(question)
             case v1.StoreHoldersV1():
                 return tokens_and_values(state.leases.holders(question.name))
             case v1.StoreLengthV1():
@@ -429,6 +428,13 @@ class PlainStore(StateMachine[Command, Result]):
                 return [len(state.keys.records), len(state.jobs), leases, state.size, state.quota]
             case _:
                 return answer_raw(state, question, self._wait_for)
+
+    def _answer_format_3(self, question: v3.StoreJobV3 | v3.StoreSharesV3 | v3.StoreDueV3) -> Answer:
+        if isinstance(question, v3.StoreJobV3):
+            return job_status(self._state, question)
+        if isinstance(question, v3.StoreSharesV3):
+            return shares(self._state, question)
+        return self._state.schedules.when_due(question.name)
 
     def status_figures(self, time: float) -> Iterable[Figure]:
         return figures_of(self._state, time)

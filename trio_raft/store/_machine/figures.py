@@ -17,8 +17,8 @@ REFUSAL_SECONDS = 60.0
 """So long a refusal makes a store count as full that has between a tenth and half of its quota free."""
 
 _MORE_BYTES = (
-    "Raise the quota with trio-raft quota SIZE. Or see what fills the store with trio-raft usage and trio-raft queue "
-    "list, and remove keys with trio-raft delete --prefix"
+    "Raise the quota with trio-raft quota SIZE. Or see what fills the store with trio-raft usage, and remove it "
+    "with trio-raft delete --prefix PREFIX or trio-raft queue delete --all QUEUE"
 )
 _FEWER_LEASES = (
     "This limit is fixed. Stop programs that hold or wait for many leases, locks or jobs; theirs then expire"

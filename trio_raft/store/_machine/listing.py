@@ -13,7 +13,8 @@ from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._format.commands_v1 import ANSWER_BYTES, MOST_ITEMS, Answer
+from trio_raft.store._format.commands_v1 import ANSWER_BYTES, MOST_ITEMS, STAMP, Answer
+from trio_raft.store._machine.keys import size_of
 from trio_raft.store._machine.leases import LOCK, LeaseState
 from trio_raft.store._machine.state import State
 
@@ -50,7 +51,13 @@ def tokens_and_values(holders: Iterable[LeaseState]) -> Answer:
 def _rows(state: State, question: v1.StoreListV1 | v2.StoreJobsV2) -> _Rows:
     if isinstance(question, v2.StoreJobsV2):
         return _jobs(state, question)
-    rows = {v2.StoreQueuesV2: _queues, v2.StoreLocksV2: _locks, v3.StoreSchedulesV3: _schedules, v1.StoreListV1: _keys}
+    rows = {
+        v1.StoreListV1: _keys,
+        v2.StoreQueuesV2: _queues,
+        v2.StoreLocksV2: _locks,
+        v3.StoreSchedulesV3: _schedules,
+        v3.StoreSizesV3: _sizes,
+    }
     return rows[type(question)](state, question.prefix, max(question.prefix, question.start))
 
 
@@ -58,6 +65,15 @@ def _keys(state: State, prefix: str, start: str) -> _Rows:
     for key in under(prefix, state.keys.from_on(start)):
         record = state.keys.get_plain(key)
         yield key, [key, record] if record else []
+
+
+def _sizes(state: State, prefix: str, start: str) -> _Rows:
+    keys = state.keys
+    for key in under(prefix, keys.from_on(start)):
+        if (record := keys.get(key)) is None:
+            yield key, []
+        else:  # By subtraction, which copies no value.
+            yield key, [key, record[: STAMP.size], keys.size_of(key, record) - size_of(key, b"") - keys.frame_bytes]
 
 
 def _queues(state: State, prefix: str, start: str) -> _Rows:
@@ -80,14 +96,19 @@ def _schedules(state: State, prefix: str, start: str) -> _Rows:
         yield name, [msgpack.packb([shown, bool(holders), holders[0].value if holders else b"", state.leases.time])]
 
 
-def _jobs(state: State, question: v2.StoreJobsV2) -> _Rows:
+def place_of_job(start: str) -> tuple[float, bytes]:
+    """The due time and the id at which a page of jobs begins.  Raises InvalidArgument."""
     try:
-        due, job_id = question.start.split() if question.start else ("0", "")
+        due, job_id = start.split() if start else ("0", "")
         first = float(due), bytes.fromhex(job_id)
     except ValueError:
         first = math.nan, b""
     if not math.isfinite(first[0]):
         raise InvalidArgument("start must be the attribute next of an earlier page of jobs")
-    for job in state.jobs.from_on(question.queue, *first):
+    return first
+
+
+def _jobs(state: State, question: v2.StoreJobsV2) -> _Rows:
+    for job in state.jobs.from_on(question.queue, *place_of_job(question.start)):
         parts: Answer = [job.id, job.value, job.attempts, repr(job.due), int(job.id in state.jobs.takers), job.error]
         yield f"{job.due!r} {job.id.hex()}", parts
