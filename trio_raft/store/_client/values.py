@@ -21,6 +21,7 @@ from trio_raft.store._format.commands_v3 import STATES
 from trio_raft.store._typed.bases import as_base, base_of, lazy_advice
 from trio_raft.store._typed.kinds import class_of
 from trio_raft.store._typed.misfit import Misfit
+from trio_raft.store._typed.models import version_advice
 from trio_raft.store._typed.values import ANY, DEEPEST, from_plain, is_typed, to_plain
 
 T = TypeVar("T")
@@ -216,7 +217,7 @@ def pack(value: Any, name: object) -> bytes:
     for _ in range(DEEPEST + 1):
         inner: list[Any] = []
         for each in level:
-            kind = type(each)
+            kind: Any = type(each)  # pyright: ignore[reportUnknownVariableType]
             room -= len(each) if kind in (str, bytes, list, dict) else 0
             if room < 0:
                 raise InvalidArgument(f"the value has more than {VALUE_BYTES} bytes")
@@ -259,7 +260,8 @@ class _Converted:
 
     def _add_subclass(self, value: Any) -> list[Any]:
         if (base := base_of(class_of(value))) is None:
-            advice = lazy_advice(value) or "; convert it to JSON types or bytes, or make it a field of a dataclass"
+            usual = "; convert it to JSON types or bytes, or make it a field of a dataclass"
+            advice = lazy_advice(value) or version_advice(type(value)) or usual
             raise Misfit(f"the value contains a {type(value).__name__}{advice}")
         self._use(0 if base in (int, float) else base.__len__(value))
         plain = self._forms[id(value)] = as_base(value)
@@ -363,4 +365,6 @@ def typed(what: str, value: T, kind: type[Any]) -> T:
     if not isinstance(value, kind) or (kind is int and type(value) is bool):
         raise TypeError(f"{what} must be of type {kind.__name__}, not {type(value).__name__}{lazy_advice(value)}")
     # An enum's member means its value.
-    return cast("T", str.__str__(value) if isinstance(value, str) else kind(value) if kind is int else value)
+    return cast(
+        "T", str.__str__(value) if isinstance(value, str) else int(cast("Any", value)) if kind is int else value
+    )

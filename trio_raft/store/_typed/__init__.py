@@ -1,5 +1,6 @@
 """Typed values: dataclasses, attrs classes and pydantic models as values of keys and jobs.
 
 Reading order: ``values`` (the entry), ``kinds`` (what a type means), ``converter`` (a writer and a reader for each
-type), ``bases`` (subclasses of plain types), ``models`` (pydantic), ``misfit`` (the errors).
+type), ``bases`` (subclasses of plain types), ``models`` and ``coercions`` (pydantic),
+``misfit`` (the errors).
 """

@@ -30,6 +30,7 @@ import attrs
 
 from trio_raft._values.hints import is_alias
 from trio_raft.store._typed.bases import as_base, base_of, lazy_advice
+from trio_raft.store._typed.coercions import Check
 from trio_raft.store._typed.kinds import (
     CACHED,
     behind,
@@ -43,7 +44,7 @@ from trio_raft.store._typed.kinds import (
     reachable,
 )
 from trio_raft.store._typed.misfit import Misfit, at, expected
-from trio_raft.store._typed.models import dump_model, read_model
+from trio_raft.store._typed.models import dump_model, read_model, version_advice
 
 PRIMITIVES = frozenset([NoneType, bool, int, float, str, bytes])
 _ADDRESSES = IPv4Address, IPv6Address, IPv4Network, IPv6Network, IPv4Interface, IPv6Interface
@@ -91,7 +92,7 @@ def _write_primitive(value: Any) -> Any:
     if kind not in PRIMITIVES:
         if base_of(kind):
             return write(as_base(value))
-        raise Misfit(f"the type {kind.__name__} cannot be stored{lazy_advice(value)}")
+        raise Misfit(f"the type {kind.__name__} cannot be stored{lazy_advice(value) or version_advice(kind)}")
     if (kind is int and not -(1 << 63) <= value < 1 << 64) or (kind is float and not math.isfinite(value)):
         raise Misfit("a number must be finite, and an integer must fit into 64 bits")
     if kind is str and not value.isascii() and value.encode(errors="ignore").decode() != value:
@@ -309,13 +310,16 @@ def _refused_field(cls: Any, arguments: dict[str, Any], error: Exception) -> lis
 
 
 def _read_model(plain: Any, kind: Any) -> Any:
-    foreign = _fields_with_attrs(kind)
+    def check(unconverted: set[Any] | None, written: Any) -> None:
+        Check(_structure, _read_key, unconverted).value(stored, kind, written)
+
+    stored, foreign = plain, _fields_with_attrs(kind)
     if foreign and getattr(kind, "__pydantic_root_model__", False):
         plain = _structure(plain, foreign["root"])
     elif foreign and class_of(plain) is dict:
         plain = plain | {key: at(key, _structure, plain[key], foreign[key]) for key in foreign if key in plain}
     try:
-        return read_model(plain, origin_of(kind))
+        return read_model(plain, origin_of(kind), _write_model, check)
     except Misfit:
         raise
     except Exception as error:

@@ -7,9 +7,11 @@ import functools
 import json
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from trio_raft._values.annotations import signature_of
+from trio_raft.store._typed.coercions import NOTHING, is_same, part_in_error
 from trio_raft.store._typed.kinds import CACHED
 from trio_raft.store._typed.misfit import Misfit
 
@@ -48,20 +50,48 @@ def dump_model(value: Any, model: Any) -> Any:
         return dump(mode="python")
 
 
-def read_model(plain: Any, model: Any) -> Any:
-    """Raises Misfit, and what a validator raises."""
+def read_model(plain: Any, model: Any, written: Callable[[Any], Any], check: Callable[..., None]) -> Any:
+    """Raises Misfit, and what a validator raises.
+
+    ``written`` gives the plain form of a model.  ``check`` runs a ``coercions.Check``.
+    """
     validate, invalid = _validator(plain, model), sys.modules["pydantic"].ValidationError
+    errors: list[Any] = []
     try:
-        return validate(strict=True)
+        value = validate(strict=True)
     except invalid as error:
-        for each in _errors(error):
-            if _is_coercion(each):
-                raise _misfit(each) from None
-    # Outside of JSON, and behind a validator that runs first, strict mode takes no text as a date, no list as a tuple.
-    try:
-        return validate(strict=False)
-    except invalid as error:
-        raise _misfit(_errors(error)[0]) from None
+        errors, value = _errors(error), NOTHING
+    coercions = [*filter(_is_coercion, errors)]
+    if value is NOTHING:
+        # Outside of JSON, and behind a validator that runs first, strict mode takes no text as a date, and no list as a
+        # tuple.
+        try:
+            value = validate(strict=False)
+        except invalid as error:
+            raise _misfit((coercions or _errors(error))[0]) from None
+    if not coercions:
+        with suppress(Misfit):
+            check(None, NOTHING)
+            return value
+    form = written(value)  # Only now, because it takes as long as the reading.
+    for each in coercions:
+        if not _is_at(each, form):
+            raise _misfit(each)
+    check({step for each in errors if _is_at(each, plain) for step in each["loc"]}, form)
+    return value
+
+
+def _is_at(error: Any, plain: Any) -> bool:
+    """Does this value have what pydantic has refused, at the same place?"""
+    return is_same(part_in_error(plain, error), error["input"])
+
+
+def version_advice(cls: Any) -> str:
+    """For the end of an error: what to do if the class is a model of pydantic 1, else nothing."""
+    bases = getattr(cls, "__mro__", ())
+    if any(each.__module__.startswith("pydantic.") and "__config__" in vars(each) for each in bases):
+        return "; it is a model of pydantic 1 or pydantic.v1, and the store needs a model of pydantic 2.10 or newer"
+    return ""
 
 
 def _validator(plain: Any, model: Any) -> Callable[..., Any]:
@@ -86,7 +116,7 @@ def _errors(invalid: Any) -> Any:
 
 def _is_coercion(error: Any) -> bool:
     """Could lax mode accept this only by guessing?"""
-    if error["loc"][-1:] == ("[key]",):
+    if "[key]" in error["loc"]:
         return False
     if error["type"] in ("int_type", "float_type", "bool_type", "string_type"):
         return True

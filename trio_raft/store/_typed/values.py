@@ -32,7 +32,7 @@ from trio_raft.store._typed.kinds import (
     resolve,
 )
 from trio_raft.store._typed.misfit import Misfit, at
-from trio_raft.store._typed.models import adapter_of, keeps_enums
+from trio_raft.store._typed.models import adapter_of, keeps_enums, version_advice
 
 ANY: Any = Any
 """The default of ``value_type``: the value as it is stored."""
@@ -104,7 +104,8 @@ def _checked(value_type: Any) -> Any:
             adapter_of(part)
         elif not is_readable(part):
             problem = f"{place or 'value_type'} has {name_of(part):.100}, which the store cannot convert"
-            raise TypeError(f"{problem}. Use JSON types, dataclasses, or the other types in docs/values.md")
+            advice = ". Use JSON types, dataclasses, or the other types in docs/values.md"
+            raise TypeError(problem + (version_advice(part) or advice))
     return kind
 
 
@@ -136,6 +137,7 @@ def _size(value: Any, depth: int, known: dict[int, tuple[Any, int]]) -> int:
     elif cls in (list, tuple, set, frozenset) and (len(value) > VALUE_BYTES or _are_numbers(value)):
         size = 1 + len(value)
     else:
+        _check_version(cls)
         size = 1
         for step, part in _parts(value):
             if (size := size + at(step, _size, part, depth - 1, known)) > VALUE_BYTES:
@@ -144,6 +146,15 @@ def _size(value: Any, depth: int, known: dict[int, tuple[Any, int]]) -> int:
     if size > VALUE_BYTES:
         raise Misfit(f"the value has more than {VALUE_BYTES} bytes")
     return size
+
+
+def _check_version(cls: Any) -> None:
+    """No annotation need have named this class: it may be in a field of ``Any``."""
+    try:
+        if _has_fields(cls) and is_model(cls):
+            adapter_of(cls)
+    except TypeError as error:
+        raise Misfit(str(error)) from None
 
 
 def _are_numbers(items: Any) -> bool:
@@ -179,7 +190,7 @@ def _compare(before: Any, after: Any) -> None:
     if before is after:
         return
     cls = class_of(before)
-    if cls is not type(after) and base_of(cls) and (base_of(cls) is type(after) or type(after) is float):
+    if cls is not type(after) and base_of(cls) and class_of(after) in (base_of(cls), float):
         cls = class_of(before := as_base(before))
     if cls is not type(after) and (cls, class_of(after)) != (int, float):
         raise Misfit(f"its {name_of(cls)} would come back as {name_of(class_of(after))}")
