@@ -166,6 +166,103 @@ def test_a_worker_gets_the_type_of_its_annotation(run, function):
     run(program, f"work({function}, Mail('ann'))", "assert sent == [Mail('ann')]")
 
 
+HIDDEN = """
+    from typing import Annotated, Any, Generic, Optional, TypeVar
+    from typing_extensions import TypeAliasType
+    from trio_raft.sync import Job
+
+    @dataclass
+    class Mail:
+        to: str
+
+    T, sent = TypeVar("T"), []
+    MailJob = TypeAliasType("MailJob", Job[Mail])
+    Generic_ = TypeAliasType("Generic_", Job[T], type_params=(T,))
+
+    def send(job: Job[Mail]): sent.append(job.value)
+    def untyped(job): sent.append(job.value)
+    def run(function, job): function(job)
+
+    def bare(function):
+        def wrapper(*arguments): function(*arguments)
+        return wrapper
+
+    def typed(function):
+        def wrapper(job: Job[Any]): function(job)
+        return wrapper
+
+    def injecting(function):
+        return wraps(function)(lambda job: function(None, job))
+
+    @injecting
+    def injected(session: Session, job: Job[Mail]): send(job)
+
+    class Decorator:
+        __slots__ = ("function",)
+        def __init__(self, function): self.function = function
+        def __call__(self, job): self.function(job)
+
+    class Handler(Generic[T]):
+        def handle(self, job: Job[T]): sent.append(job.value)
+
+    class Sender(Handler[Mail]):
+        @bare
+        def decorated(self, job: Job[Mail]): sent.append(job.value)
+"""
+
+
+def test_a_worker_finds_a_hidden_annotation(run):
+    program = """
+        def annotated(job: Annotated[Job[Mail], []]): untyped(job)
+        def optional(job: Optional[Job["Mail"]]): untyped(job)
+        def aliased(job: MailJob | None): untyped(job)
+        def generic(job: Generic_[Mail]): untyped(job)
+
+        for function in [
+            annotated, optional, aliased, generic, injected, bare(typed(send)), Decorator(bare(send)),
+            partial(run, send), partial(bare(send)), lambda job: send(job), Sender().handle, Sender().decorated,
+        ]:
+            work(function, Mail("ann"))
+            assert sent.pop() == Mail("ann"), function
+    """
+    run(HIDDEN, program)
+
+
+def test_a_worker_without_an_annotation_gets_plain_values(run, caplog):
+    program = """
+        def converting(job):
+            job.value = Mail(**job.value).__dict__
+            send(job)
+
+        for function in [untyped, bare(untyped), Decorator(untyped), lambda job: untyped(job), converting]:
+            work(function, Mail("ann"))
+            assert sent.pop() == {"to": "ann"}, function
+    """
+    run(HIDDEN, program)
+    assert caplog.records == []
+
+
+def test_a_worker_is_not_silent_if_the_type_is_unclear(run, caplog):
+    program = """
+        def reading(function):
+            return lambda job: job.value["to"] and function(job)
+
+        def quoted(job: Optional[Job["Session"]]): ...
+        def aliased(job: SessionJob): ...
+
+        for function in [reading(send), quoted, aliased, bare(quoted)]:
+            with pytest.raises(TypeError, match="Pass value_type"):
+                work(function, Mail("ann"))
+        work(lambda job: job.value["to"] and send(job), Mail("ann"))
+        with MemoryStore() as store, store.worker("a", reading(send), value_type=object):
+            store.push("a", Mail("bob"))
+            store.advance()
+        assert sent == [{"to": "ann"}, {"to": "bob"}]
+    """
+    run(HIDDEN, program)
+    assert ["Job[Mail]" in message for message in caplog.messages] == [True]
+
+
 def test_the_functions_of_a_store_need_not_import_their_annotations(run):
     run("""
         def report(lock: Lock) -> None:

@@ -18,12 +18,13 @@ import trio
 from trio_raft import Client, Node, StateMachine
 from trio_raft._errors import note_in_doubt
 from trio_raft.store._background.call import as_foreign
+from trio_raft.store._background.job_type import annotated_value_type
 from trio_raft.store._background.mirror import Follower, Mirror, Publish
 from trio_raft.store._background.process import Process
 from trio_raft.store._background.singleton import Singleton
 from trio_raft.store._background.tasks import Background, check_function
 from trio_raft.store._background.timetable import rule_of
-from trio_raft.store._background.worker import Options, Worker, annotated_value_type
+from trio_raft.store._background.worker import Options, Worker
 from trio_raft.store._client.blocks import AsyncBlocks, must_be_entered
 from trio_raft.store._client.impatient import Guard, guarded, no_guard
 from trio_raft.store._client.leases import Job, Lease, Lock, ValueT

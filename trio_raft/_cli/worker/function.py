@@ -17,8 +17,8 @@ import attrs
 
 from trio_raft._cli.parser import closest
 from trio_raft.store import InvalidArgument
+from trio_raft.store._background.job_type import annotated_value_type
 from trio_raft.store._background.tasks import check_function
-from trio_raft.store._background.worker import annotated_value_type
 from trio_raft.store._typed.values import check_value_type
 
 _OF_TRIO = ("trio.", "trio_raft.store.connect_store.")
@@ -40,7 +40,8 @@ def load_function(reference: str, *, style: str | None, value_type: str | None) 
         check_function(call)
         check_value_type(kind := _load(value_type) if value_type else annotated_value_type(call))
     except TypeError as error:
-        raise InvalidArgument(f"{reference}: {str(error).replace('Pass value_type', 'Pass --value-type')}") from None
+        advice = str(error).replace("Pass value_type", "Pass --value-type").replace("is object", "is builtins:object")
+        raise InvalidArgument(f"{reference}: {advice}") from None
     if style == "threads" and _is_async(call):
         raise InvalidArgument(f"{reference} is async, so it cannot run in threads. Leave out --run-in")
     return Function(call, style or _style_of(call, reference), kind)

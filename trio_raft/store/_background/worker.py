@@ -4,9 +4,7 @@ House rule: each delivery gets exactly one outcome, and then its place is free. 
 """
 
 import math
-import re
 import traceback
-import typing
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -16,7 +14,6 @@ import attrs
 import trio
 
 from trio_raft import lease_clock
-from trio_raft._values.annotations import evaluated_signature
 from trio_raft.store._background.call import ABANDON_SECONDS, FEWEST_ABANDONED, FunctionCall
 from trio_raft.store._background.long_jobs import LongJobs
 from trio_raft.store._background.process import Process, this_process
@@ -31,7 +28,7 @@ from trio_raft.store._errors import LeaseLost
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._log import logger
-from trio_raft.store._typed.values import ANY, from_plain
+from trio_raft.store._typed.values import from_plain
 
 ALONE_SECONDS = 60.0
 """A job that should run alone waits so long for the others of its process, and then keeps new ones out for so long."""
@@ -306,16 +303,3 @@ class Worker:
         if self._abandoned == self._most_abandoned - 1 and not self._stopping.is_set():
             logger.warning("%s takes jobs again, because a call has ended", self._name)
         self._party.wake()
-
-
-def annotated_value_type(function: Callable[[Any], object] | Foreign) -> Any:
-    """``Mail`` for ``def send(job: Job[Mail])``.  Otherwise that would get a dict, although its types say not."""
-    inner = function.function if isinstance(function, Foreign) else function
-    try:
-        parameters = evaluated_signature(inner, {"Job": Job}).parameters  # Only a type checker may import Job.
-    except (TypeError, ValueError):
-        return ANY  # Some built-in functions and mocks have no signature.
-    hint = next((each.annotation for each in parameters.values()), None)
-    if isinstance(hint, str) and re.search(r"\bJob\[", hint):
-        raise TypeError(f"cannot resolve the function's annotation {hint!r}. Pass value_type")
-    return typing.get_args(hint)[0] if typing.get_origin(hint) is Job else ANY
