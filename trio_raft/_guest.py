@@ -25,10 +25,9 @@ from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._client.client import Client, take_command, take_question
 from trio_raft._errors import ConfigurationError
 from trio_raft._node import Node
-from trio_raft._server.machine.apply import defines_snapshots
 from trio_raft._server.machine.expiry import defines_expiry, expire_of
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.lifetime import defines_check, defines_digest, next_expiry_of
+from trio_raft._server.machine.lifetime import defines_check, defines_digest, defines_snapshots, next_expiry_of
 from trio_raft._values import classes
 from trio_raft._values.hints import Hint, Resolver
 from trio_raft.abc import StateMachine

@@ -18,6 +18,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar, cast, overload
 
+import attrs
 import trio
 
 from trio_raft._calls.arguments import copy_of
@@ -56,7 +57,7 @@ from trio_raft._server.core.statistics import Statistics
 from trio_raft._server.elections.transfer import step_down
 from trio_raft._server.jobs import LeadershipScope, hold_leadership, run_while_leading
 from trio_raft._server.listening import is_loopback, listen
-from trio_raft._server.machine.apply import Applier, defines_snapshots
+from trio_raft._server.machine.apply import Applier
 from trio_raft._server.machine.changes import ChangeFeed, Changes
 from trio_raft._server.machine.expiry import defines_expiry
 from trio_raft._server.machine.history import Expired, MachineHistory
@@ -66,6 +67,7 @@ from trio_raft._server.machine.lifetime import (
     claim_machine,
     defines_check,
     defines_digest,
+    defines_snapshots,
     release_machine,
     tell_closed,
 )
@@ -790,6 +792,9 @@ async def open_node(
             workers = _worker_threads(config, machine)
             environment = real_environment(workers)
         machine_info = await ask_machine(machine, environment)
+        if log_store is not None and snapshot_store is None:
+            # A snapshot from the leader would replace the log, and be gone after a restart.
+            machine_info = attrs.evolve(machine_info, restores_only=False)
         claim_machine(machine, machine_info)
         is_claimed = True
         # Others cannot reach a loopback address, so a cluster there cannot have grown.

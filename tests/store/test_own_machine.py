@@ -106,6 +106,10 @@ class Bank(StateMachine[Deposit | Hold, Receipt]):
         self.total, self.holds, self.expired_at = json.loads(b"".join(state))
 
 
+class BankWithoutSnapshots(Bank):
+    snapshot, restore = StateMachine.snapshot, StateMachine.restore
+
+
 def with_bank():
     return StoreMachine(Bank())
 
@@ -379,6 +383,28 @@ async def test_a_running_store_gains_a_machine_one_member_at_a_time(raft_cluster
 
 
 @pytest.mark.slow
+async def test_a_store_with_a_compacted_log_gains_a_machine_without_snapshots(raft_cluster):
+    async with raft_cluster(StoreMachine, SETTINGS, size=3) as cluster, client_store(cluster) as plain:
+        await plain.put("key", "kept")
+        await trio.sleep(1)
+        await cluster.crash("n3")
+        for _ in range(120):
+            await plain.add("count")
+        cluster.make_machine = lambda: StoreMachine(BankWithoutSnapshots())
+        await cluster.restart("n1", "n2")
+        await cluster.start("n3")
+        async with client_store(cluster) as store:
+            await cluster.until(lambda: cluster.nodes["n3"].last_applied > 120, "n3 has caught up")
+            assert cluster.nodes["n3"].statistics().snapshots.installed == 1
+            for _ in range(60):
+                await store.propose(Deposit(1))
+            await cluster.restart("n1", "n2", "n3")
+            assert ((await store.propose(Deposit(1))).total, await plain.add("count")) == (61, 121)
+        assert (await (await cluster.wait_leader()).verify()).diverged == ()
+        assert all(0 < node.statistics().snapshots.index < 140 for node in cluster.nodes.values())
+
+
+@pytest.mark.slow
 async def test_a_new_class_of_commands_waits_for_all_members(raft_cluster):
     earlier, later = echo_of(Deposit), echo_of(Deposit | Hold)
     async with raft_cluster(lambda: StoreMachine(earlier()), SETTINGS, size=3) as cluster:
@@ -423,6 +449,17 @@ async def test_a_directory_gains_a_machine_and_then_needs_it(tmp_path, snapshot)
     with pytest.raises(StateMachineError, match="machine="):
         await read(tmp_path, None)
     assert await read(tmp_path, Bank()) == ("kept", 5)
+
+
+@pytest.mark.slow
+async def test_a_machine_without_restore_starts_only_from_a_snapshot_without_its_state(tmp_path):
+    await fill(tmp_path, None, snapshot=True)
+    await fill(tmp_path, BankWithoutSnapshots(), snapshot=False)
+    assert await read(tmp_path, BankWithoutSnapshots()) == ("kept", 5)
+    await fill(tmp_path, Bank(), snapshot=True)
+    with pytest.raises(StateMachineError, match="BankWithoutSnapshots defines no restore"):
+        await read(tmp_path, BankWithoutSnapshots())
+    assert await read(tmp_path, Bank()) == ("kept", 10)
 
 
 async def test_the_stored_bytes(tmp_path):

@@ -35,7 +35,8 @@ from trio_raft._errors import (
 )
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.server import Server
-from trio_raft._server.machine.apply import TURN_SECONDS, Applier, defines_snapshots
+from trio_raft._server.machine.apply import TURN_SECONDS, Applier
+from trio_raft._server.machine.lifetime import defines_snapshots
 from trio_raft._settings.config import Limits
 from trio_raft._types.entry import NO_TIME, Entry, LogIndex, Term, log_time, seconds_of
 from trio_raft.abc import Committed, StateMachine, StoredSnapshot

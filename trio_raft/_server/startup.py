@@ -155,6 +155,7 @@ async def recover(
             newest=found.newest,
             restore_index=found.newest.position.index if found.newest is not None else LogIndex(0),
             supported=machine.snapshots,
+            restores_only=machine.restores_only,
             journal=journal,
             events=events,
         ),
@@ -315,7 +316,7 @@ async def _open_log(
 
 def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapshot | None) -> None:
     """Raise ConfigurationError if there is a snapshot that the state machine cannot restore."""
-    if snapshot is not None and not machine.snapshots:
+    if snapshot is not None and not machine.restores:
         raise ConfigurationError(
             "data_directory",
             f"{config.data_directory} holds a snapshot, but the state machine defines no restore. Define snapshot and "

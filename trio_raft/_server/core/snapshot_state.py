@@ -106,6 +106,8 @@ class ServerSnapshots:
     """While the state machine has applied less than this, it must be restored from ``newest`` first."""
     supported: bool
     """Does the state machine define ``snapshot`` and ``restore``?"""
+    restores_only: bool = attrs.field(default=False, kw_only=True)
+    """Does it take no snapshots, but restore those that exist?"""
     _journal: Journal = attrs.field(alias="journal")
     _events: EventHub = attrs.field(alias="events")
 

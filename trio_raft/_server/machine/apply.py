@@ -45,7 +45,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.machine.expiry import Expiry
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.lifetime import defines_both, defines_digest, machine_failure
+from trio_raft._server.machine.lifetime import defines_digest, machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._types.entry import (
     LogIndex,
@@ -606,8 +606,3 @@ def restore_machine(
         raise machine_failure(error, point.index, point.term, "restoring snapshot") from error
     finally:
         reader.close()
-
-
-def defines_snapshots(machine: StateMachine[Any, Any]) -> bool:
-    """Does the machine define ``snapshot`` and ``restore``?  Raises ConfigurationError if it defines only one."""
-    return defines_both(machine, "snapshot", "restore")

@@ -31,6 +31,12 @@ class MachineInfo:
     """``StateMachine.applied_index``: the last entry in the state that the machine itself keeps on disk, or None."""
     next_expiry: float = math.inf
     """``StateMachine.next_expiry`` of that state."""
+    restores_only: bool = False
+    """Does it take no snapshots, but restore those that exist?"""
+
+    @property
+    def restores(self) -> bool:
+        return self.snapshots or self.restores_only
 
 
 async def ask_machine(machine: StateMachine[Any, Any], environment: Environment) -> MachineInfo:
@@ -49,7 +55,17 @@ async def ask_machine(machine: StateMachine[Any, Any], environment: Environment)
 
 def _info(machine: StateMachine[Any, Any], applied: LogIndex | None) -> MachineInfo:
     next_expiry = math.inf if applied is None else next_expiry_of(machine)
-    return MachineInfo(defines_both(machine, "snapshot", "restore"), applied, next_expiry)
+    return MachineInfo(defines_snapshots(machine), applied, next_expiry, _restores_only(machine))
+
+
+def defines_snapshots(machine: StateMachine[Any, Any]) -> bool:
+    """Does the machine define ``snapshot`` and ``restore``?  Raises ConfigurationError if it defines only one."""
+    return not _restores_only(machine) and defines_both(machine, "snapshot", "restore")
+
+
+def _restores_only(machine: StateMachine[Any, Any]) -> bool:
+    """A host whose guest has no snapshots still restores those from before it had the guest."""
+    return type(machine).snapshot is StateMachine[Any, Any].snapshot and isinstance(machine, Host)
 
 
 def next_expiry_of(machine: StateMachine[Any, Any]) -> float:

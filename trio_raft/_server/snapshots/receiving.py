@@ -94,7 +94,7 @@ class SnapshotInstaller:
     async def answer(self, request: InstallSnapshot) -> InstallSnapshotReply:
         """Carry out one message, and return the reply.  Raises BadRequest if no correct leader would send it."""
         server = self._server
-        if not server.standing.ready or not self._snapshots.supported:
+        if not server.standing.ready or not (self._snapshots.supported or self._snapshots.restores_only):
             why = "defines no restore in its state machine" if server.standing.ready else "may not acknowledge yet"
             return self._reply(SnapshotStatus.REFUSED, reason=f"{server.node_id} {why}")
         if request.term < server.state.current_term:

@@ -66,7 +66,7 @@ def _subclass(own: type[Any], attributes: dict[str, Any]) -> type[StoreMachine]:
 def _class_for(own: StateMachine[Any, Any]) -> type[StoreMachine]:
     """The class of a store beside this machine.  Raises ConfigurationError."""
     guest, kind = Guest(own), type(own)
-    lacks = [*([] if guest.has_check else ["check"]), *([] if guest.has_snapshots else ["snapshot", "restore"])]
+    lacks = [*([] if guest.has_check else ["check"]), *([] if guest.has_snapshots else ["snapshot"])]
     attributes = _declared(own) | {name: getattr(StateMachine, name) for name in lacks}
     attributes["runs_in_thread"] = own.runs_in_thread
     # A snapshot has the store's format, from the instance.

@@ -1,7 +1,8 @@
 """The machine that ``StoreMachine(own)`` makes: the store, and the program's own machine beside it.
 
 House rule: until its first command, the own machine takes no part.  Nothing of it expires, and snapshots are those of a
-plain store.  So the members of a running store can gain the machine one at a time.
+plain store.  So the members of a running store can gain the machine one at a time.  And a machine without ``restore``
+can begin from such a snapshot: all its commands are in the log after it.
 """
 
 import math
@@ -12,7 +13,7 @@ from typing import Any
 import attrs
 import msgpack
 
-from trio_raft import Committed, Figure, IncompatibleVersion, NotYet, SavedState
+from trio_raft import Committed, ConfigurationError, Figure, IncompatibleVersion, NotYet, SavedState
 from trio_raft._guest import Guest, Host
 from trio_raft.store._format.commands_v1 import Result
 from trio_raft.store._format.own import LocalQuery, OwnMachineCommand, OwnMachineQuery
@@ -111,6 +112,12 @@ class StoreWithOwn(PlainStore, Host):
 
     def _restore_own(self, state: SavedState, items: Iterator[Any]) -> None:
         name, version = type(self.own).__name__, next(items)
+        if not self._guest.has_snapshots:
+            raise ConfigurationError(
+                "",
+                f"the snapshot holds the state of the store's own machine, but {name} defines no restore. Define "
+                f"snapshot and restore, as in the version of the program that took the snapshot",
+            )
         _check_version(name, version, self._guest.latest_version, name)
         self.own.restore(attrs.evolve(state, version=version, pieces=items))
         self._has_begun = True

@@ -24,8 +24,8 @@ from typing import Any, TypeVar
 from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import Rejected, error_text
-from trio_raft._server.machine.apply import defines_snapshots
 from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.lifetime import defines_snapshots
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.state_comparison import DEFINE_EQUALITY, MakeMachine
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts, reorder_sets

@@ -12,8 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from operator import methodcaller
 
 from trio_raft._errors import Rejected, error_text
-from trio_raft._server.machine.apply import defines_snapshots
-from trio_raft._server.machine.lifetime import next_expiry_of, problem_of
+from trio_raft._server.machine.lifetime import defines_snapshots, next_expiry_of, problem_of
 from trio_raft.testing._checks.value_comparison import compare
 from trio_raft.testing._machine_check.files import Image
 from trio_raft.testing._machine_check.replica import (
