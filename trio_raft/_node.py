@@ -18,7 +18,6 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar, cast, overload
 
-import attrs
 import trio
 
 from trio_raft._calls.arguments import copy_of
@@ -792,9 +791,6 @@ async def open_node(
             workers = _worker_threads(config, machine)
             environment = real_environment(workers)
         machine_info = await ask_machine(machine, environment)
-        if log_store is not None and snapshot_store is None:
-            # A snapshot from the leader would replace the log, and be gone after a restart.
-            machine_info = attrs.evolve(machine_info, restores_only=False)
         claim_machine(machine, machine_info)
         is_claimed = True
         # Others cannot reach a loopback address, so a cluster there cannot have grown.
@@ -956,7 +952,7 @@ def _stores(
     if log is not None:
         if snapshots is None and supported:
             raise ConfigurationError("", "with a log_store of your own, pass the snapshot_store that belongs to it")
-        return Stores(log, snapshots or MemorySnapshotStore())
+        return Stores(log, snapshots or MemorySnapshotStore(), keeps_snapshots=snapshots is not None)
     limits = config.limits
     own = FileLogStore(
         config.data_directory, segment_bytes=limits.segment_bytes, longest_batch=limits.largest_journal_batch

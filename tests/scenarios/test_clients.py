@@ -185,7 +185,7 @@ async def test_every_call_ends(autojump_clock: object) -> None:
         async with client_of(cluster) as client:
             await cluster.kill("n1", "n2")
             began = trio.current_time()
-            with pytest.raises(NoLeader, match=r"n1: .*refused.*; n2: .*; n3: "):
+            with pytest.raises(NoLeader, match=r"pre-votes.*\(at n3\); .*refused \(at n1, n2\)"):
                 await client.propose(b"a")
             assert trio.current_time() - began < 20
             with pytest.raises(NoLeader):
@@ -228,7 +228,7 @@ async def test_number_of_clients_is_bounded(autojump_clock: object, has_certific
             client = await clients.enter_async_context(cluster.open_client(members=[name]))
             assert await client.propose(b"%d" % number) == number + 1
         async with client_of(cluster, name) as fifth:
-            with pytest.raises(NoLeader, match=f"{name}: {reason}"):
+            with pytest.raises(NoLeader, match=rf"{reason}[^;]* \(at {name}\)"):
                 await fifth.propose(b"4")
         assert cluster.nodes[name].statistics().clients == 4
         await clients.aclose()

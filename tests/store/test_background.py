@@ -92,7 +92,7 @@ async def test_all_three_resume_after_an_outage_and_log_two_lines(raft_cluster, 
             await trio.sleep(30)
     for name in ("mirror", "singleton 'report'", "singleton 'lead'", "worker"):
         began, ended = [line for line in lines(caplog, name) if "has missed a run" not in line]
-        assert ("is interrupted" in began, "command" in began, len(began) < 200) == (True, False, True)
+        assert ("is interrupted" in began, "command" in began, len(began) < 600) == (True, False, True)
         assert "has resumed" in ended
 
 

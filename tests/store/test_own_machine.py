@@ -10,6 +10,7 @@ import threading
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
+import attrs
 import msgpack
 import pytest
 import trio
@@ -384,12 +385,15 @@ async def test_a_running_store_gains_a_machine_one_member_at_a_time(raft_cluster
 
 @pytest.mark.slow
 async def test_a_store_with_a_compacted_log_gains_a_machine_without_snapshots(raft_cluster):
-    async with raft_cluster(StoreMachine, SETTINGS, size=3) as cluster, client_store(cluster) as plain:
+    snapshots = trio_raft.Snapshots(threshold_entries=50, trailing_entries=10, pinned_entries=10)
+    settings = attrs.evolve(SETTINGS, snapshots=snapshots)
+    async with raft_cluster(StoreMachine, settings, size=3) as cluster, client_store(cluster) as plain:
         await plain.put("key", "kept")
         await trio.sleep(1)
         await cluster.crash("n3")
-        for _ in range(120):
+        for _ in range(60):
             await plain.add("count")
+            await plain.put("key", "x" * 12_000)  # Fills files of the log, so that the oldest are deleted.
         cluster.make_machine = lambda: StoreMachine(BankWithoutSnapshots())
         await cluster.restart("n1", "n2")
         await cluster.start("n3")
@@ -399,7 +403,7 @@ async def test_a_store_with_a_compacted_log_gains_a_machine_without_snapshots(ra
             for _ in range(60):
                 await store.propose(Deposit(1))
             await cluster.restart("n1", "n2", "n3")
-            assert ((await store.propose(Deposit(1))).total, await plain.add("count")) == (61, 121)
+            assert ((await store.propose(Deposit(1))).total, await plain.add("count")) == (61, 61)
         assert (await (await cluster.wait_leader()).verify()).diverged == ()
         assert all(0 < node.statistics().snapshots.index < 140 for node in cluster.nodes.values())
 

@@ -224,7 +224,7 @@ async def test_leftover_members(autojump_clock, open_site):
             await trio.sleep(5)
             await store.put("a", "new")
             await site.stop("n1")
-            with pytest.raises(NoLeader, match="n2, n3: it is left over"):
+            with pytest.raises(NoLeader, match=r"it is left over [^;]* \(at n2, n3\)"):
                 await store.get("a")
             await site.start("store-2", "n1")
             assert (await store.get("a")).value == "new"

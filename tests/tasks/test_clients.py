@@ -646,7 +646,7 @@ async def test_client_with_a_certificate(port: int, tmp_path: Path) -> None:
                 pass
         timeouts = trio_raft.Timeouts(disk_stall_timeout=0.3, request_timeout=0.3, replication_stall_timeout=0.3)
         async with trio_raft.open_client(members, "demo", Total, timeouts=timeouts) as client:
-            with pytest.raises(NoLeader, match="n1: "):
+            with pytest.raises(NoLeader, match=r"it uses TLS.* \(at n1\)"):
                 await client.propose(Add(2))
 
 

@@ -24,6 +24,7 @@ from trio_raft._calls.command_codec import downgraded
 from trio_raft._calls.machine_types import CallCodecs
 from trio_raft._client.link import Link, PendingCall, lineage_behind, why_no_leader
 from trio_raft._client.outage import Outage
+from trio_raft._client.problems import EarlyWarning, WhyNot, in_words, problem_of
 from trio_raft._errors import HandshakeRefused, NoLeader, ProtocolError
 from trio_raft._runtime.environment import Environment, random_id
 from trio_raft._runtime.event_hub import EventHub
@@ -32,6 +33,7 @@ from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import Channel, ChannelBroken, dial
 from trio_raft._transport.handshake import Handshake
 from trio_raft._transport.names import addresses_behind
+from trio_raft._transport.reasons import Cause
 from trio_raft._transport.tls import TLSTransport
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import COMMAND_ID_BYTES, LogIndex
@@ -82,6 +84,10 @@ def handshake_of(config: Config, *, boot_id: str) -> Handshake:
     )
 
 
+def _problem_of_link(link: Link, text: str) -> WhyNot:
+    return WhyNot(Cause.ANSWERED if text == link.no_leader else Cause.UNREACHABLE, text)
+
+
 class Members:
     """The members of the cluster, with a connection to one of them."""
 
@@ -120,8 +126,9 @@ class Members:
         """A connection to the leader, or to a member that has one, which is used next."""
         self._lot = trio.lowlevel.ParkingLot()
         """Calls that wait for a connection."""
-        self._problems: dict[str, str] = {}
+        self._problems: dict[str, WhyNot] = {}
         """Why each member, or each address without an id, does not serve this client."""
+        self._warning = EarlyWarning(config.cluster_id, config.timeouts.heartbeat_timeout)
         self._bound: Link | None = None
         """The last connection that bound this client to a cluster, and has ended."""
         self._is_replaced = False
@@ -201,14 +208,10 @@ class Members:
         return "" if is_served or self._leader is not None else self._why()
 
     def _why(self) -> str:
-        """Why no member serves this client.  Members with the same reason are named together."""
-        members: dict[str, list[str]] = {}
         link, problems = self.link, self._problems
         if link is not None and (link.problem or link.no_leader):
-            problems = {**problems, self._name: link.problem or link.no_leader}
-        for member, problem in sorted(problems.items()):
-            members.setdefault(problem, []).append(member)
-        return "; ".join(f"{', '.join(names)}: {problem}" for problem, names in members.items()) or "no member answers"
+            problems = {**problems, self._name: _problem_of_link(link, link.problem or link.no_leader)}
+        return in_words(problems)
 
     def close(self) -> None:
         """There are no more connections.  All calls end."""
@@ -238,8 +241,12 @@ class Members:
             for member, address in places:
                 if await self._try(member, address):
                     backoff.reset()
+                    self._warning.note_served()
                     break  # It has told where the others are.
-            self._is_replaced = set(self._problems.values()) == {_OTHER_CLUSTER}
+            else:
+                if not (self._follows_restores and self._stranger and self._bound):  # See ``_log_stranger``.
+                    self._warning.note_failures(self._problems, self.clock.now())
+            self._is_replaced = {problem.text for problem in self._problems.values()} == {_OTHER_CLUSTER}
             if self._is_replaced:
                 self._lot.unpark_all()
             self._log_stranger()
@@ -293,12 +300,12 @@ class Members:
                 is_given=True,
             )
         except (ChannelBroken, ProtocolError) as error:
-            self._problems[member or address] = error.reason
+            self._problems[member or address] = problem_of(error, address)
             if isinstance(error, HandshakeRefused) and error.code == "cluster":
                 self._stranger = address
             return None
         if problem := self._cluster_problem(channel):
-            self._problems[member or address] = problem
+            self._problems[member or address] = WhyNot(Cause.ANSWERED, problem)
             if problem == _OTHER_CLUSTER:
                 self._stranger = address
             await channel.drop()
@@ -353,7 +360,7 @@ class Members:
                 nursery.cancel_scope.cancel()
         finally:
             self.link, self._bound = None, link if link.binds else self._bound
-            self._problems[name], self._left = reason, link.member
+            self._problems[name], self._left = _problem_of_link(link, reason), link.member
             self._stranger, self._has_logged_stranger = "", False
             link.end(reason)
             self._wake_calls()
@@ -425,7 +432,7 @@ class Members:
                         search.cancel()
                         return
                 except (ChannelBroken, ProtocolError) as error:
-                    self._problems[member or address] = error.reason
+                    self._problems[member or address] = WhyNot(Cause.UNREACHABLE, error.reason)
                 finally:
                     if channel is not self._leader:
                         await channel.drop()
@@ -443,7 +450,8 @@ class Members:
                 return True  # Its version does not say, so only calls can find out.
             if reply.leader not in (_ANY_MEMBER, link.member):
                 return True
-            self._problems[name] = why_no_leader(reply) or f"it follows {link.member}, which no longer leads"
+            why = why_no_leader(reply) or f"it follows {link.member}, which no longer leads"
+            self._problems[name] = WhyNot(Cause.ANSWERED, why)
             await self.clock.sleep(self._pause_since(began))
         return False
 

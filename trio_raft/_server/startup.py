@@ -67,6 +67,8 @@ class Stores:
     snapshots: SnapshotStore
     directory: Path | None = None
     """Absolute; None if the caller of ``open_node`` has passed a log store."""
+    keeps_snapshots: bool = True
+    """If not, none may be accepted from a leader: it would replace the log, and be gone after a restart."""
 
     def close(self) -> None:
         """Close both, even if one of them raises."""
@@ -155,7 +157,7 @@ async def recover(
             newest=found.newest,
             restore_index=found.newest.position.index if found.newest is not None else LogIndex(0),
             supported=machine.snapshots,
-            restores_only=machine.restores_only,
+            restores_only=machine.restores_only and stores.keeps_snapshots,
             journal=journal,
             events=events,
         ),

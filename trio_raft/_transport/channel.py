@@ -13,6 +13,7 @@ errors of streams: a failed connection is ChannelBroken, and wrong data from the
 """
 
 import math
+import socket
 from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -32,7 +33,14 @@ from trio_raft._transport.frames import (
     encode_frame,
 )
 from trio_raft._transport.handshake import Handshake, without_details
-from trio_raft._transport.reasons import has_peer_expired, is_tls_failure, is_tls_refusal, may_be_health_check, reason
+from trio_raft._transport.reasons import (
+    Cause,
+    has_peer_expired,
+    is_tls_failure,
+    is_tls_refusal,
+    may_be_health_check,
+    reason,
+)
 from trio_raft._types.messages import (
     CLIENT,
     Feature,
@@ -67,6 +75,9 @@ LARGEST_PART = 256 << 10
 smaller."""
 
 _CONNECTION_ERRORS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
+
+_PASSING = ("unsettled", "process")
+"""Refusals that end without an operator."""
 
 
 class Arriving:
@@ -651,6 +662,18 @@ async def accept(
 def _is_refusal(error: BaseException) -> bool:
     """Was the connection refused at every address of the host?"""
     return all(isinstance(leaf, ConnectionRefusedError) for leaf in _causes(error))
+
+
+def cause_of(error: ChannelBroken | ProtocolError) -> Cause:
+    """The kind of an error of ``dial``."""
+    if isinstance(error, ProtocolError):
+        return Cause.ANSWERED if isinstance(error, HandshakeRefused) and error.code in _PASSING else Cause.REFUSED
+    causes = _causes(error)
+    if any(map(is_tls_refusal, causes)):
+        return Cause.REFUSED
+    if isinstance(error, HandshakeBroken):
+        return Cause.HUNG_UP
+    return Cause.UNKNOWN_NAME if any(isinstance(each, socket.gaierror) for each in causes) else Cause.UNREACHABLE
 
 
 def _describe(error: BaseException) -> str:

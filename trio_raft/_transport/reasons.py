@@ -4,6 +4,7 @@ House rule: an error number belongs to a table.  The errors of ``ssl`` and ``soc
 have tables of their own.  In the system's table the same number means something else.
 """
 
+import enum
 import os
 import socket
 import ssl
@@ -32,6 +33,19 @@ _ALERTS = {
     "certificate expired": ", which refers to this server's certificate. If that is still valid, compare the clocks",
 }
 """What a peer means by these words."""
+
+
+class Cause(enum.IntEnum):
+    """Why a peer is of no use, with the most telling kind first."""
+
+    REFUSED = enum.auto()
+    """One side does not accept the other's certificate or settings.  Waiting does not help."""
+    ANSWERED = enum.auto()
+    """The peer has said why it cannot serve now."""
+    HUNG_UP = enum.auto()
+    """It accepted the connection, and ended it without a word.  Only one side uses TLS, or the peer is stopping."""
+    UNKNOWN_NAME = enum.auto()
+    UNREACHABLE = enum.auto()
 
 
 def reason(error: BaseException) -> str:

@@ -1,6 +1,7 @@
 """How a command reaches a store, and how long it waits for it."""
 
 import argparse
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
@@ -13,6 +14,7 @@ from trio_raft._cli.console import prepare_signals
 from trio_raft._cli.store.advice import for_the_shell
 from trio_raft._cli.store.arguments import DEFAULT_TIMEOUT
 from trio_raft._cli.store.location import locate_store
+from trio_raft._client.problems import is_no_early_warning
 from trio_raft._errors import ConfigurationError, NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft._settings.config import Timeouts, check_address
 from trio_raft._settings.variables import (
@@ -91,7 +93,7 @@ async def connect(options: argparse.Namespace, *, limit_writes: bool = False) ->
     arguments, timeout = connection_arguments(options)
     if limit_writes:
         arguments["timeouts"] = attrs.evolve(arguments["timeouts"], outcome_timeout=timeout)
-    async with connect_store(**arguments) as store:
+    async with _connect_quietly(arguments) as store:
         connection = Connection(store, timeout)
         try:
             # A read first, so that a call that may wait reports an absent store within the timeout too.
@@ -104,6 +106,18 @@ async def connect(options: argparse.Namespace, *, limit_writes: bool = False) ->
             raise OutcomeUnknown(_as_flag(error.reason)) from None
         except Rejected as error:
             raise for_the_shell(error) from None
+
+
+@asynccontextmanager
+async def _connect_quietly(arguments: dict[str, Any]) -> AsyncIterator[Store]:
+    """The command's error names the cause, so the client need not."""
+    logger = logging.getLogger("trio_raft")
+    logger.addFilter(is_no_early_warning)
+    try:
+        async with connect_store(**arguments) as store:
+            yield store
+    finally:
+        logger.removeFilter(is_no_early_warning)
 
 
 def connection_arguments(options: argparse.Namespace) -> tuple[dict[str, Any], float]:

@@ -32,7 +32,7 @@ from trio_raft._runtime.environment import draw_interval, sleep_until_due
 from trio_raft._server.core.peers import connected
 from trio_raft._server.core.server import Server
 from trio_raft._transport.backoff import Backoff
-from trio_raft._transport.channel import ChannelBroken
+from trio_raft._transport.channel import ChannelBroken, cause_of
 from trio_raft._types.entry import Term
 from trio_raft._types.messages import Purpose, RequestVoteReply, ServerId
 from trio_raft.events import NoMajority
@@ -207,7 +207,8 @@ class _Round:
         """Describe the round for ``statistics()`` and NoLeader: votes, refusals, and voters that were not reached."""
         parts = [str(self._tally)]
         parts += [f"{voter} refused: {reason}" for voter, reason in sorted(self._tally.refusals.items())]
-        parts += [f"{voter} not reached: {self._unreachable[voter].reason}" for voter in sorted(self._unreachable)]
+        by_cause = sorted(self._unreachable.items(), key=lambda each: (cause_of(each[1]), each[0]))
+        parts += [f"{voter} not reached: {error.reason}" for voter, error in by_cause]
         if lost := self._lost_data():
             parts.append(
                 f"without {', '.join(lost)} there is no majority. If their old data is lost for ever, see "

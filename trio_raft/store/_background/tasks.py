@@ -27,8 +27,8 @@ from trio_raft.store._log import logger
 ECHO_SECONDS = 2.0
 """For so long after the end of an outage, an error is still about that outage."""
 
-REASON_CHARACTERS = 100
-"""In the log.  The whole reason may name every member."""
+REASON_CHARACTERS = 500
+"""In the log.  Enough for the first cause, even behind a long host name.  The whole reason may name every member."""
 
 LAST_SECONDS = 2.0
 """After the grace period, leaving waits so long for cancelled functions and for the release of their leases."""
