@@ -103,7 +103,8 @@ class Holding:
                         lease.check()
                     return
             finally:
-                await keeper.release(*ending)
+                fails_fast = guard is not no_guard and grant is None and self.calls.why_not_connected()
+                await keeper.release(*ending, 0 if fails_fast else RELEASE_SECONDS)
             # The store did not answer, or the lease was lost while it waited.  It queues again, except in an outage.
             self.check_open()
             gives_up = max(gives_up, keeper.confirmed_at + patience + min(ttl, patience) / 3)
@@ -329,14 +330,14 @@ class _Keeper:
         if not _is_finished(self._lease):
             self.block.cancel()
 
-    async def release(self, outcome: int, error: str) -> None:
-        """Begin the release, and wait a moment for it, also when cancelled."""
+    async def release(self, outcome: int, error: str, seconds: float) -> None:
+        """Begin the release, and wait so long for it, also when cancelled."""
         self.is_left = True
         self._lease.lost.set()
         if not self._may_exist or self._calls.nursery.cancel_scope.cancel_called:
             self._forget()
             return
-        with trio.move_on_after(RELEASE_SECONDS, shield=True) as waiting:
+        with trio.move_on_after(seconds, shield=True) as waiting:
             command = v2.StoreReleaseV2(self._lease.lease_id, self._lease.ttl, outcome, error_bytes(error))
             self._calls.nursery.start_soon(self._release, command, waiting)
             await trio.sleep_forever()
