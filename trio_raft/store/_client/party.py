@@ -267,4 +267,5 @@ class Party:
                 break
             if why := self._calls.why_not_connected():
                 self._receiver.note_trouble(NoLeader(self._calls.patience, why))
+                await self._exchanged.wait()
         return not self.ended.is_set()
