@@ -1,4 +1,5 @@
-"""Runs a test that is written once on Trio, on asyncio and in plain Python, as a member and as a client.
+"""Runs a test that is written once on Trio, on asyncio and in plain Python: as a member, as a client, and
+on a ``MemoryStore``.
 
 A test is a coroutine function that calls the store as on Trio.  For all else that waits, it uses its ``style``.  The
 adapters name no call of the store, so a new call needs only its test.
@@ -199,12 +200,12 @@ TRIO, ASYNCIO, PLAIN = OnTrio(), OnAsyncio(), InPlainPython()
 
 
 def in_styles(*styles):
-    """Run a test in these styles and both roles.  It may ask for ``style``, and needs the fixture ``variant``."""
+    """Run a test in these styles and all roles.  It may ask for ``style``, and needs the fixture ``variant``."""
 
     def decorate(test):
         wanted = inspect.signature(test).parameters
 
-        @pytest.mark.parametrize("role", ROLES)
+        @pytest.mark.parametrize("role", [*ROLES, "memory"])
         @pytest.mark.parametrize("style", styles, ids=lambda style: style.name)
         @functools.wraps(test)
         def run_test(**fixtures):
@@ -212,8 +213,7 @@ def in_styles(*styles):
                 async with fixtures["style"].timeout(PATIENCE):
                     await test(**{name: fixtures[name] for name in wanted})
 
-            _, run = fixtures["variant"]
-            run(bounded)
+            fixtures["variant"][1](bounded)
 
         names = dict.fromkeys([*wanted, "style", "variant"])
         run_test.__signature__ = inspect.Signature(

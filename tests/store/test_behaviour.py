@@ -1,12 +1,13 @@
-"""What the store does, with real files, sockets and threads.  Each test runs in six variants: see ``styles.py``.
+"""What the store does, with real files, sockets and threads.  Each test runs in nine variants: see ``styles.py``.
 
 House rule: the tests share each variant's ``store``, so a test begins its keys, locks and queues with its own ``name``.
-A test that counts leases, or closes its store, uses ``open_own``.
+A test that counts leases, or closes its store, uses ``open_own``.  One that needs time to pass calls ``elapse``.
 """
 
 import asyncio
 import contextlib
 import functools
+import inspect
 import itertools
 import secrets
 import threading
@@ -34,6 +35,7 @@ from trio_raft.store import (
 )
 from trio_raft.store._client import renewal as _holding
 from trio_raft.store._format import commands_v1 as v1
+from trio_raft.testing import MemoryStore
 
 MOMENTS = (0, 0.0002, 0.0005, 0.001, 0.002, 0.004, 0.02)
 """Timeouts in seconds that end a call at its different steps."""
@@ -59,7 +61,12 @@ def variants(address, tmp_path_factory):
 
 @pytest.fixture
 def variant(variants, style, role):
-    return variants(style, role)
+    """The store, a function that runs a test where it can be used, and the ``MemoryStore`` behind it, if any."""
+    if role != "memory":
+        yield *variants(style, role), None
+        return
+    with MemoryStore() as memory, style.keep_open(style.open("unused:1")) as opened:
+        yield *opened, memory
 
 
 @pytest.fixture
@@ -68,9 +75,20 @@ def store(variant):
 
 
 @pytest.fixture
+def elapse(variant):
+    """The clock of a ``MemoryStore`` stands still.  That of a real store needs no help."""
+
+    async def elapse(seconds):
+        if (memory := variant[2]) is not None and inspect.isawaitable(advanced := memory.advance(seconds)):
+            await advanced
+
+    return elapse
+
+
+@pytest.fixture
 def open_own(style, role, tmp_path):
     """Opens a store that no other test uses.  Each call reaches the same data."""
-    with place_for(role, tmp_path) as place:
+    with contextlib.nullcontext("unused:1") if role == "memory" else place_for(role, tmp_path) as place:
         yield lambda: style.open(place)
 
 
@@ -161,9 +179,10 @@ async def test_a_list_comes_in_pages(store, name):
 
 
 @in_every_style
-async def test_a_counter_gets_its_ttl_when_it_is_created(store, name):
+async def test_a_counter_gets_its_ttl_when_it_is_created(store, name, elapse):
     watch = store.watch(name, after=await store.put(name, 1))
     assert [await store.add(name, ttl=0.001), await store.add(f"{name}/new", ttl=0.001)] == [2, 1]
+    await elapse(1)
     assert [await anext(watch) for _ in range(3)][-1].changes == [Change("expired", f"{name}/new")]
 
 
@@ -243,11 +262,12 @@ async def test_a_watch_goes_on_from_a_get(store, name):
 
 
 @in_every_style
-async def test_a_key_expires_after_its_ttl_or_with_its_lease(store, name):
+async def test_a_key_expires_after_its_ttl_or_with_its_lease(store, name, elapse):
     async with store.lease() as lease:
         watch = store.watch(name, after=await store.put(name, 1, lease=lease))
     assert await store.get(name) is None
     await store.put(name, 2, ttl=0.001)
+    await elapse(1)
     assert [(await anext(watch)).changes[0].kind for _ in range(3)] == ["expired", "put", "expired"]
 
 
@@ -334,7 +354,7 @@ async def test_a_timeout_leaves_the_line(store, style, name):
 
 
 @pytest.fixture
-def lose_leases(monkeypatch):
+def lose_leases(monkeypatch, variant):
     """Each lease is released behind its holder's back, just before its first renewal."""
     confirm = _holding._Keeper._confirm
 
@@ -344,16 +364,22 @@ def lose_leases(monkeypatch):
             await keeper._calls.propose(v1.StoreReleaseV1(command.lease, 5.0, was_used=True))
         return await confirm(keeper, command)
 
-    may_lose = threading.Event()
-    monkeypatch.setattr(_holding._Keeper, "_confirm", confirm_and_release)
-    return may_lose.set
+    async def lose(lease):
+        may_lose.set()
+        if memory is not None and inspect.isawaitable(ended := memory.end_lease(lease)):
+            await ended
+
+    may_lose, memory = threading.Event(), variant[2]
+    if memory is None:
+        monkeypatch.setattr(_holding._Keeper, "_confirm", confirm_and_release)
+    return lose
 
 
 @in_styles(TRIO, ASYNCIO)
 async def test_a_lost_lease_cancels_its_block(store, style, name, lose_leases):
     with pytest.raises(LeaseLost):
         async with store.lock(name) as lock:
-            lose_leases()
+            await lose_leases(lock)
             await style.sleep(2 * PATIENCE)
     assert (lock.lost.is_set(), style.is_cancelled()) == (True, False)
 
@@ -363,7 +389,7 @@ async def test_a_block_that_cannot_be_cancelled_learns_of_a_lost_lease(store, na
     with pytest.raises(LeaseLost):
         async with store.lock(name) as lock:
             lock.check()
-            lose_leases()
+            await lose_leases(lock)
             assert lock.lost.wait(PATIENCE)
             with pytest.raises(LeaseLost):
                 lock.check()
@@ -413,9 +439,10 @@ async def test_take_without_waiting(store, name):
 
 
 @in_every_style
-async def test_a_delayed_job_is_passed_and_then_comes(store, name):
+async def test_a_delayed_job_is_passed_and_then_comes(store, name, elapse):
     await store.push(name, "never", delay=1e6)
     await store.commit([Push(name, "soon", delay=0.05), Push(name, "now")])
+    await elapse(0.05)
     assert [(await enter(store.take(name))).value for _ in range(2)] == ["now", "soon"]
     with pytest.raises(Conflict):
         await enter(store.take(name, wait=False))

@@ -6,7 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -129,6 +129,36 @@ async def test_a_function_sleeps_on_the_autojump_clock(raft_store, autojump_cloc
             await store.push("mail", 2)
             await trio.sleep(1)
     assert done == [1, 2]
+
+
+def test_the_clock_begins_at_any_date_and_then_only_goes_forward(raft_store, run):
+    async def main(connect, _):
+        began, runs = datetime(2020, 1, 1, 2, 59, tzinfo=UTC), []
+        assert await raft_store.advance(began) == began
+        async with connect() as store, store.singleton("report", lambda lock: runs.append(lock.due), cron="0 3 * * *"):
+            with pytest.raises(ValueError, match="cannot go back"):
+                await raft_store.advance(began - timedelta(seconds=1))
+            assert await raft_store.advance(due := began + timedelta(days=1, minutes=1)) == due
+            assert runs == [due - timedelta(days=1), due]
+            assert await raft_store.advance("1h") == due + timedelta(hours=1)
+
+    run(main)
+
+
+def test_a_function_with_a_time_limit_gets_more_real_time(raft_store, monkeypatch):
+    def work(job):
+        until = host.settling.ticks + 2 * settling.PATIENCE
+        while host.settling.ticks < until:
+            time.sleep(0.001)
+        were_stopped.append(job.lost.is_set())
+
+    monkeypatch.setattr(settling, "PATIENCE", 20)
+    monkeypatch.setattr(settling, "LIMITED_FACTOR", 100)
+    host, were_stopped = raft_store._host, []
+    with raft_store.worker("mail", work, time_limit="1h"):
+        raft_store.push("mail", 1, delay=1)
+        raft_store.advance("2h")
+        assert were_stopped == [False]
 
 
 def test_the_timeout_of_a_blocking_call_is_in_real_time(raft_store):
@@ -260,6 +290,20 @@ def test_everything_resumes_after_an_outage(raft_store, run, seconds):
     run(main)
 
 
+def test_an_outage_of_a_year_takes_few_steps(raft_store):
+    runs, done = [], []
+    with (
+        raft_store.mirror() as mirror,
+        raft_store.singleton("report", runs.append, every="1h"),
+        raft_store.worker("mail", done.append),
+    ):
+        with raft_store.outage():
+            raft_store.advance(timedelta(days=365))
+        raft_store.push("mail", 1)
+        raft_store.advance()
+        assert (mirror.is_current, len(runs), len(done)) == (True, 2, 1)
+
+
 def test_overlapping_calls_fail_at_once_in_an_outage(raft_store):
     async def main():
         async with trio_raft.aio.connect_store() as store:
@@ -350,10 +394,12 @@ def test_a_store_of_a_module_reaches_each_test_store_in_turn():
     assert [each for each in threading.enumerate() if type(each).__name__ in ("Host", "Guest")] == []
 
 
-def test_the_example_of_the_manual(raft_store):
+@pytest.mark.parametrize("number", [1, 2])
+def test_the_examples_of_the_manual(raft_store, number):
     manual = (Path(__file__).parents[2] / "docs" / "testing.md").read_text()
-    exec(manual.split("```python\n")[1].split("```")[0], names := {})
-    names["test_mail_after_an_outage"](raft_store)
+    exec(manual.split("```python\n")[number].split("```")[0], names := {})
+    [test] = [each for name, each in names.items() if name.startswith("test_")]
+    test(raft_store)
 
 
 def test_raw_calls_work_and_their_leases_outlast_an_outage(raft_store):
@@ -380,12 +426,33 @@ def test_mistakes_get_an_error(raft_store):
     for duration in -1, float("inf"), float("nan"):
         with pytest.raises(ValueError, match="0 or more"):
             raft_store.advance(duration)
+    with pytest.raises(ValueError, match="time zone"):
+        raft_store.advance(datetime(2030, 1, 1))
     with pytest.raises(TypeError, match="'5s'"):
         raft_store.advance("soon")
     with pytest.raises(RuntimeError, match="another MemoryStore"), MemoryStore():
         pass
     with pytest.raises(RuntimeError, match="with block"):
         MemoryStore().get("key")
+
+
+async def test_the_blocks_of_the_fixture_work_on_trio(raft_store):
+    runs, jobs = [], []
+    with (
+        raft_store.lock("printer") as lock,
+        raft_store.mirror("flags/") as flags,
+        raft_store.singleton("report", runs.append, every=60),
+        raft_store.worker("mail", jobs.append),
+    ):
+        watch = raft_store.watch("flags/", after=raft_store.put("flags/dark", False))
+        raft_store.put("flags/dark", True, holding=lock)
+        raft_store.push("mail", 1)
+        await raft_store.advance()
+        assert (next(watch).changes[0].value, flags["dark"], len(runs), len(jobs)) == (True, True, 1, 1)
+    raft_store.push("mail", 2)
+    with pytest.raises(KeyError), raft_store.take("mail", attempts=1):
+        raise KeyError
+    assert (raft_store.holders("printer"), raft_store.queue_length("mail/failed")) == ((), 1)
 
 
 def test_an_event_loop_is_never_blocked():

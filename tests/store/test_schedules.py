@@ -161,7 +161,7 @@ def test_a_suspended_machine_catches_up(memory):
     runs = []
     with memory.singleton("job", runs.append, every="1h", ttl="1d"):
         memory.advance("1m")
-        memory._host.server._began += 58 * 60  # Trio's clock has missed this time.
+        memory._host.server.began += 58 * 60  # Trio's clock has missed this time.
         memory.advance("1m")
     assert hours(runs) == [0, 1]
 

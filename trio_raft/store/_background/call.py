@@ -103,26 +103,30 @@ def as_foreign(function: Callable[[Any], object] | Foreign, holding: Holding) ->
         return function
     context, nursery = contextvars.copy_context(), holding.calls.nursery
 
-    async def run(call: Callable[[], object], scope: trio.CancelScope, finish: Finish) -> None:
-        with scope:
-            try:
-                if inspect.isawaitable(result := call()):
-                    await result
-            except BaseException as error:
-                causes = [each for each in leaves_of(error) if not isinstance(each, trio.Cancelled)]
-                if exits := [each for each in causes if isinstance(each, KeyboardInterrupt | SystemExit)]:
-                    holding.abort(exits[0])  # Ctrl-C and a signal handler's exit arrive in whatever task runs.
-                if exits or not causes:
-                    finish((exits or leaves_of(error))[0])
-                elif isinstance(error, BaseExceptionGroup):
-                    finish(cast("BaseExceptionGroup[BaseException]", error).split(trio.Cancelled)[1])
-                else:
-                    finish(error)
-            else:
-                finish(None)
-
     def start(call: Callable[[], object], finish: Finish) -> Callable[[], object]:
-        context.run(nursery.start_soon, run, call, scope := trio.CancelScope(), finish)
+        context.run(nursery.start_soon, run_on_trio, call, scope := trio.CancelScope(), finish, holding.abort)
         return scope.cancel
 
     return Foreign(function, start, trio.lowlevel.current_task() if trio.lowlevel.in_trio_task() else None)
+
+
+async def run_on_trio(
+    call: Callable[[], object], scope: trio.CancelScope, finish: Finish, abort: Callable[[BaseException], object]
+) -> None:
+    """The task of one call.  It raises nothing.  ``abort`` ends the block of the store."""
+    with scope:
+        try:
+            if inspect.isawaitable(result := call()):
+                await result
+        except BaseException as error:
+            causes = [each for each in leaves_of(error) if not isinstance(each, trio.Cancelled)]
+            if exits := [each for each in causes if isinstance(each, KeyboardInterrupt | SystemExit)]:
+                abort(exits[0])  # Ctrl-C and a signal handler's exit arrive in whatever task runs.
+            if exits or not causes:
+                finish((exits or leaves_of(error))[0])
+            elif isinstance(error, BaseExceptionGroup):
+                finish(cast("BaseExceptionGroup[BaseException]", error).split(trio.Cancelled)[1])
+            else:
+                finish(error)
+        else:
+            finish(None)

@@ -7,7 +7,6 @@ the wait for idleness, and jump to the test's next deadline.
 """
 
 import contextvars
-import inspect
 import math
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -21,6 +20,7 @@ import trio.testing
 from trio_raft import aio
 from trio_raft._bridge.thread import Block, Bridge, BridgedCall
 from trio_raft.store import Store
+from trio_raft.store._background.call import run_on_trio
 from trio_raft.store._background.tasks import Finish
 from trio_raft.store._client.blocks import AsyncBlocks
 from trio_raft.testing._store.host import Guest, Host
@@ -43,6 +43,9 @@ def run_now(bridge: Bridge, function: Callable[[], Awaitable[T]]) -> T:
 
 class TrioPortal:
     """Calls from the tasks of one Trio run to the store's thread."""
+
+    abort: Callable[[BaseException], object]
+    """Ends the block of the store with an error.  Call it in the store's thread."""
 
     def __init__(self, host: Host) -> None:
         self._token = trio.lowlevel.current_trio_token()
@@ -92,14 +95,7 @@ class TrioPortal:
         scope = trio.CancelScope()
 
         async def run() -> None:
-            with scope:
-                try:
-                    if inspect.isawaitable(result := call()):
-                        await result
-                except BaseException as error:
-                    finish(error)  # Nothing may leave a system task, not even pytest's ``fail``.
-                else:
-                    finish(None)
+            await run_on_trio(call, scope, finish, partial(self._bridge.soon, self.abort))
             self._let_host_work()
 
         self.on_loop(partial(trio.lowlevel.spawn_system_task, run, context=context.copy()))
@@ -183,6 +179,7 @@ async def connect(host: Host, open_one: Callable[[], AbstractAsyncContextManager
     portal = TrioPortal(host)
     try:
         async with portal.enter(open_one) as store:
+            portal.abort = store._holding.abort  # noqa: SLF001
             yield cast("Store", _Store(cast("Any", portal), store))
     finally:
         await portal.aclose()

@@ -6,19 +6,22 @@ House rule: the clock moves in ``advance``, and while the end of a block waits f
 import asyncio
 import math
 import weakref
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from datetime import UTC, datetime
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import trio
 import trio.testing
 
 from trio_raft._bridge.blocking import real_timeout
 from trio_raft._bridge.thread import Bridge, BridgedCall
+from trio_raft._errors import NoLeader, TimedOutUnsent
 from trio_raft.store import Store, Timeouts, use_store
 from trio_raft.store._background.tasks import Foreign
-from trio_raft.testing._store.server import Connection, Server
+from trio_raft.testing._store.connection import Connection
+from trio_raft.testing._store.server import Server
 from trio_raft.testing._store.settling import TICK, Ping, Settling
 from trio_raft.testing._store.skipping import ROUNDING, hold_mirrors, next_event, resume_workers, skip
 
@@ -43,7 +46,7 @@ class Host(Bridge):
         trio.run(self._main, clock=self._clock)
 
     async def _main(self) -> None:
-        real_timeout.set(self._real_timeout)
+        real_timeout.set(cast("Any", self._real_timeout))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_ticking, nursery)
             await self._serve()
@@ -70,12 +73,18 @@ class Host(Bridge):
 
     def _watched(self, method: Callable[..., object], name: str, function: Foreign, **options: Any) -> object:
         should_end = options.get("every", "a job") is not None or options["cron"] is not None
-        return method(name, self.settling.watched(function, should_end=should_end), **options)
+        watched = self.settling.watched(function, should_end=should_end, has_limit=options["time_limit"] is not None)
+        return method(name, watched, **options)
 
     # ------------------------------------------------------------------------------------ the store's time
 
-    async def advance(self, seconds: float, *first: Callable[[], object]) -> None:
-        """Let the application settle, call each of ``first``, and go through the events of so many seconds."""
+    @property
+    def date(self) -> datetime:
+        """Any thread may read it."""
+        return datetime.fromtimestamp(self.server.began + self._clock.current_time(), UTC)
+
+    async def advance(self, goal: float | datetime, *first: Callable[[], object]) -> datetime:
+        """Let the application settle, call each of ``first``, and go through the events up to the goal."""
         async with self._moving:
             self.settling.begin()
             resume_workers(self.server)
@@ -83,6 +92,12 @@ class Host(Bridge):
             for action in first:
                 action()
                 await self.settling.settle()
+            seconds = self.server.seconds_until(goal.timestamp()) if isinstance(goal, datetime) else goal
+            if seconds < -ROUNDING:
+                raise ValueError(
+                    f"the store's clock shows {self.date}, and cannot go back to {goal}. To begin at that time, "
+                    f"advance to it before anything writes to the store or starts a singleton or worker"
+                )
             end = trio.current_time() + seconds
             try:
                 while trio.current_time() < end or next_event(self.server) <= end + ROUNDING:
@@ -93,6 +108,7 @@ class Host(Bridge):
             finally:
                 hold_mirrors(self.server, are_held=False)
             await self.settling.settle()
+            return self.date
 
     async def _move_to(self, moment: float) -> None:
         self._clock.jump(max(moment - trio.current_time(), 0))
@@ -123,10 +139,29 @@ class Host(Bridge):
             if self._is_leaving() and not self._moving.locked():
                 nursery.start_soon(self._let_blocks_end)
 
-    def _real_timeout(self, seconds: float) -> trio.CancelScope:
-        """The ``timeout`` of a blocking call is in real time, as ``asyncio.timeout`` is."""
+    @contextmanager
+    def _real_timeout(self, seconds: float) -> Iterator[None]:
+        """The ``timeout`` of a blocking call is in real time, as ``asyncio.timeout`` is.
+
+        A call that begins in an outage gets at once the error that it would get if the outage lasted.
+        """
+
+        async def cancel_if_waiting() -> None:
+            await trio.testing.wait_all_tasks_blocked()
+            scope.cancel()
+
         self._timeouts[scope := trio.CancelScope()] = self.settling.ticks + seconds / TICK + 1
-        return scope
+        if not seconds:
+            scope.cancel()
+        if is_hopeless := self.server.outages and seconds < math.inf:
+            trio.lowlevel.spawn_system_task(cancel_if_waiting)
+        try:
+            with scope:
+                yield
+        except NoLeader as error:
+            if is_hopeless and seconds < error.waited:
+                raise TimedOutUnsent(seconds, error.why) from None
+            raise
 
 
 class Guest(Bridge):

@@ -6,9 +6,10 @@ import math
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
-from functools import partial
-from typing import Any, Self, TypeVar
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
+from datetime import datetime
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
 import trio
 
@@ -17,7 +18,9 @@ from trio_raft import store as on_trio
 from trio_raft._bridge import blocking, thread
 from trio_raft._bridge.thread import BridgedCall
 from trio_raft.store import Lease, Timeouts, _opening
-from trio_raft.store._client.values import Duration, as_seconds
+from trio_raft.store._client.blocks import Blocks
+from trio_raft.store._client.leases import ValueT
+from trio_raft.store._client.values import Batch, Duration, as_seconds
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.commands_v1 import as_text
 from trio_raft.testing._store import from_trio
@@ -43,6 +46,9 @@ class MemoryStore(sync.Store):
     ``machine``: a new state machine of your own, as for ``open_store``.  Without it, the first connection that names a
     class gets a new machine of that class.
 
+    An exception of the machine that would stop every member begins an outage that never ends, and the end of the
+    block raises StateMachineError.
+
     In a thread with an event loop, await ``advance`` and ``end_lease``, and use ``async with`` for ``outage``.
     """
 
@@ -51,7 +57,7 @@ class MemoryStore(sync.Store):
         super().__init__(partial(on_trio.connect_store))
         self._store.close()  # Without its block, it would reach a real store.
         self._host: Host | None = None
-        self._coroutines: list[Coroutine[Any, Any, None]] = []
+        self._coroutines: list[Coroutine[Any, Any, datetime]] = []
 
     def __enter__(self) -> Self:
         if _opening.stand_ins:
@@ -79,7 +85,7 @@ class MemoryStore(sync.Store):
             raise RuntimeError("advance or end_lease had no effect: in a thread with an event loop, await it")
 
     def close(self) -> None:
-        """Close the connections that are left, and forget all data."""
+        """Close the connections that are left, and forget all data.  Raises StateMachineError if the machine failed."""
         if (host := self._host) is None:
             return
         self._host = None
@@ -94,13 +100,22 @@ class MemoryStore(sync.Store):
         host.stop()
         host.join()
         host.server.close()
+        if host.server.failure is not None:
+            raise host.server.failure
 
-    def advance(self, duration: Duration = 0) -> Any:
-        """Let the store's time pass.  Holders keep their leases, except in an outage.
+    def advance(self, duration: Duration | datetime = 0) -> Any:
+        """Let the store's time pass, and return its new time in UTC.  Holders keep their leases, except in an outage.
+
+        With an aware ``datetime``, it goes to that moment.  Before the first write, that may also be in the past.
 
         When it returns, what was due has happened, and the functions of singletons and workers have ended.  It waits
-        about a second of real time for each, and then lets it run on.  ``advance(0)`` only waits.
+        about a second of real time for each, or five for one with a ``time_limit``, and then lets it run on.
+        ``advance(0)`` only waits.
         """
+        if isinstance(duration, datetime):
+            if duration.utcoffset() is None or duration.timestamp() <= 0:
+                raise ValueError(f"the datetime must have a time zone (tzinfo), and be after 1970, not {duration}")
+            return self._run(duration)
         if not 0 <= (seconds := as_seconds(duration, "the duration")) < math.inf:
             raise ValueError(f"the duration must be 0 or more seconds, and finite, not {seconds}")
         return self._run(seconds)
@@ -118,13 +133,22 @@ class MemoryStore(sync.Store):
     def outage(self) -> "_Outage":
         """The cluster has no leader during a block.  Call ``advance`` in it to make the outage last.
 
-        The application's new calls raise NoLeader at once.  The end of the block advances by one second, in which
+        The application's new calls raise at once what they would raise if the outage lasted: NoLeader, which is also a
+        TimeoutError if their ``timeout`` would pass first.  The end of the block advances by one second, in which
         mirrors, singletons and workers resume.
         """
         server = self._opened().server
         # Renewing first makes the moment at which a lease is lost independent of what came before.
         begin = partial(self._run, 0, partial(renew_all, server), partial(server.count_outage, 1))
         return _Outage(begin, partial(self._run, RECOVERY_SECONDS, partial(server.count_outage, -1)))
+
+    if not TYPE_CHECKING:
+
+        @wraps(sync.Store.watch)
+        def watch(self, *arguments, **options):
+            made = super().watch(*arguments, **options)
+            made.__class__ = _Watch
+            return made
 
     def _end_lease(self, what: str | Lease) -> None:
         server = self._opened().server
@@ -158,15 +182,40 @@ class MemoryStore(sync.Store):
         self._opened()
         return _outside_trio(partial(super()._call, timeout, function))
 
-    def _run(self, seconds: float, *first: Callable[[], object]) -> Any:
+    def _blocks(self, *arguments: Any, **options: Any) -> Blocks[Any]:
+        make = super()._blocks(*arguments, **options)._make
+        return Blocks(lambda: _Block(make()))
+
+    def _run(self, goal: float | datetime, *first: Callable[[], object]) -> Any:
         """``Host.advance``.  Blocking an event loop would keep its functions from running, so there it is awaited."""
         host = self._opened()
-        advance = partial(host.advance, seconds, *first)
+        advance = partial(host.advance, goal, *first)
         if not _has_event_loop():
             return blocking.call(host, advance)
+        seconds = max((goal - host.date).total_seconds(), 0) if isinstance(goal, datetime) else goal
         coroutine = _from_trio(host, advance, seconds) if trio.lowlevel.in_trio_run() else _from_asyncio(host, advance)
         self._coroutines.append(coroutine)
         return coroutine
+
+
+class _Block(Generic[T]):
+    """A block of the fixture itself, which a Trio test may enter."""
+
+    def __init__(self, inner: AbstractContextManager[T]) -> None:
+        self._inner = inner
+
+    def __enter__(self) -> T:
+        return _outside_trio(self._inner.__enter__)
+
+    def __exit__(self, *error: Any) -> bool | None:
+        return _outside_trio(partial(self._inner.__exit__, *error))
+
+
+class _Watch(sync.Watch[ValueT]):
+    """Likewise."""
+
+    def __next__(self) -> Batch[ValueT]:
+        return _outside_trio(super().__next__)
 
 
 class _Outage:
@@ -197,34 +246,35 @@ def _has_event_loop() -> bool:
     return False
 
 
-async def _from_asyncio(host: Host, function: Callable[[], Awaitable[None]]) -> None:
+async def _from_asyncio(host: Host, function: Callable[[], Awaitable[T]]) -> T:
     loop, ended = asyncio.get_running_loop(), asyncio.Event()
 
     def finish(_: BridgedCall) -> None:
         with suppress(RuntimeError):  # The loop is closed.
             loop.call_soon_threadsafe(ended.set)
 
-    await _wait(host, BridgedCall(function, (), finish), ended.wait)
+    return cast("T", await _wait(host, BridgedCall(function, (), finish), ended.wait))
 
 
-async def _from_trio(host: Host, function: Callable[[], Awaitable[None]], seconds: float) -> None:
+async def _from_trio(host: Host, function: Callable[[], Awaitable[T]], seconds: float) -> T:
     token, ended = trio.lowlevel.current_trio_token(), trio.Event()
 
     def finish(_: BridgedCall) -> None:
         with suppress(trio.RunFinishedError):
             token.run_sync_soon(ended.set)
 
-    await _wait(host, BridgedCall(function, (), finish), partial(from_trio.wait_for_host, host, ended, seconds))
+    wait = partial(from_trio.wait_for_host, host, ended, seconds)
+    return cast("T", await _wait(host, BridgedCall(function, (), finish), wait))
 
 
-async def _wait(host: Host, call: BridgedCall, wait: Callable[[], Awaitable[object]]) -> None:
+async def _wait(host: Host, call: BridgedCall, wait: Callable[[], Awaitable[object]]) -> Any:
     host.submit([call])
     try:
         await wait()
     except BaseException:
         host.cancel(call)
         raise
-    call.outcome()
+    return call.outcome()
 
 
 def _outside_trio(function: Callable[[], T]) -> T:

@@ -3,36 +3,26 @@
 There is no node, because its heartbeats would make an hour take 36,000 steps.
 """
 
-import functools
 import math
-from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager
-from typing import Any
+from collections.abc import Hashable
+from typing import TYPE_CHECKING, Any
 
 import trio
 
-from trio_raft import Client, Committed, ConfigurationError, NoLeader, NotYet, StateMachine, Timeouts
-from trio_raft._calls.arguments import Encoded
-from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.command_encoder import CommandEncoder
-from trio_raft._calls.machine_types import CallCodecs
-from trio_raft._client.client import LARGEST_COMMAND
+from trio_raft import Committed, ConfigurationError, Rejected, StateMachine, StateMachineError, Timeouts
 from trio_raft._client.outage import Outage
 from trio_raft._runtime.environment import TrioClock, unix_time
 from trio_raft._runtime.topics import listeners
 from trio_raft._server.machine.expiry import expire_of
+from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import signature_of
 from trio_raft.store import StoreMachine
-from trio_raft.store._background.mirror import CONFIRM_SECONDS
-from trio_raft.store._background.process import Process
-from trio_raft.store._client.renewal import Holding
-from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.leases import Leases
-from trio_raft.store._machine.machine import class_for_clients
 
-WHY = "the test plays an outage"
+if TYPE_CHECKING:
+    from trio_raft.testing._store.connection import Connection
 
 
 class Server:
@@ -46,8 +36,14 @@ class Server:
         self.connections: list[Connection] = []
         self.outages = 0
         """Those that last now."""
-        self.outage = Outage(TrioClock(), 0.0, lambda: WHY if self.outages else "")
-        self._began = unix_time()
+        self.outage = Outage(TrioClock(), 0.0, lambda: self.why_no_leader)
+        """Each is known at once, as one is that has lasted."""
+        self.outage_began = 0.0
+        """On Trio's clock."""
+        self.failure: StateMachineError | None = None
+        """What would have stopped every member.  It begins an outage that never ends."""
+        self.began: float = unix_time()
+        """The log time at 0 on Trio's clock."""
         self._index, self._term = 0, 1
         self._expire, self._not_before = expire_of(self._whole), -math.inf
         self._waiting: dict[trio.Event, tuple[Hashable, ...]] = {}
@@ -77,32 +73,67 @@ class Server:
         elif not isinstance(own := self._whole.own, kind):
             raise ConfigurationError("machine", f"this store runs a {type(own).__name__}, not a {kind.__name__}")
 
+    @property
+    def why_no_leader(self) -> str:
+        if self.failure is not None:
+            return f"every member has stopped, because the state machine has raised {self.failure.__cause__!r}"
+        return "the test plays an outage" if self.outages else ""
+
+    def seconds_until(self, time: float) -> float:
+        """Until this log time.  Before the first command, nothing has seen the clock, so it is set instead."""
+        if not self._index:
+            self.began = time - trio.current_time()
+        return time - self._log_time()
+
     def apply(self, command: Any) -> Any:
+        """Raises Rejected, StateMachineError, and whatever ``check`` raises."""
         machine = self._machine_for(command)
         machine.check(command)
         self._index += 1
+        result = None
         try:
-            return machine.apply(Committed(LogIndex(self._index), Term(self._term), command, self._log_time()))
+            result = machine.apply(Committed(LogIndex(self._index), Term(self._term), command, self._log_time()))
+        except Rejected:
+            raise
+        except Exception as error:
+            self._stop(error, "entry")
         finally:
             self.expire()
+        if self.failure is not None:
+            raise self.failure
+        return result
 
     def query(self, question: Any) -> Any:
         return self._machine_for(question).query(question)
 
     def next_expiry(self) -> float:
         """On Trio's clock.  Without a leader, nothing expires."""
-        return math.inf if self.outages else max(self._whole.next_expiry(), self._not_before) - self._began
+        try:
+            return math.inf if self.outages else max(self._whole.next_expiry(), self._not_before) - self.began
+        except Exception as error:
+            self._stop(error, "expiry at entry")
+            return math.inf
 
     def expire(self) -> None:
-        if self.next_expiry() <= (time := self._log_time()) - self._began:
+        if self.next_expiry() > (time := self._log_time()) - self.began:
+            return
+        try:
             if self.machine.next_expiry() <= time:
                 self.machine.expire(time, self._term)
             self._expire(time, LogIndex(self._index), Term(self._term))
             if self._whole.next_expiry() <= time:
                 self._not_before = time + Timeouts().heartbeat_interval  # As a node does, or an advance would not end.
+        except Exception as error:
+            self._stop(error, "expiry at entry")
+
+    def _stop(self, error: Exception, doing: str) -> None:
+        self.failure = machine_failure(error, self._index, self._term, doing)
+        self.count_outage(1)
 
     def count_outage(self, change: int) -> None:
         """An outage begins, or ends with an election."""
+        if not self.outages:
+            self.outage_began = trio.current_time()
         self.outages += change
         self.outage.look()
         self._term += not self.outages
@@ -130,73 +161,4 @@ class Server:
                 woken.set()
 
     def _log_time(self) -> float:
-        return self._began + trio.current_time()
-
-
-class Connection(Client[Any]):
-    """What one ``connect_store`` gets in place of a client."""
-
-    holding: Holding
-    process: Process
-
-    def __init__(self, server: Server, timeouts: Timeouts, machine: Any) -> None:
-        self._server, self._codecs, self._outage = server, _codecs_of(machine), server.outage
-        self._encoder = CommandEncoder(self._codecs.commands, TrioClock(), timeouts, most_bytes=LARGEST_COMMAND)
-        if machine is not None:
-            server.require_machine(machine)
-        self.is_closed = False
-        self.mirror_waits: dict[trio.CancelScope, float] = {}
-        """A scope around each query that a mirror cancels to confirm that it is current, and when it will."""
-
-    @property
-    def why_not_connected(self) -> str:
-        return WHY if self._server.outages else ""
-
-    @contextmanager
-    def _on_restore(self, callback: Callable[[], None]) -> Iterator[None]:  # noqa: ARG002
-        yield  # This store is never restored.
-
-    async def propose(self, command: Any, **_: Any) -> Any:
-        await trio.lowlevel.checkpoint()
-        await self._wait_for_leader(has_waited=False)
-        return self._server.apply(_decoded(command, self._codecs.commands))
-
-    async def query(self, question: Any) -> Any:
-        await trio.lowlevel.checkpoint()
-        question = _decoded(question, self._codecs.questions)
-        has_waited, deadline = False, trio.current_effective_deadline()
-        is_mirror = isinstance(question, v1.StoreWatchV1) and deadline == trio.current_time() + CONFIRM_SECONDS
-        while True:
-            await self._wait_for_leader(has_waited=has_waited)
-            try:
-                return self._server.query(question)
-            except NotYet as not_yet:
-                topics, has_waited = not_yet.topics, True
-            with trio.CancelScope() as scope:
-                self.mirror_waits |= {scope: deadline} if is_mirror else {}
-                try:
-                    await self._server.wait(*topics)
-                finally:
-                    self.mirror_waits.pop(scope, None)
-
-    async def _wait_for_leader(self, *, has_waited: bool) -> None:
-        """In an outage, an application's new call fails at once: the test that makes it cannot advance the time."""
-        calls = self.holding.calls
-        if self._server.outages and (has_waited or trio.lowlevel.current_task().parent_nursery is calls.nursery):
-            with trio.move_on_after(calls.patience):
-                while self._server.outages and not self.is_closed:
-                    await self._server.wait()
-        if self.is_closed:
-            raise trio.ClosedResourceError("the store is closed")
-        if self._server.outages:
-            raise NoLeader(calls.patience, WHY)
-
-
-@functools.cache
-def _codecs_of(machine: Any) -> CallCodecs:
-    return CallCodecs.of(StoreMachine if machine is None else class_for_clients(machine))
-
-
-def _decoded(call: Any, codec: CommandCodec[Any]) -> Any:
-    """The calls of the application's own machine are encoded, so a test finds what cannot be sent."""
-    return codec.decode(call.data) if isinstance(call, Encoded) else call
+        return self.began + trio.current_time()

@@ -24,6 +24,9 @@ PATIENCE, LATER_PATIENCE = 200, 20
 """Ticks.  A function gets the first when it begins and when it is told to stop, and the second in each later call of
 the test, which may have released it.  One that is meant to run for ever begins with the second."""
 
+LIMITED_FACTOR = 5
+"""A function with a ``time_limit`` begins with so many times the patience: being run over would fail it."""
+
 LOOP_PATIENCE, MOST_TICKS = 600, 6000
 """Ticks for which an event loop may be blocked, and for which functions may keep following each other."""
 
@@ -63,11 +66,12 @@ class Settling:
         self.ticks += 1
         self._changed.unpark_all()
 
-    def watched(self, foreign: Foreign, *, should_end: bool) -> Foreign:
+    def watched(self, foreign: Foreign, *, should_end: bool, has_limit: bool) -> Foreign:
         """The same function, which ``settle`` waits for."""
 
         def start(call: Any, finish: Finish) -> Callable[[], object] | None:
-            function = self.functions[call] = _Function(self.ticks + PATIENCE, call.args[0])
+            patience = PATIENCE * (LIMITED_FACTOR if has_limit else 1)
+            function = self.functions[call] = _Function(self.ticks + patience, call.args[0])
             token = trio.lowlevel.current_trio_token()
 
             def run() -> object:

@@ -105,6 +105,13 @@ def tell_holder(server: Server, lease_id: str) -> None:
                 delivery.lose()
 
 
+def tell_former_holders(server: Server) -> None:
+    """A real holder learns within a second that somebody has ended its lease.  On this clock, it never would."""
+    for keeper in _keepers(server):
+        if keeper._has_begun and keeper._lease.lease_id not in server.leases.by_id:
+            keeper.stop()
+
+
 def resume_workers(server: Server) -> None:
     """The test goes on, so no further block ends with the last one."""
     for connection in server.connections:

@@ -1,0 +1,135 @@
+"""In place of a client, and of the member that serves it.
+
+House rule: calls, results and errors are encoded and decoded as on the wire, within the default limits.  So a test
+finds what cannot be sent, and shares no object with the machine.
+"""
+
+import functools
+import math
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, cast
+
+import trio
+
+from trio_raft import Client, Limits, NoLeader, NotYet, Rejected, Timeouts
+from trio_raft._calls.arguments import Encoded
+from trio_raft._calls.command_encoder import CommandEncoder
+from trio_raft._calls.leader_calls import decode_outcome, encode_error
+from trio_raft._calls.machine_types import CallCodecs
+from trio_raft._calls.outcome_codec import OutcomeCodec
+from trio_raft._client.client import LARGEST_COMMAND
+from trio_raft._errors import error_text
+from trio_raft._runtime.environment import TrioClock
+from trio_raft.store import StoreMachine
+from trio_raft.store._background.mirror import CONFIRM_SECONDS
+from trio_raft.store._background.process import Process
+from trio_raft.store._client.renewal import Holding
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._machine.machine import class_for_clients
+from trio_raft.testing._store.server import Server
+from trio_raft.testing._store.skipping import tell_former_holders
+
+LIMITS = Limits()
+
+
+class Connection(Client[Any]):
+    """What one ``connect_store`` gets."""
+
+    holding: Holding
+    process: Process
+
+    def __init__(self, server: Server, timeouts: Timeouts, machine: Any) -> None:
+        self._server, self._codecs, self._outage = server, _codecs_of(machine), server.outage
+        self._encoder = CommandEncoder(self._codecs.commands, TrioClock(), timeouts, most_bytes=LARGEST_COMMAND)
+        if machine is not None:
+            server.require_machine(machine)
+        self.is_closed = False
+        self.mirror_waits: dict[trio.CancelScope, float] = {}
+        """A scope around each query that a mirror cancels to confirm that it is current, and when it will."""
+
+    @property
+    def why_not_connected(self) -> str:
+        return self._server.why_no_leader
+
+    @contextmanager
+    def _on_restore(self, callback: Callable[[], None]) -> Iterator[None]:  # noqa: ARG002
+        yield  # This store is never restored.
+
+    async def propose(self, command: Any, **_: Any) -> Any:
+        codec, limit = self._codecs.commands, LIMITS.max_command_bytes
+        data = self._encoder.at_once(command)
+        await trio.lowlevel.checkpoint()
+        await self._wait_for_leader(has_waited=False)
+        _check_frame(data)
+        if len(data) > limit and len(data := codec.fit(data, limit)) > limit:
+            raise ValueError(f"the command has {len(data)} bytes, more than limits.max_command_bytes")
+        command = codec.decode(data)
+        try:
+            result = self._server.apply(command)
+        except Exception as error:
+            raise _sent_error(error) from error.__cause__
+        if isinstance(command, v2.StoreEndLockV2 | v2.StoreRepairJobV2):
+            tell_former_holders(self._server)
+        return _sent_result(result, self._codecs.results)
+
+    async def query(self, question: Any) -> Any:
+        data = question.data if isinstance(question, Encoded) else self._codecs.questions.encode(question)
+        await trio.lowlevel.checkpoint()
+        has_waited, deadline = False, trio.current_effective_deadline()
+        is_mirror = isinstance(question, v1.StoreWatchV1) and deadline == trio.current_time() + CONFIRM_SECONDS
+        while True:
+            await self._wait_for_leader(has_waited=has_waited)
+            _check_frame(data)
+            try:
+                answer = self._server.query(self._codecs.questions.decode(data))
+            except NotYet as not_yet:
+                topics, has_waited = not_yet.topics, True
+            except Rejected as error:
+                raise _sent_error(error) from None
+            except Exception as error:
+                raise _sent_error(ValueError(f"the store cannot answer the query: {error_text(error)}")) from error
+            else:
+                return _sent_result(answer, self._codecs.answers)
+            with trio.CancelScope() as scope:
+                self.mirror_waits |= {scope: deadline} if is_mirror else {}
+                try:
+                    await self._server.wait(*topics)
+                finally:
+                    self.mirror_waits.pop(scope, None)
+
+    async def _wait_for_leader(self, *, has_waited: bool) -> None:
+        """In an outage, an application's new call fails at once: the test that makes it cannot advance the time."""
+        calls, server = self.holding.calls, self._server
+        is_background = trio.lowlevel.current_task().parent_nursery is calls.nursery
+        if server.outages and (has_waited or is_background):
+            # A task that has seen the outage would only try again, and each try is a step of ``advance``.
+            has_seen_it = is_background and trio.current_time() >= server.outage_began + calls.patience
+            with trio.move_on_after(math.inf if has_seen_it else calls.patience):
+                while server.outages and not self.is_closed:
+                    await server.wait()
+        if self.is_closed:
+            raise trio.ClosedResourceError("the store is closed")
+        if server.outages:
+            raise NoLeader(calls.patience, server.why_no_leader)
+
+
+@functools.cache
+def _codecs_of(machine: Any) -> CallCodecs:
+    return CallCodecs.of(StoreMachine if machine is None else class_for_clients(machine))
+
+
+def _check_frame(data: bytes) -> None:
+    if len(data) > LIMITS.max_frame_body:
+        raise ValueError(f"{len(data)} bytes are too many: limits.max_frame_body is {LIMITS.max_frame_body}")
+
+
+def _sent_result(result: object, codec: OutcomeCodec[Any]) -> Any:
+    if len(data := codec.encode(result)) > LIMITS.max_frame_body:
+        raise TypeError(f"{codec.subject} has {len(data)} bytes, more than limits.max_frame_body")
+    return codec.decode(data)
+
+
+def _sent_error(error: Exception) -> Exception:
+    return cast("Exception", decode_outcome(encode_error(error, longest=LIMITS.max_frame_body)))
