@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse
 
-from trio_raft.aio import Job, Lock, Mirror, NoLeader, Store, connect_store
+from trio_raft.aio import Job, Lock, Mirror, NoLeader, OutcomeUnknown, Store, connect_store
 
 logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(message)s")
 logger = logging.getLogger(__name__)
@@ -43,8 +43,8 @@ async def send(job: Job[Mail]) -> None:
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, object]]:
     async with (
-        connect_store() as store,
-        store.mirror("flags/") as flags,
+        connect_store(fail_fast=True) as store,
+        store.mirror("flags/", wait="2s") as flags,
         store.singleton("report", make_report, every=os.environ.get("REPORT_EVERY", "1m")),
         store.worker("mail", send, concurrency=8),
     ):
@@ -68,6 +68,6 @@ async def push_mail(mail: Mail, request: Request) -> dict[str, str]:
 
 
 @app.exception_handler(NoLeader)
-async def unavailable(_: Request, error: NoLeader) -> JSONResponse:
-    """Nothing was written, so the request may be repeated."""
-    return JSONResponse({"detail": str(error)}, status_code=503)
+@app.exception_handler(OutcomeUnknown)
+async def unavailable(_: Request, error: Exception) -> JSONResponse:
+    return JSONResponse({"written": "no" if isinstance(error, NoLeader) else "unknown"}, status_code=503)

@@ -15,7 +15,7 @@ async def main(name: str, address: str) -> None:
     async with (
         connect_store() as store,
         store.singleton(f"api/{name}", register),  # After an outage, this registers again.
-        store.mirror("services/api/", value_type=str) as instances,
+        store.mirror("services/api/", value_type=str, wait=False) as instances,
     ):
         while True:
             print(sorted(instances.items()), flush=True)

@@ -5,10 +5,10 @@ from contextlib import contextmanager
 
 from flask import Flask, request
 
-from trio_raft.sync import Job, connect_store
+from trio_raft.sync import Job, NoLeader, OutcomeUnknown, connect_store
 
 app = Flask(__name__)
-store = connect_store()  # Each process connects at its first call.
+store = connect_store(fail_fast=True)  # Each process connects at its first call.
 
 
 def send(job: Job[str]) -> None:
@@ -17,7 +17,7 @@ def send(job: Job[str]) -> None:
 
 @contextmanager
 def background() -> Iterator[None]:
-    with store.mirror("flags/") as flags, store.worker("mail", send, concurrency=4):
+    with store.mirror("flags/", wait="2s") as flags, store.worker("mail", send, concurrency=4):
         app.extensions["flags"] = flags
         yield
 
@@ -29,4 +29,10 @@ def read_flags() -> dict[str, object]:
 
 @app.post("/mail")
 def push_mail() -> tuple[dict[str, str], int]:
-    return {"job": store.push("mail", request.form["to"], timeout=5)}, 202
+    return {"job": store.push("mail", request.form["to"])}, 202
+
+
+@app.errorhandler(NoLeader)
+@app.errorhandler(OutcomeUnknown)
+def unavailable(error: Exception) -> tuple[dict[str, str], int]:
+    return {"written": "no" if isinstance(error, NoLeader) else "unknown"}, 503

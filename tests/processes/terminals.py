@@ -51,25 +51,31 @@ class Terminal:
 
 
 class Terminals:
-    def __init__(self, directory, ports, stack):
+    def __init__(self, directory, ports, stack, *, tls):
         self.directory, self._stack, self._numbers = directory, stack, itertools.count()
         self._addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
         self.members = {}
-        self.store = stack.enter_context(trio_raft.sync.connect_store(self._addresses))
+        self._connection, self._tls = {"TRIO_RAFT_ADDRESS": ",".join(self._addresses.values())}, tls
+        if tls:
+            names = " ".join(f"{name}={address}" for name, address in self._addresses.items())
+            assert self._start(f"trio-raft certificates tls {names} client", {}).end() == 0
+            self._connection["TRIO_RAFT_TLS"] = str(directory / "tls" / "client")
+        store = trio_raft.sync.connect_store(self._addresses, tls=self._connection.get("TRIO_RAFT_TLS"))
+        self.store = stack.enter_context(store)
 
     def serve(self, name):
         members = " ".join(f"--members={each}={address}" for each, address in self._addresses.items())
         command = f"trio-raft serve --node-id={name} --data-directory={name} {members}"
-        self.members[name] = self._start(command, {})
+        self.members[name] = self._start(command, {"TRIO_RAFT_TLS": f"tls/{name}"} if self._tls else {})
 
     def start(self, command, **variables):
-        return self._start(command, {"TRIO_RAFT_ADDRESS": ",".join(self._addresses.values()), **variables})
+        return self._start(command, self._connection | variables)
 
     def start_web_server(self, command, **variables):
         """Also returns an HTTP client that makes a new connection for each request."""
         listener = self._stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         option = "--fd {}" if "uvicorn" in command else "--no-control-socket --bind fd://{}"
-        variables["TRIO_RAFT_ADDRESS"] = ",".join(self._addresses.values())
+        variables |= self._connection
         terminal = self._start(f"{command} {option.format(listener.fileno())}", variables, [listener.fileno()])
         url, headers = f"http://127.0.0.1:{listener.getsockname()[1]}", {"Connection": "close"}
         http = httpx2.Client(base_url=url, headers=headers, timeout=TIMEOUT_SECONDS, trust_env=False)
@@ -102,9 +108,9 @@ def _kill(process, log):
 
 
 @contextmanager
-def open_terminals(directory, *, members=1):
+def open_terminals(directory, *, members=1, tls=False):
     with held_ports(members) as ports, ExitStack() as stack:
-        terminals = Terminals(directory, ports, stack)
+        terminals = Terminals(directory, ports, stack, tls=tls)
         for number in range(1, members + 1):
             terminals.serve(f"n{number}")
         until(lambda: any("is now leader" in member.output for member in terminals.members.values()))

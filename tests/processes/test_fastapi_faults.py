@@ -26,12 +26,21 @@ class Service:
     def __init__(self, terminals):
         self._store, self._numbers = terminals.store, itertools.count()
         self.server, self._http = terminals.start_web_server(COMMAND, REPORT_EVERY=f"{PERIOD}s")
-        self.accepted = set()
+        self.accepted, self.unknown = set(), set()
 
     def push(self, count, to="ada"):
-        for text in map(str, itertools.islice(self._numbers, count)):
-            self._http.post("/mail", json={"to": to, "text": text}).raise_for_status()
+        for _ in range(count):
+            until(lambda: self._try_push(to, str(next(self._numbers))))
+
+    def _try_push(self, to, text):
+        """The example fails fast, so a slow election counts as an outage."""
+        response = self._http.post("/mail", json={"to": to, "text": text})
+        assert response.status_code in (202, 503)
+        if response.status_code == 202:
             self.accepted.add(text)
+        elif response.json() != {"written": "no"}:
+            self.unknown.add(text)
+        return response.status_code == 202
 
     def sent(self):
         return re.findall(r"sent '(\d+)'", self.server.output)
@@ -103,7 +112,7 @@ def test_flags_reports_and_jobs_survive(tmp_path, pytestconfig):
     starts = [at for _, what, at in reports if what == "begins"]
     shortest = min(later - earlier for earlier, later in itertools.pairwise(starts))
     print(f"{len(service.accepted)} jobs, {len(sent)} mails, {len(starts)} reports, {shortest:.3f} s apart or more")  # noqa: T201
-    assert set(sent) == service.accepted
+    assert set(sent) - service.unknown == service.accepted
     assert "Traceback" not in service.server.output
 
     running = set()

@@ -1,12 +1,14 @@
-"""Each recipe runs as printed, with the real programs and ``trio-raft serve``."""
+"""Each recipe runs as printed, with the real programs and ``trio-raft serve``.  Django has its own file."""
 
 import json
 import re
 import shlex
 import signal
+import socket
 
 import pytest
 
+from tests.processes.programs import TIMEOUT_SECONDS
 from tests.processes.terminals import open_terminals, until
 from tests.support.manual import blocks, section
 
@@ -55,7 +57,7 @@ def send(job, send=send):
 @pytest.mark.parametrize("option", ["", "--preload"])
 def test_gunicorn(terminals, option):
     """A job that runs during a reload, or during a stop, is finished."""
-    [command], store = save(terminals, "Flask or Django under gunicorn"), terminals.store
+    [command], store = save(terminals, "Flask under gunicorn"), terminals.store
     with (terminals.directory / "flask_app.py").open("a") as file:
         file.write(HELD_SEND)
     server, http = terminals.start_web_server(f"{command} {option}")
@@ -154,3 +156,53 @@ def test_cron_line(terminals):
     machines = [terminals.start(line.split(maxsplit=5)[5]) for _ in range(3)]
     assert [machine.end() for machine in machines] == [0, 0, 0]
     assert sorted(machine.output for machine in machines) == ["", "", "saved\n"]
+
+
+# ------------------------------------------------------------------------------------------- in an outage
+
+
+@pytest.fixture
+def outage(terminals):
+    terminals.members["n1"].end(signal.SIGKILL)
+    return terminals
+
+
+@pytest.mark.parametrize(
+    ("title", "flags", "mail"),
+    [
+        ("FastAPI", {"flags": {}, "is_current": False}, {"json": {"to": "ada", "text": "Hello"}}),
+        ("Flask under gunicorn", {}, {"data": {"to": "ada"}}),
+    ],
+    ids=["FastAPI", "Flask"],
+)
+def test_a_site_starts_serves_and_stops_in_an_outage(outage, title, flags, mail):
+    server, http = outage.start_web_server(save(outage, title)[0].replace("--workers 3", "--workers 1"))
+    assert http.get("/flags").json() == flags
+    refused = http.post("/mail", **mail)
+    assert (refused.status_code, refused.json()) == (503, {"written": "no"})
+    # A single uvicorn raises the signal again when it has shut down.
+    assert server.end(signal.SIGTERM) == 0 or "Application shutdown complete" in server.output
+    assert ("Traceback" in server.output, "SIGKILL" in server.output) == (False, False)
+
+
+@pytest.mark.parametrize("title", ["One Celery beat among several", "One APScheduler among several"])
+def test_a_scheduler_starts_and_stops_in_an_outage(terminals, title):
+    """Its store hangs up, and then stays silent.  That shows the start sooner than the first warning would."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(TIMEOUT_SECONDS)
+        program = terminals.start(save(terminals, title)[0], TRIO_RAFT_ADDRESS=f"127.0.0.1:{listener.getsockname()[1]}")
+        for _ in range(3):
+            listener.accept()[0].close()
+        assert program.end(signal.SIGTERM) == 0
+    assert "Traceback" not in program.output
+
+
+def test_discovery_starts_and_stops_in_an_outage(outage):
+    program = outage.start(save(outage, "Service discovery")[0])
+    program.wait_for("[]\n")
+    assert program.end(signal.SIGTERM) == -signal.SIGTERM
+
+
+def test_the_rate_limit_allows_everything_in_an_outage(outage):
+    program = outage.start(save(outage, "A rate limit")[0])
+    assert (program.end(), program.output.count("allowed\n")) == (0, 7)
