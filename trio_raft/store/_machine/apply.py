@@ -97,11 +97,12 @@ class PlainStore(StateMachine[Command, Result]):
                 self._repair(command, entry.time)
             case v1.StoreQuotaV1():
                 state.quota = command.quota
-            case _ if isinstance(command, v3.NewCommand):
-                result = self._apply_format_3(command)
             case _:
-                result = self._apply_raw(command, entry.time)
+                result = self._apply_other(command, entry.time)
         return result
+
+    def _apply_other(self, command: v3.NewCommand | v2.RawCommand, time: float) -> Result:
+        return self._apply_format_3(command) if isinstance(command, v3.NewCommand) else self._apply_raw(command, time)
 
     def _commit_each(self, commits: list[v2.StoreCommitV2], time: float) -> Result:
         outcomes, may_be_full = list[object](), self._may_be_full()
