@@ -176,11 +176,11 @@ def test_timeout_without_trio(ports: list[int]) -> None:
     """After a timeout, the error says why no member serves the client."""
     with trio_raft.SyncClient(members_at(ports), "served", Journal) as client:
         text = ""
-        while text.count("connection refused") < 3:
+        while "(at n1, n2, n3)" not in text:
             with pytest.raises(TimeoutError, match=r"has not answered within 0\.1 s") as caught:
                 client.propose("late", timeout=0.1)
             text = str(caught.value)
-        assert "failed: connection refused); nothing was written" in text
+        assert "failed: connection refused (at n1, n2, n3)); nothing was written" in text
 
 
 def test_wrong_settings_without_trio() -> None:

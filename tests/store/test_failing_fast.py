@@ -138,6 +138,16 @@ async def test_the_background_outlasts_an_outage_that_fails_calls(raft_cluster, 
         assert (keys.is_current, lead.ends, len(report.starts), lines(caplog, "")) == (True, [], 2, [])
 
 
+async def test_a_program_that_never_reached_the_store_stops_at_once(raft_cluster, caplog):
+    async with raft_cluster(StoreMachine, SETTINGS, size=1) as cluster:
+        await cluster.kill("n1")
+        async with client_store(cluster) as store, store.worker("mail", Runs()), store.singleton("a", Runs(), every=1):
+            await trio.sleep(2)
+            began = trio.current_time()
+        assert (trio.current_time() - began, "until they expire" in caplog.text) == (0, False)
+        await cluster.start()
+
+
 async def test_a_member_refuses_fail_fast(raft_cluster):
     async with raft_cluster(StoreMachine, SETTINGS, size=1) as cluster:
         with pytest.raises(ConfigurationError, match="fail_fast"):
@@ -149,7 +159,7 @@ async def test_a_member_refuses_fail_fast(raft_cluster):
 
 @pytest.mark.parametrize("fail_fast", [False, True])
 @pytest.mark.parametrize(("wait", "seconds"), [(False, 0), (0.5, 0.5), ("1m", 1)])
-async def test_a_mirror_begins_in_an_outage_and_fills_later(raft_cluster, fail_fast, wait, seconds):
+async def test_a_mirror_begins_in_an_outage_and_fills_later(raft_cluster, fail_fast, wait, seconds, caplog):
     async with stores(raft_cluster, fail_fast=fail_fast) as (cluster, store, _):
         await cluster.kill("n1")
         began = trio.current_time()
@@ -158,6 +168,7 @@ async def test_a_mirror_begins_in_an_outage_and_fills_later(raft_cluster, fail_f
             assert (dict(flags), flags.is_current, flags.revision) == ({}, False, "")
             with pytest.raises(KeyError, match="not loaded"):
                 flags["dark"]
+            assert ["without its keys" in line for line in lines(caplog, "mirror")] == [True] * bool(wait)
             await trio.sleep(20)
             await cluster.start()
             await trio.sleep(4)

@@ -122,6 +122,8 @@ class Follower:
                 await self._is_loaded.wait()
             if self._is_loaded.is_set() and not self._mirror.revision:
                 raise trio.ClosedResourceError("the store is closed")
+            if wait and not self._mirror.revision:
+                self._background.begin_outage("it begins without its keys")
             self._publish = publish or self._publish
             try:
                 yield self._mirror

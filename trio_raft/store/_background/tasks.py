@@ -159,6 +159,11 @@ class Background:
             text, is_bug = "%s is interrupted, and keeps trying. %s: %s", not isinstance(error, RaftError)
             logger.warning(text, self.name, type(error).__name__, why or _reason(error), exc_info=is_bug)
 
+    def begin_outage(self, consequence: str) -> None:
+        """Before a call has failed."""
+        error = NoLeader(0, self._holding.calls.why_not_connected() or "the store has not answered yet")
+        self.begin_trouble(error, f"{consequence}: {_reason(error)}")
+
     def end_trouble(self) -> None:
         if self._trouble_began is not None:
             self._trouble_ended = now = trio.current_time()

@@ -17,6 +17,7 @@ from typing import Any
 import trio
 
 from trio_raft import NoLeader, RaftError
+from trio_raft._errors import is_in_doubt
 from trio_raft.store._client.calls import REFUSAL_PAUSE, RETRY_SECONDS
 from trio_raft.store._client.deliveries import Delivery, Receiver, Takers
 from trio_raft.store._client.leases import Job
@@ -105,6 +106,8 @@ class Party:
     def leave(self) -> None:
         """End when all outcomes are confirmed.  The receiver has no demand any more, and reports all that it has."""
         self.is_left = True
+        if self._told is None and self._calls.why_not_connected():
+            self._sending.cancel()  # Its first command may never have left.
         self.wake()
 
     def stop(self) -> None:
@@ -167,7 +170,11 @@ class Party:
         result: list[Any] = []
         try:
             with trio.CancelScope() as self._sending:
-                result = await self._calls.propose(command, urgent=True)
+                try:
+                    result = await self._calls.propose(command, urgent=True)
+                except trio.Cancelled as cancelled:
+                    self._may_be_known &= was_known or is_in_doubt(cancelled)
+                    raise
         except UpgradeNeeded:
             self._may_be_known, self._not_before = False, sent + UPGRADE_PAUSE
             self._takers.use(are_used=True)
@@ -180,7 +187,7 @@ class Party:
             self._not_before = trio.current_time() + (RETRY_SECONDS if is_outage else REFUSAL_PAUSE)
             self._has_news = True
         else:
-            if command.worker == self._id:
+            if command.worker == self._id and not self._sending.cancelled_caught:
                 self._takers.use(are_used=False)
                 self._renew_at = sent + command.ttl / 3 if renews_all else self._renew_at
                 self._may_be_known, self._told = command.room >= 0, (command.room, command.takes_isolated)

@@ -17,6 +17,7 @@ from typing import Any, Protocol, TypeVar, cast
 import trio
 
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
+from trio_raft._errors import is_in_doubt
 from trio_raft.store._client.calls import RETRY_SECONDS, Calls, Send
 from trio_raft.store._client.impatient import Guard, no_guard
 from trio_raft.store._client.leases import Job, Lease
@@ -229,6 +230,9 @@ class _Keeper:
             raise
         except OutcomeUnknown:
             return None  # The release undoes it.
+        except trio.Cancelled as cancelled:
+            self._may_exist = self.confirmed_at > -math.inf or is_in_doubt(cancelled)
+            raise
         self._calls.nursery.start_soon(self._renew)
         if grant is None and not getattr(self._request, "wait", True):
             raise Conflict("the queue has no job")  # Format 1 lets each worker wait.
