@@ -205,6 +205,11 @@ def test_put_warns_of_another_type(store, tool, old, words, advice):
         assert bool(result.err) == bool(advice)
 
 
+def test_a_boolean_as_python_writes_it_gets_no_advice_to_store_text(tool):
+    result = tool("put", "--type", "json", "flag", "False")
+    assert (result.status, "In JSON, that is false" in result.err) == (2, True)
+
+
 @pytest.mark.parametrize("overtaken", [1, 100])
 def test_put_warns_of_what_another_writer_has_just_put(store, tool, monkeypatch, overtaken):
     get, left = Store.get, [True] * overtaken

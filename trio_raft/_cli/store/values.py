@@ -19,6 +19,8 @@ BYTES = "$base64"
 """Bytes in JSON are an object with only this key.  A dict that looks like that gets one more ``$``."""
 _LIKE_BYTES = re.compile(r"\$+base64")
 
+_FROM_PYTHON = {b"True": "true", b"False": "false", b"None": "null"}
+
 MOST_INPUT = 8 << 20
 """Bytes.  The largest value fits, also if JSON escapes all of it."""
 
@@ -106,9 +108,9 @@ def read_value(argument: str | None, kind: str) -> object:
     except UnicodeDecodeError:
         raise InvalidArgument("the value is not UTF-8: convert it, or pass --type bytes") from None
     except (ValueError, RecursionError) as error:
-        raise InvalidArgument(
-            f"the value is not valid JSON: {error}. To store it as text, leave out --type json"
-        ) from None
+        meant = _FROM_PYTHON.get(data.strip())
+        advice = f"In JSON, that is {meant}" if meant else "To store it as text, leave out --type json"
+        raise InvalidArgument(f"the value is not valid JSON: {error}. {advice}") from None
 
 
 def _from_json(items: dict[str, Any]) -> object:
