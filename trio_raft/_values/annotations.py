@@ -89,6 +89,13 @@ def hints_of(function: Any) -> Annotations:
         return annotations_of(function)
 
 
+def hints_with_extras(owner: Any) -> Annotations:
+    """As ``typing.get_type_hints``, with ``Annotated``.  Empty if one cannot be evaluated."""
+    with suppress(Exception):  # An annotation is any expression.
+        return typing.get_type_hints(owner, include_extras=True)
+    return {}
+
+
 def evaluated(annotation: Any, names: Mapping[str, Any]) -> Any:
     """The annotation without any quotes.  Raises what its expression raises, such as NameError."""
     holder = type("Holder", (), {"__annotations__": {"it": annotation}})

@@ -7,7 +7,6 @@ House rule: whatever the model itself writes at a place is right there, and so i
 """
 
 import functools
-import typing
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -16,6 +15,7 @@ from typing import Any, Literal, Union, get_args, get_origin
 
 import attrs
 
+from trio_raft._values.annotations import hints_with_extras
 from trio_raft._values.hints import is_alias
 from trio_raft.store._typed.kinds import (
     CACHED,
@@ -168,13 +168,13 @@ def _checked_fields(record: Any) -> dict[str, Any]:
         if is_model(cls):
             hints = {name: [each.annotation, *each.metadata] for name, each in cls.__pydantic_fields__.items()}
         else:
-            hints = {name: [each] for name, each in typing.get_type_hints(cls, include_extras=True).items()}
+            hints = {name: [each] for name, each in hints_with_extras(cls).items()}
     except (TypeError, NameError):  # pydantic knows more annotations.
         return {}
     decorators = getattr(cls, "__pydantic_decorators__", None)
     validators = [*decorators.field_validators.values(), *decorators.validators.values()] if decorators else []
     converted = {name for each in validators if each.info.mode != "after" for name in each.info.fields}
-    if "*" in converted or (not is_model(cls) and hasattr(cls, "__get_pydantic_core_schema__")):
+    if not hints or "*" in converted or (not is_model(cls) and hasattr(cls, "__get_pydantic_core_schema__")):
         return {}
     return {name: kind for name, kind in kinds.items() if name not in converted and not _converts(hints.get(name, []))}
 

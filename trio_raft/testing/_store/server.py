@@ -5,7 +5,7 @@ There is no node, because its heartbeats would make an hour take 36,000 steps.
 
 import math
 from collections.abc import Hashable
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import trio
 
@@ -18,11 +18,18 @@ from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import signature_of
 from trio_raft.store import StoreMachine
+from trio_raft.store._background.process import Process
+from trio_raft.store._client.renewal import Holding
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.leases import Leases
 
-if TYPE_CHECKING:
-    from trio_raft.testing._store.connection import Connection
+
+class Connected(Protocol):
+    """What is needed of a connection to skip time."""
+
+    holding: Holding
+    process: Process
+    mirror_waits: dict[trio.CancelScope, float]
 
 
 class Server:
@@ -33,7 +40,7 @@ class Server:
         self._whole: Any = self.machine
         """The store together with the application's own machine, once there is one."""
         self.leases: Leases = self.machine._state.leases  # noqa: SLF001
-        self.connections: list[Connection] = []
+        self.connections: list[Connected] = []
         self.outages = 0
         """Those that last now."""
         self.outage = Outage(TrioClock(), 0.0, lambda: self.why_no_leader)
