@@ -916,7 +916,9 @@ def _assemble(
         extra_tasks=extra_tasks,
     )
     node = Node(server, services, machine, codec, snapshot_taker, history=history, gatherer=gatherer, verifier=verifier)
-    serve_client = Channel.drop if client_codecs is None else ClientService(server, client_codecs, node.read).serve
+    clients = None if client_codecs is None else ClientService(server, client_codecs, node.read)
+    serve_client = Channel.drop if clients is None else clients.serve
+    extra_tasks += [] if clients is None else [("beats", clients.beats.run)]
     if is_real and stores.directory is not None:
         control = ControlService(
             node,

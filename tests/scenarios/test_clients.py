@@ -12,7 +12,7 @@ from tests.support.extent import extent, seeds
 from tests.support.scenario import Journal, Scenario, limits_with, running_scenario
 from trio_raft import Client, DiskFull, NoLeader, Rejected
 from trio_raft._client import link
-from trio_raft._server.requests import client_service
+from trio_raft._server.requests import client_connection
 from trio_raft._types.messages import CLIENT
 from trio_raft.testing._world.environment import test_environment as make_environment
 from trio_raft.testing._world.member import CLUSTER_ID
@@ -316,7 +316,7 @@ async def test_refusal_by_apply_survives_a_lost_answer(autojump_clock: object) -
 async def test_calls_travel_together(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
     """The calls of one turn share a frame, and so do their replies.  Queries share a round of heartbeats."""
     frames: list[tuple[str, int]] = []
-    for module in (link, client_service):
+    for module in (link, client_connection):
 
         def encode(message, real=module.encode_frame, **arguments):
             if items := getattr(message, "replies", None) or getattr(message, "asks", None):

@@ -216,7 +216,7 @@ async def test_waiting_queries_hold_up_nothing(autojump_clock):
 
 async def test_too_many_waiting_queries(autojump_clock, monkeypatch):
     """Beyond the limit a query fails, and the others go on.  The end of the connection frees them (A2)."""
-    monkeypatch.setattr("trio_raft._server.requests.client_service.MOST_WAITING_QUERIES", 3)
+    monkeypatch.setattr("trio_raft._server.requests.client_queries.MOST_WAITING_QUERIES", 3)
     async with boards() as (cluster, leader), asker(cluster, "client", leader.node_id) as client:
         async with waiting(client, b"a", b"b", b"c") as answers:
             with pytest.raises(ValueError, match=r"has 3 waiting queries.*Cancel some"):

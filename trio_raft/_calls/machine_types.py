@@ -53,6 +53,10 @@ class StoreHooks:
     """The first command of such a cluster.  It is applied before anything expires there."""
 
     @abstractmethod
+    def _question_after(self, question: Any, answer: Any) -> object:
+        """For a query that stays open: what its client would ask next, or None."""
+
+    @abstractmethod
     def _is_plain_store(self) -> bool:
         """False if the machine has code of the program, which may block the event loop."""
 
@@ -145,6 +149,9 @@ def _placed(hint: Hint) -> Any:
     needs_place = isinstance(hint.kind, str | ForwardRef | TypeVar)
     return hint if needs_place or any(isinstance(_placed(each), Hint) for each in hint.arguments) else hint.kind
 
+
+PROBE_INTERVAL = 0.4
+"""Heartbeat timeouts between a client's probes, or between the beats that its member sends in their place."""
 
 MOST_CLIENT_CALLS = 1024
 """Calls that one client may have under way.  Together they may have as many bytes as one frame."""

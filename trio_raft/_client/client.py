@@ -21,7 +21,7 @@ from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers, CallCodecs, StoreHooks
 from trio_raft._calls.session import SESSION_LIFETIME, Session
-from trio_raft._client.link import PendingCall
+from trio_raft._client.link import OpenQuery, PendingCall
 from trio_raft._client.members import COMMAND, QUERY, Members
 from trio_raft._errors import (
     RESULT_LOST,
@@ -185,6 +185,17 @@ class Client(Generic[MachineT_co]):
         For example, look here after a ``trio.TooSlowError``.
         """
         return self._members.why_not_connected()
+
+    @contextmanager
+    def _open_query(self, question: object) -> Iterator[OpenQuery | None]:
+        """For the store's mirrors.  None if the present member cannot keep a query open."""
+        link = self._members.link
+        call = None if link is None else link.open_query(self._codecs.questions.encode(question))
+        try:
+            yield call
+        finally:
+            if link is not None and call is not None:
+                link.cancel(call)
 
     @contextmanager
     def _on_restore(self, callback: Callable[[], None]) -> Iterator[None]:

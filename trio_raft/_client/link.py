@@ -8,11 +8,12 @@ A member gets calls only while it says that it has a leader.  A call that stays 
 whatever becomes of that member, and can go to another one at once.
 
 A query that must wait gets two replies: that it waits, and later its answer.  In between it counts neither for the
-limit of calls nor for their timeout, so it holds up no other call.
+limit of calls nor for their timeout, so it holds up no other call.  An *open query* goes on waiting after its answers.
 
 House rule: everything here is synchronous, except ``run``.
 """
 
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -21,8 +22,9 @@ import attrs
 import trio
 
 from trio_raft._calls.leader_calls import decode_outcome
-from trio_raft._calls.machine_types import MOST_CLIENT_CALLS
+from trio_raft._calls.machine_types import MOST_CLIENT_CALLS, PROBE_INTERVAL
 from trio_raft._calls.tickets import Ticket
+from trio_raft._client.probes import Probes
 from trio_raft._errors import NoLeader, OutcomeUnknown, ProposalDropped, ProtocolError, one_line
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Clock, sleep_until_due
@@ -36,6 +38,7 @@ from trio_raft._types.messages import (
     BATCHED_ASKS,
     DONE,
     FAILED,
+    MORE,
     WAITS,
     ClientAsks,
     ClientCall,
@@ -46,13 +49,17 @@ from trio_raft._types.messages import (
     ServerId,
 )
 
-PROBE_INTERVAL, PATIENCE = 0.4, 1.5
-"""In heartbeat timeouts.  After a probe, the member's event loop may be blocked for one of them (K1)."""
+PATIENCE = 1.5
+"""In heartbeat timeouts.  After a probe or a beat, the member's event loop may be blocked for one of them (K1)."""
+
+UNREAD_BYTES = 4 << 20
+"""An open query ends when its caller is so far behind."""
 
 LONE_CALLS = 8
 """After so many calls that each had the connection to itself, the next one does not wait for others to join it."""
 
 _NO_INDEX, _NO_TERM = LogIndex(0), Term(0)
+_QUESTION, _FOLLOW = BATCHED_ASKS.index(ClientAsks.QUESTION), BATCHED_ASKS.index(ClientAsks.FOLLOW)
 _NOT_TOLD = "it has not said yet whether it has a leader"
 
 
@@ -67,6 +74,28 @@ class PendingCall(Ticket[Any]):
     """0 until it leaves."""
     has_waited: bool = False
     """Has the member said that this query waits?"""
+
+
+@attrs.define(eq=False)
+class OpenQuery(PendingCall):
+    """A query that may get many answers.  Any error ends it; the caller then asks in the usual way, and learns more."""
+
+    answers: list[Any] = attrs.field(factory=list[Any])
+    size: int = 0
+    current_at: float = -math.inf
+    """On the clock for leases.  The answers have every write that had completed by then."""
+    news: trio.Event = attrs.field(factory=trio.Event)
+
+    async def take(self) -> tuple[list[Any], float]:
+        """Wait for an answer, a later ``current_at``, or the end.  Returns the new answers and ``current_at``."""
+        await self.news.wait()
+        answers, self.answers, self.size, self.news = self.answers, [], 0, trio.Event()
+        return answers, self.current_at
+
+    def resolve(self, result: Any) -> None:
+        self.answers += [] if result is None else [result]
+        PendingCall.resolve(self, None)
+        self.news.set()
 
 
 @protected_from_ctrl_c
@@ -119,6 +148,8 @@ class Link:
         self._last_number = 0
         self._lone_calls = 0
         self._probe_is_due = True
+        self._probes = Probes(clock, PROBE_INTERVAL * timeouts.heartbeat_timeout)
+        self._open: dict[OpenQuery, None] = {}
         self._answered_at = clock.now()
         """When the member last answered a call, or when calls began to wait."""
         self._tasks = CallTasks(
@@ -128,6 +159,7 @@ class Link:
             clock,
             probe_interval=PROBE_INTERVAL * timeouts.heartbeat_timeout,
             patience=self._patience,
+            needs_probe=lambda: bool(self._sent) or self._probes.is_due(),
         )
 
     # ------------------------------------------------------------------------------------ for callers
@@ -148,9 +180,20 @@ class Link:
                 self.work_lot.unpark_all()
         return call
 
+    def open_query(self, data: bytes) -> OpenQuery | None:
+        """Queue a small query that stays open.  None if the link takes no such call.  ``cancel`` must follow."""
+        if self.problem or self.no_leader or not self._probes.has_beats:
+            return None
+        self._unsent.append(call := OpenQuery(_NO_INDEX, _NO_TERM, asks=_FOLLOW, data=data))
+        self._open[call] = None
+        self.work_lot.unpark_all()
+        return call
+
     def cancel(self, call: PendingCall) -> None:
         """The caller of a query has given up.  If the query waits, or will, the member is told."""
         call.is_abandoned = True
+        if isinstance(call, OpenQuery):
+            self._open.pop(call, None)
         if self._waiting.get(call.number) is call:
             del self._waiting[call.number]
             self._cancelled.append(call.number)
@@ -215,7 +258,7 @@ class Link:
         """See ``Outbox``."""
         if self._probe_is_due:
             self._probe_is_due = False
-            return encode_frame(ClientCall(ClientAsks.MEMBERS), request_id=0)
+            return self._probes.next_frame()
         first = self._last_number + 1
         if cancelled := tuple(self._cancelled[: min(MAX_CLIENT_BATCH, self._batch_bytes // BATCH_ITEM_BYTES)]):
             del self._cancelled[: len(cancelled)]
@@ -257,10 +300,12 @@ class Link:
 
     # ------------------------------------------------------------------------------------ receiving
 
-    def _note_replies(self, frames: list[Frame]) -> None:
-        sent, now = len(self._sent), self._clock.now()
+    def _note_replies(self, frames: list[Frame]) -> float | None:
+        """See ``CallTasks``.  Beats do not show that the member gets what this client sends."""
+        sent, now, only_beats = len(self._sent), self._clock.now(), True
         for frame in frames:
             message = frame.message
+            only_beats &= type(message) is ClientReply and message.is_beat
             if type(message) is ClientReplies:
                 for reply in message.replies:
                     self._note_reply(now, *reply)
@@ -276,9 +321,18 @@ class Link:
             if self._unsent or self._urgent:
                 self.work_lot.unpark_all()
         self._stop_if_retired()
+        return min(self._answered_at if self._sent else now, self._probes.waiting_since) if only_beats else None
 
     def _note_members(self, reply: ClientReply) -> None:
+        current_at = self._probes.note_reply(reply)
+        for call in self._open:
+            if call.has_waited and not call.settled and current_at > call.current_at:
+                call.current_at = current_at
+                call.news.set()
+        was_at_leader = self.leader == self.member and not self.no_leader
         self.members, self.leader = reply.members, reply.leader
+        if was_at_leader and reply.is_beat and reply.leader == self.member:
+            return
         if self._names_leader:
             self.no_leader = why_no_leader(reply)
         if self.no_leader:
@@ -294,8 +348,11 @@ class Link:
                 raise ProtocolError(self.member, f"it answered call {number}, which was not made")
             return  # The answer has crossed the cancellation.
         call.index, call.term = index, term
-        if status == WAITS:
+        asks = min(call.asks, _QUESTION)
+        if status in (WAITS, MORE):
             call.has_waited, self._waiting[number] = True, call
+            if status == MORE:
+                self._note_more(call, data)
             if call.is_abandoned:
                 self.cancel(call)
         else:
@@ -303,7 +360,7 @@ class Link:
                 if status == FAILED:
                     outcome = decode_outcome(data)
                     raise outcome if isinstance(outcome, Exception) else ValueError("the member sent no error")
-                call.resolve(self._decoders[call.asks](data) if data else None)
+                call.resolve(self._decoders[asks](data) if data else None)
             except NoLeader as error:
                 # Each other call under way gets its own reply.  Without it, its outcome would be unknown (X1).
                 self.retire(error.why or "it finds no leader")
@@ -319,7 +376,20 @@ class Link:
             except Exception as error:
                 # Also Rejected, and a result that has no form for the wire.
                 call.fail(error)
-        self.binds, self._served_at[call.asks] = True, now
+        self.binds, self._served_at[asks] = True, now
+
+    def _note_more(self, call: PendingCall, data: bytes) -> None:
+        if not isinstance(call, OpenQuery):
+            raise ProtocolError(self.member, f"it gave call {call.number} several answers")
+        try:
+            call.answers.append(self._decoders[_QUESTION](data))
+            call.size += len(data) + BATCH_ITEM_BYTES
+        except Exception:
+            call.size = UNREAD_BYTES
+        call.news.set()
+        if call.size >= UNREAD_BYTES:
+            call.is_abandoned = True
+            call.resolve(None)
 
 
 def lineage_behind(channel: Channel) -> Lineage:

@@ -42,19 +42,23 @@ class CallTasks:
         self,
         channel: Channel,
         outbox: Outbox,
-        note_replies: Callable[[list[Frame]], object],
+        note_replies: Callable[[list[Frame]], float | None],
         clock: Clock,
         *,
         probe_interval: float,
         patience: Callable[[], float],
+        needs_probe: Callable[[], bool] = lambda: True,
     ) -> None:
-        """``patience``: seconds for which the peer may be silent.  ``note_replies`` may raise ProtocolError."""
+        """``patience``: seconds for which the peer may be silent.  ``note_replies`` may raise ProtocolError.
+
+        It returns a time if the frames show only that the peer has listened until then.
+        """
         self._channel = channel
         self._outbox = outbox
         self._note_replies = note_replies
         self._clock = clock
         self._probe_interval = probe_interval
-        self._patience = patience
+        self._patience, self._needs_probe = patience, needs_probe
         self._heard_at = clock.now()
         self._scope = trio.CancelScope()
 
@@ -100,8 +104,8 @@ class CallTasks:
     async def _receive(self) -> None:
         while True:
             frames = await self._channel.receive_batch()
-            self._heard_at = self._clock.now()
-            self._note_replies(frames)
+            listened = self._note_replies(frames)
+            self._heard_at = self._clock.now() if listened is None else max(self._heard_at, listened)
 
     async def _probe(self) -> None:
         clock = self._clock
@@ -110,7 +114,8 @@ class CallTasks:
             await clock.sleep_until(due)
             # While this process was paused, the peer had no probe to answer (K2).
             self._heard_at += max(clock.now() - max(due, self._heard_at), 0)
-            self._outbox.ask_whether_alive()
+            if self._needs_probe():
+                self._outbox.ask_whether_alive()
 
     async def _watch(self) -> None:
         await sleep_until_due(self._clock, self._reply_due, interval=self._probe_interval / 4)

@@ -254,6 +254,11 @@ class Channel:
         """Has ``send_soon`` left something for ``flush``?"""
         return bool(self._unsent)
 
+    @property
+    def is_sending(self) -> bool:
+        """Do frames wait for room in the connection?"""
+        return bool(self._unsent) or self._send_lock.locked()
+
     async def flush(self) -> None:
         """Send what ``send_soon`` left.  Raises as ``send_frames`` does."""
         while self._unsent or self._closed:

@@ -55,7 +55,7 @@ from trio_raft._types.entry import (
 )
 from trio_raft._types.messages import (
     BATCHED_ASKS,
-    WAITS,
+    MORE,
     AppendEntries,
     AppendEntriesReply,
     BootstrapReply,
@@ -597,7 +597,7 @@ def _unpack_replies(parts: _Parts, _: object) -> ClientReplies:
     for number, status, index, term, data in replies:
         if not (type(number) is type(status) is type(index) is type(term) is int and type(data) is bytes):
             raise ValueError("a reply has a field of another type")
-        if not 0 <= status <= WAITS or number < 0 or index < 0 or term < 0:
+        if not 0 <= status <= MORE or number < 0 or index < 0 or term < 0:
             raise ValueError("a reply has a number out of range")
     return ClientReplies(replies)
 

@@ -549,6 +549,10 @@ class ClientAsks(enum.Enum):
     MEMBERS = "members"
     """Tell where the voters are.  This also shows whether the member still answers."""
 
+    FOLLOW = "follow"
+    """A question that stays open: after an answer with MORE, the member asks the next one itself.  Only to a member
+    that sends beats."""
+
 
 @attrs.frozen
 class ClientCall:
@@ -559,6 +563,8 @@ class ClientCall:
     """It is the body of the frame, not part of the header."""
     urgent: bool = False
     """Does the command get room in the log before those that wait?"""
+    beat_ms: int = 0
+    """With MEMBERS: the client would like that reply at least so often, without asking."""
 
 
 @attrs.frozen
@@ -576,9 +582,18 @@ class ClientReply:
     """An outcome as in ``_calls/outcome_codec.py``; empty if there is none.  It is the body of the frame."""
     leader: ServerId = ServerId("")
     """With ``members``: who leads, if the member knows.  Otherwise ``data`` may say why not, in UTF-8."""
+    probe_ms: int = 0
+    """With ``members``: if not 0, the member sends beats, and the client need probe only so often."""
+    is_beat: bool = False
+    """Does this answer no probe?"""
+    time_ms: int = 0
+    """With ``probe_ms``: the member's clock."""
+    current_ms: int = 0
+    """With ``probe_ms``: a time on that clock, or 0.  The queries that still wait have missed no write that had
+    completed by then."""
 
 
-BATCHED_ASKS = ClientAsks.COMMAND, ClientAsks.QUESTION
+BATCHED_ASKS = ClientAsks.COMMAND, ClientAsks.QUESTION, ClientAsks.FOLLOW
 """What a byte of ``ClientCalls.asks`` means."""
 
 
@@ -598,8 +613,8 @@ class ClientCalls:
     """As in ClientCall, for all calls.  Only to a member that has announced ``Feature.URGENT_CALLS``."""
 
 
-DONE, FAILED, WAITS = range(3)
-"""The status of a reply.  After WAITS, the query gets another reply."""
+DONE, FAILED, WAITS, MORE = range(4)
+"""The status of a reply.  After WAITS, the query gets another reply.  So it does after MORE, which has an answer."""
 
 Reply: TypeAlias = tuple[int, int, LogIndex, Term, bytes]
 """The call's number, its status, and index, term and data as in ClientReply."""

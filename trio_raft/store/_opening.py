@@ -153,7 +153,8 @@ async def _calls_to(
     patience, longest = timeouts.replication_stall_timeout, timeouts.outcome_timeout
     if isinstance(source, Client):
         sends = source.propose, partial(source.propose, urgent=True), source.query
-        yield partial(Calls, *sends, lambda: source.why_not_connected, patience, longest, False)
+        open_query = source._open_query  # noqa: SLF001
+        yield partial(Calls, *sends, lambda: source.why_not_connected, patience, longest, False, open_query=open_query)
         return
     async with source.session() as session, source.session(urgent=True) as urgent:
         write = partial(_retry, source, patience, longest)

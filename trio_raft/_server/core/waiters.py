@@ -41,6 +41,16 @@ class Waiters:
         self._due_lot = trio.lowlevel.ParkingLot()
         self.first_lot = trio.lowlevel.ParkingLot()
         """Where a task waits until there is a waiter."""
+        self._confirmed_at: float | None = None
+
+    def note_confirmed(self, time: float) -> None:
+        """The state has every write that had completed at this time, on the clock for leases."""
+        self._confirmed_at = time
+
+    @property
+    def current_at(self) -> float | None:
+        """That time, if each waiter that those writes concern has been woken."""
+        return None if self._due else self._confirmed_at
 
     def __len__(self) -> int:
         return len(self._all)

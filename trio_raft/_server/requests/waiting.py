@@ -9,6 +9,7 @@ from contextlib import suppress
 import trio
 
 from trio_raft._calls.leader_calls import TellCommits
+from trio_raft._calls.machine_types import PROBE_INTERVAL
 from trio_raft._errors import RaftError
 from trio_raft._server.core.server import Server
 from trio_raft._server.requests.forwarding import ask_leader, wait_until_current
@@ -30,12 +31,15 @@ async def serve_waiters(server: Server) -> None:
 
 async def _confirm_now_and_then(server: Server) -> None:
     """Returns when there are no waiters."""
+    clock = server.environment.clock
     while True:
-        await server.environment.clock.sleep(server.config.timeouts.heartbeat_timeout)
+        await clock.sleep(PROBE_INTERVAL * server.config.timeouts.heartbeat_timeout)  # As often as beats tell of it.
         if not server.waiters:
             return
         try:
+            asked = clock.now_for_leases()
             await wait_until_current(server)
+            server.waiters.note_confirmed(asked)
         except (RaftError, trio.ClosedResourceError) as error:
             server.waiters.wake_all(error)
 

@@ -26,6 +26,9 @@ from trio_raft.store._typed.values import from_plain
 CONFIRM_SECONDS, CURRENT_SECONDS = 1.0, 3.0
 """A quiet mirror asks so often whether it lacks a change, and is current for so long.  That outlasts an election."""
 
+UNCONFIRMED_SECONDS = 1.5
+"""It need not ask while its member's beats say that it was current less than so long ago."""
+
 CHANGES_PER_STEP = 500
 """Converting more would delay the heartbeats of a member in this process."""
 
@@ -137,12 +140,11 @@ class Follower:
             self._is_loaded.set()
 
     async def _step(self) -> None:
-        (items, current_until), asked, batches = self._state, self._now(), list[Batch]()
-        may_wait, is_first = self._has_caught_up and asked < current_until, not items.revision
-        self._has_caught_up = False
+        asked, batches, is_first = self._now(), list[Batch](), not self._state[0].revision
+        may_wait, self._has_caught_up = self._has_caught_up and asked < self._state[1], False
         try:
-            if may_wait:
-                with trio.move_on_after(CONFIRM_SECONDS):
+            if may_wait and (seconds := await self._follow()) > 0:
+                with trio.move_on_after(seconds):
                     batches, self._has_caught_up = await self._watch._poll(wait=True)  # noqa: SLF001
             if not batches:
                 asked = self._now()
@@ -151,18 +153,42 @@ class Follower:
             # It was away for too long, or the store was restored.  Readers keep the old keys until it has the new.
             self._background.begin_trouble(error, "the store no longer has its revision, so it loads all keys again")
             self._watch, self._is_new_watch, self._has_caught_up = self._new_watch(), True, False
-            self._state = items, -math.inf
+            self._state = self._state[0], -math.inf
             self._publish(self._show)
             return
-        if batches:
-            items, self._is_new_watch = _Items(None if self._is_new_watch else items, batches[-1].revision), False
-            await self._apply(items, [change for batch in batches for change in batch.changes])
-        self._state = items, asked + CURRENT_SECONDS if self._has_caught_up else current_until
-        self._publish(self._show)
+        await self._update(batches, asked if self._has_caught_up else -math.inf)
         # A slow first load is confirmed once more, so that the block begins with a mirror that is current.
         if not is_first or self._mirror.is_current:
             self._is_loaded.set()
         self._background.end_trouble()
+
+    async def _follow(self) -> float:
+        """Take the changes that the member sends, while it confirms that there are no others.
+
+        Returns for how long an ordinary query should wait in its place.  That also raises an error which lasts.
+        """
+        with self._watch._open() as query:  # noqa: SLF001
+            if query is None:
+                return CONFIRM_SECONDS
+            gives_up = self._now() + CONFIRM_SECONDS
+            while True:
+                with trio.move_on_after(max(gives_up - self._now(), 0)) as waiting:
+                    answers, current_at = await query.take()
+                if waiting.cancelled_caught:
+                    return 0
+                has_ended, gives_up = query.settled, max(gives_up, current_at + UNCONFIRMED_SECONDS)
+                await self._update([batch for each in answers for batch in self._watch._note(each)], current_at)  # noqa: SLF001
+                if has_ended:
+                    return query.failed * (gives_up - self._now() - (UNCONFIRMED_SECONDS - CONFIRM_SECONDS))
+
+    async def _update(self, batches: list[Batch], current_at: float) -> None:
+        """With these batches, it has every write that had completed at ``current_at``."""
+        items, current_until = self._state
+        if batches:
+            items, self._is_new_watch = _Items(None if self._is_new_watch else items, batches[-1].revision), False
+            await self._apply(items, [change for batch in batches for change in batch.changes])
+        self._state = items, max(current_until, current_at + CURRENT_SECONDS)
+        self._publish(self._show)
 
     async def _apply(self, items: _Items, changes: list[Change]) -> None:
         problems: list[str] = []

@@ -5,8 +5,9 @@ block overtakes no write at all (``after_writes``).
 """
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, get_args
+from typing import Any, Protocol, get_args
 
 import attrs
 import trio
@@ -35,6 +36,16 @@ _OF_FORMAT_3 = frozenset(get_args(v3.NewCommand | v3.NewQuery))
 Send = Callable[[Any], Awaitable[Any]]
 
 
+class OpenQuery(Protocol):
+    """A client's: see ``_client/link.py``."""
+
+    settled: bool
+
+    @property
+    def failed(self) -> bool: ...
+    async def take(self) -> tuple[list[Any], float]: ...
+
+
 @attrs.define
 class Calls:
     """Each command is applied once.  All methods raise InvalidArgument for what only format 2 can do, if it must."""
@@ -49,6 +60,8 @@ class Calls:
     is_member: bool
     nursery: trio.Nursery
     """For what goes on beside the callers.  A nursery around a caller's block would wrap its exceptions in a group."""
+    open_query: Callable[[Any], AbstractContextManager[OpenQuery | None]] = lambda _: nullcontext()
+    """Gives None if a query cannot stay open now."""
     _is_upgrading: bool = attrs.field(default=False, init=False)
     """Has this store changed the cluster to format 2, or is it trying to?"""
     _has_format_2: bool = attrs.field(default=False, init=False)

@@ -5,14 +5,14 @@ batch; ``trio_raft.aio`` and ``trio_raft.sync`` call it in the caller's thread.
 """
 
 from collections import deque
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from itertools import groupby
 from typing import Any, Generic, Literal, Self
 
 import attrs
 import trio
 
-from trio_raft.store._client.calls import Calls
+from trio_raft.store._client.calls import Calls, OpenQuery
 from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.values import Batch, Change, unpack
 from trio_raft.store._errors import HistoryGone, InvalidArgument
@@ -74,6 +74,14 @@ class Watch(Generic[ValueT]):
         self._after, batches, is_complete = await self._changes(self._after, wait=wait)
         return batches, is_complete
 
+    def _open(self) -> AbstractContextManager[OpenQuery | None]:
+        """In place of polls that wait.  Pass each answer to ``_note``."""
+        return self._calls.open_query(v1.StoreWatchV1(self._prefix, self._after or b"", wait=True))
+
+    def _note(self, answer: list[Any]) -> list[Batch]:
+        self._after, *parts = answer
+        return _batches_in(parts)
+
     def _pop(self) -> Batch[ValueT]:
         """The next batch.  No call is between its two changes, so that Python runs no handler of a signal there."""
         if isinstance(batch := self._batches[0], InvalidArgument):
@@ -85,10 +93,7 @@ class Watch(Generic[ValueT]):
 
     async def _changes(self, after: bytes, *, wait: bool) -> tuple[bytes, list[Batch], bool]:
         revision, *parts = await self._calls.query(v1.StoreWatchV1(self._prefix, after, wait))
-        changes = zip(parts[::3], parts[1::3], parts[2::3], strict=True)
-        batches = [
-            Batch(as_text(stamp), [_change(*each) for each in group]) for stamp, group in groupby(changes, revision_of)
-        ]
+        batches = _batches_in(parts)
         size = sum(map(len, parts[::3] + parts[1::3]))
         return revision, batches, len(parts) < 3 * v1.MOST_ITEMS and size < v1.ANSWER_BYTES
 
@@ -114,6 +119,11 @@ class Watch(Generic[ValueT]):
                 items.update({change.key: change for batch in batches for change in batch.changes})
         present = [change for _, change in sorted(items.items()) if change.kind == "put"]
         return reached, [Batch(as_text(reached), present)]
+
+
+def _batches_in(parts: list[Any]) -> list[Batch]:
+    changes = zip(parts[::3], parts[1::3], parts[2::3], strict=True)
+    return [Batch(as_text(stamp), [_change(*each) for each in group]) for stamp, group in groupby(changes, revision_of)]
 
 
 def _typed(batches: list[Batch], value_type: Any) -> list[Batch | InvalidArgument]:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 from trio_raft import ConfigurationError, Snapshots, StateMachine
 from trio_raft._guest import Guest, GuestT, StoreHooks, declarations
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._format.commands_v1 import Answer
+from trio_raft.store._format.commands_v1 import Answer, StoreWatchV1
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.apply import PlainStore
 from trio_raft.store._machine.thresholds import replay_seconds
@@ -46,6 +46,9 @@ class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
         if machine is not None:
             raise TypeError("a subclass of StoreMachine takes no machine")
         super().__init__()
+
+    def _question_after(self, question: Any, answer: Any) -> object:
+        return StoreWatchV1(question.prefix, answer[0], wait=True) if type(question) is StoreWatchV1 else None
 
     def _is_plain_store(self) -> bool:
         return type(self) is StoreMachine

@@ -8,10 +8,8 @@ from trio_raft._calls.session import Session
 from trio_raft._client.link import Link
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.waiters import Waiters
-from trio_raft._server.requests import client_service, waiting
+from trio_raft._server.requests import client_queries, waiting
 from trio_raft.testing._mutants.mutant import replaces, wraps
-
-_QUERIES: Any = vars(client_service)["_Queries"]
 
 
 @wraps("no-wake-after-restore", "Q6", Waiters, "wake_all")
@@ -21,7 +19,7 @@ def wake_only_with_errors(original: Any, self: Waiters, problem: Exception | Non
         original(self, problem)
 
 
-@replaces("client-query-unconfirmed", "Q1", client_service, "wait_until_current")
+@replaces("client-query-unconfirmed", "Q1", client_queries, "wait_until_current")
 async def answer_without_read_index(_server: Server) -> None:
     """a member answers the queries of clients without a read index"""
 
@@ -31,7 +29,7 @@ async def never_ask_whether_current(_server: Server) -> None:
     """a member with waiters never asks whether it is still current"""
 
 
-@replaces("woken-client-query-dropped", "Q6", _QUERIES, "_wake")
+@replaces("woken-client-query-dropped", "Q6", client_queries.Queries, "_wake")
 def drop_woken_query(*_: object) -> None:
     """a client's query that was woken is not asked again"""
 

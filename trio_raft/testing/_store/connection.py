@@ -57,6 +57,10 @@ class Connection(Client[Any]):
     def _on_restore(self, callback: Callable[[], None]) -> Iterator[None]:  # noqa: ARG002
         yield  # This store is never restored.
 
+    @contextmanager
+    def _open_query(self, question: object) -> Iterator[None]:  # noqa: ARG002
+        yield None  # This store has no beats, whose timer would slow ``advance``.
+
     async def propose(self, command: Any, **_: Any) -> Any:
         codec, limit = self._codecs.commands, LIMITS.max_command_bytes
         data = self._encoder.at_once(command)

@@ -1,0 +1,96 @@
+"""Beats: a member tells its clients that it lives, who leads, and until when their waiting queries are current.
+
+A probe gets the same answer.  But a thousand probes each wake a task, and are decoded and answered one by one.  A beat
+is encoded once, and costs one system call for each client.  So a client that gets beats seldom probes.
+
+House rule: a beat never overtakes an answer, and never waits behind one.  A connection that is sending gets none.
+"""
+
+import trio
+
+from trio_raft._calls.machine_types import PROBE_INTERVAL
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.statistics import why_no_leader
+from trio_raft._server.requests.client_connection import Connection
+from trio_raft._server.requests.client_queries import Queries
+from trio_raft._transport.frames import encode_frame
+from trio_raft._types.messages import ClientReply, ServerId
+
+BEATS_PER_PROBE = 12
+"""Probes show that the client lives, and relate its clock to the member's, from which it drifts in between."""
+
+BEATS_PER_TURN = 256
+"""Of the event loop (X5)."""
+
+
+class Beats:
+    """Of one member, for all its clients."""
+
+    def __init__(self, server: Server) -> None:
+        timeouts = server.config.timeouts
+        self._server, self._clock = server, server.environment.clock
+        self._interval = PROBE_INTERVAL * timeouts.heartbeat_timeout
+        self._probe_seconds = min(BEATS_PER_PROBE * self._interval, timeouts.replication_stall_timeout / 2)
+        self._began = self._clock.now_for_leases()
+        self._listeners: dict[Connection, Queries] = {}
+        self._first_lot = trio.lowlevel.ParkingLot()
+
+    def answer(self, connection: Connection, queries: Queries, beat_ms: int, number: int) -> bytes:
+        """The reply to a probe.  A client that needs beats more often than they come goes on probing."""
+        if beat_ms >= max(round(1000 * self._interval), 1):
+            self._listeners[connection] = queries
+            self._first_lot.unpark_all()
+        has_beats = connection in self._listeners
+        return self._frame(number, has_beats=has_beats, is_current=has_beats and queries.are_settled, is_beat=False)
+
+    def forget(self, connection: Connection) -> None:
+        self._listeners.pop(connection, None)
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        while True:
+            while not self._listeners:
+                await self._first_lot.park()
+            due = self._clock.now() + self._interval
+            listeners = [*self._listeners.items()]
+            for first in range(0, len(listeners), BEATS_PER_TURN):
+                self._beat(listeners[first : first + BEATS_PER_TURN])
+                await trio.lowlevel.checkpoint()
+            await self._clock.sleep_until(due)
+
+    def _beat(self, listeners: list[tuple[Connection, Queries]]) -> None:
+        frames: dict[bool, bytes] = {}
+        for connection, queries in listeners:
+            if connection in self._listeners and not connection.is_sending:
+                if (is_current := queries.are_settled) not in frames:
+                    frames[is_current] = self._frame(0, has_beats=True, is_current=is_current, is_beat=True)
+                connection.send_soon(frames[is_current])
+
+    def _frame(self, number: int, *, has_beats: bool, is_current: bool, is_beat: bool) -> bytes:
+        server = self._server
+        known = server.configuration_with_addresses
+        # A learner may be far behind, and would answer late.
+        voters = {each: at for each, at in known.addresses.items() if known.is_voter(each)}
+        leader, why = server.state.leader or ServerId(""), why_no_leader(server)
+        if (
+            leader not in ("", server.node_id)
+            and server.election_timer.leader_is_silent()
+            and not server.may_campaign()
+        ):
+            # Only a campaign makes a server forget its leader.
+            leader, why = ServerId(""), f"it no longer hears the leader {leader}"
+        current_at = server.waiters.current_at if is_current else None
+        reply = ClientReply(
+            members=voters,
+            leader=leader,
+            data=why.encode(errors="replace")[: server.config.limits.max_frame_body],
+            probe_ms=max(round(1000 * self._probe_seconds), 1) * has_beats,
+            is_beat=is_beat,
+            # Rounded so that the queries never seem more current than they are.
+            time_ms=(self._milliseconds(self._clock.now_for_leases()) + 1) * has_beats,
+            current_ms=0 if current_at is None else self._milliseconds(current_at),
+        )
+        return encode_frame(reply, request_id=number)
+
+    def _milliseconds(self, time: float) -> int:
+        return max(int(1000 * (time - self._began)), 0)

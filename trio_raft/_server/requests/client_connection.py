@@ -1,0 +1,120 @@
+"""The connection of one client, as its member sees it."""
+
+from collections.abc import Sequence
+
+import trio
+
+from trio_raft._calls.leader_calls import encode_error
+from trio_raft._calls.machine_types import MOST_CLIENT_CALLS
+from trio_raft._errors import (
+    IncarnationRefused,
+    NoLeader,
+    NotLeader,
+    ProposalDropped,
+    ProtocolError,
+    StorageFull,
+    error_text,
+)
+from trio_raft._runtime.environment import sleep_until_due
+from trio_raft._server.core.server import Server
+from trio_raft._transport.channel import Channel, ChannelBroken
+from trio_raft._transport.frames import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, Frame, encode_frame
+from trio_raft._types.entry import LogIndex, Term
+from trio_raft._types.messages import (
+    FAILED,
+    ClientReplies,
+    ClientReply,
+    Feature,
+    Reply,
+)
+
+NOT_HERE = (NotLeader, NoLeader, ProposalDropped, StorageFull, IncarnationRefused, trio.ClosedResourceError)
+"""This member cannot serve the call, and has not done so.  Another one may."""
+
+NOWHERE = LogIndex(0), Term(0)
+
+
+class Connection:
+    """The connection of one client: its load, and the form of its replies."""
+
+    def __init__(self, server: Server, channel: Channel, nursery: trio.Nursery) -> None:
+        self._server = server
+        self._channel, self._nursery = channel, nursery
+        self._clock = server.environment.clock
+        self.peer = channel.peer
+        self.reads_batches = bool(channel.peer_features & Feature.CLIENT_BATCHES)
+        self.reads_exact = bool(channel.peer_features & Feature.EXACT_VALUES)
+        self.longest = server.config.limits.max_frame_body
+        """Bytes of one reply."""
+        self.batch_bytes = min(CLIENT_BATCH_BYTES, self.longest) if self.reads_batches else 0
+        self._calls = self._size = 0
+        """Of the calls that have no reply yet."""
+        self._heard_at = self._clock.now()
+        self._has_sent = False
+
+    async def receive(self) -> list[Frame]:
+        frames = await self._channel.receive_batch()
+        self._heard_at, self._has_sent = self._clock.now(), True
+        return frames
+
+    def count(self, calls: int, size: int) -> None:
+        """So many more calls are under way; if negative, fewer.  Raises ProtocolError."""
+        self._calls += calls
+        self._size += size
+        if self._calls > 2 * MOST_CLIENT_CALLS or self._size > 2 * self.longest:
+            raise ProtocolError(self.peer, f"it has {self._calls} calls of {self._size} bytes under way")
+
+    async def watch(self) -> None:
+        """Every client sends probes.  One whose machine is gone would keep its place in ``max_clients`` for ever."""
+        channel, timeouts = self._channel, self._server.config.timeouts
+
+        def due() -> float:
+            alive_at = self._clock.now() if channel.is_receiving else max(self._heard_at, channel.send_moved_at)
+            # The first probe follows the handshake.
+            return alive_at + (2 * timeouts.replication_stall_timeout if self._has_sent else timeouts.request_timeout)
+
+        await sleep_until_due(self._clock, due, interval=timeouts.heartbeat_interval)
+        raise ChannelBroken(self.peer, "it is silent")
+
+    @property
+    def is_sending(self) -> bool:
+        """Do replies wait until the client reads?"""
+        return self._channel.is_sending
+
+    async def send_frame(self, frame: bytes) -> None:
+        await self._channel.send_frames(frame)
+
+    def send_soon(self, frame: bytes) -> None:
+        """For a task that must not wait for this client.  Call it only while the connection is not sending."""
+        if not self._channel.send_soon(frame):
+            self._nursery.start_soon(self._channel.flush)
+
+    async def send(self, replies: Sequence[Reply]) -> None:
+        """Send the replies in few frames.  One that fits into no batch has a frame of its own."""
+        frames: list[bytes] = []
+        batch: list[Reply] = []
+        room = self.batch_bytes
+        for reply in replies:
+            number, status, index, term, data = reply
+            size = len(data) + BATCH_ITEM_BYTES
+            if size > self.batch_bytes:
+                alone = ClientReply(index, term, failed=status == FAILED, data=data)
+                frames.append(encode_frame(alone, request_id=number))
+                continue
+            if size > room:
+                frames.append(encode_frame(ClientReplies(batch), request_id=0))
+                batch, room = [], self.batch_bytes
+            batch.append(reply)
+            room -= size
+        if batch:
+            frames.append(encode_frame(ClientReplies(batch), request_id=0))
+        await self._channel.send_frames(b"".join(frames))
+
+    def failure(self, number: int, error: Exception, position: tuple[LogIndex, Term] = NOWHERE) -> Reply:
+        """With the position, the client can tell an outcome in the log from a refusal before it."""
+        if isinstance(error, NOT_HERE):
+            error, position = NoLeader(0.0, error.why if isinstance(error, NoLeader) else error_text(error)), NOWHERE
+        return number, FAILED, *position, encode_error(error, longest=self.longest)
+
+    def too_large(self, subject: str, data: bytes) -> TypeError:
+        return TypeError(f"{subject} has {len(data)} bytes, more than limits.max_frame_body")

@@ -1,0 +1,287 @@
+"""Answering the queries of a client, also those that wait (``core/waiters.py``).
+
+A query that *stays open* is a mirror's.  After each answer the member asks the next question itself, so a change costs
+no request.  Mirrors of one prefix ask the same, so they share the work.
+"""
+
+import math
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from itertools import islice
+from typing import Any, Literal, Protocol, TypeVar, cast
+
+import attrs
+import trio
+
+from trio_raft._calls.command_encoder import QUICK_BYTES
+from trio_raft._calls.machine_types import MOST_WAITING_QUERIES, CallCodecs, StoreHooks
+from trio_raft._errors import (
+    NotYet,
+    ProtocolError,
+    Rejected,
+    error_text,
+)
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.waiters import Waiter
+from trio_raft._server.requests.bounds import Bounds
+from trio_raft._server.requests.client_connection import NOT_HERE, NOWHERE, Connection
+from trio_raft._server.requests.forwarding import wait_until_current
+from trio_raft._transport.frames import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, MAX_CLIENT_BATCH
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.messages import (
+    DONE,
+    MORE,
+    WAITS,
+    Reply,
+)
+
+T = TypeVar("T")
+
+ANSWERING_SECONDS = 0.005
+"""Other tasks run after queries have been answered for this long."""
+
+SHARED_BYTES = 4 << 20
+
+MOST_TOPICS = 4 * MOST_WAITING_QUERIES
+"""Of the waiting queries of one client together.  A few bytes of a query may name a topic, which takes hundreds."""
+
+
+class NodeRead(Protocol):
+    """``Node.read``."""
+
+    async def __call__(self, function: Callable[[Any], T], *, consistency: Literal["stale"]) -> T:
+        """See there."""
+        ...
+
+
+@attrs.define(eq=False)
+class _Query:
+    number: int
+    data: bytes
+    """Decoded each time it is asked, so that a waiting query takes no more memory than its client has sent."""
+    stays_open: bool
+    waiter: Waiter | None = None
+    """Set once the client knows that it waits."""
+    problem: Exception | None = None
+    """Why this member cannot answer it."""
+
+
+@attrs.frozen
+class _More:
+    """An answer to a query that stays open, with the next question, which must wait."""
+
+    answer: bytes
+    question: bytes
+    topics: tuple[Hashable, ...]
+
+
+_Outcome = Reply | _More | Exception
+
+
+class SharedAnswers:
+    """The latest answers to queries that stay open, by question.  They hold until the next entry is applied."""
+
+    def __init__(self, server: Server) -> None:
+        self._server, self._index = server, LogIndex(0)
+        self._answers: dict[bytes, _More] = {}
+        self._size = 0
+
+    def get(self, question: bytes) -> _More | None:
+        return self._answers.get(question) if self._index == self._server.state.last_applied else None
+
+    def add(self, question: bytes, more: _More) -> None:
+        if self._server.machine_thread is not None:
+            return  # There the state may be ahead of ``last_applied``.
+        if self._index != self._server.state.last_applied or self._size > SHARED_BYTES:
+            self._index, self._answers, self._size = self._server.state.last_applied, {}, 0
+        self._answers[question] = more
+        self._size += len(question) + len(more.question) + len(more.answer) + 500
+
+
+class Queries:
+    """The queries of one client."""
+
+    def __init__(
+        self,
+        server: Server,
+        codecs: CallCodecs,
+        connection: Connection,
+        read: NodeRead,
+        bounds: Bounds,
+        shared: SharedAnswers,
+    ) -> None:
+        self._server = server
+        self._codec, self._answers = codecs.questions, codecs.answers
+        self._connection = connection
+        self._read = read
+        self._bounds, self._shared = bounds, shared
+        self._quick_bytes = math.inf if self._codec.is_identity else QUICK_BYTES
+        self._new: list[_Query] = []
+        self._new_lot = trio.lowlevel.ParkingLot()
+        self._waiting: dict[int, _Query] = {}
+        """By number, until they are answered or cancelled."""
+        self._waiting_bytes = self._topics = 0
+        self._woken: dict[_Query, None] = {}
+        self._woken_lot = trio.lowlevel.ParkingLot()
+
+    @property
+    def are_settled(self) -> bool:
+        """Do some wait, and has each that was woken been asked again?"""
+        return bool(self._waiting) and not self._woken
+
+    def take(self, number: int, data: bytes, stays_open: bool = False) -> None:
+        self._new.append(_Query(number, data, stays_open))
+        if self._new_lot:
+            self._new_lot.unpark_all()
+
+    def cancel(self, number: int) -> None:
+        """Forget a waiting query."""
+        if (query := self._waiting.pop(number, None)) is not None and query.waiter is not None:
+            self._waiting_bytes -= len(query.data)
+            self._topics -= len(query.waiter.topics)
+            self._server.waiters.remove(query.waiter)
+            self._woken.pop(query, None)
+
+    def abandon(self) -> None:
+        """The connection has ended."""
+        for number in list(self._waiting):
+            self.cancel(number)
+
+    async def answer_new(self) -> None:
+        while True:
+            while not self._new:
+                await self._new_lot.park()
+            # Those that come later need a later read index (Q4).
+            queries, self._new = self._new, []
+            try:
+                await wait_until_current(self._server)
+            except NOT_HERE as error:
+                for query in queries:
+                    query.problem = error
+            while queries:
+                del queries[: await self._answer_some(queries[:MAX_CLIENT_BATCH])]
+
+    async def answer_woken(self) -> None:
+        """They need no new read index: this server's state only moves forward."""
+        while True:
+            while not self._woken:
+                await self._woken_lot.park()
+            await self._answer_some(list(islice(self._woken, MAX_CLIENT_BATCH)))
+
+    def _wake(self, query: _Query, problem: Exception | None) -> None:
+        query.problem = problem
+        self._woken[query] = None
+        self._woken_lot.unpark_all()
+
+    async def _answer_some(self, queries: list[_Query]) -> int:
+        """Answer the first of these queries, and return how many."""
+        outcomes: Sequence[_Outcome]
+        try:
+            if queries[0].problem is not None:
+                await trio.lowlevel.checkpoint()
+                outcomes = [queries[0].problem]
+            elif len(queries[0].data) > self._quick_bytes:
+                outcomes = await self._ask_large(queries[0])
+            else:
+                outcomes = await self._read(
+                    partial(self._ask_machine, queries, self._codec.decode), consistency="stale"
+                )
+        except NOT_HERE as error:
+            outcomes = [error] * len(queries)
+        # No await until those that must wait are waiters.
+        replies = [reply for pair in zip(queries, outcomes, strict=False) if (reply := self._reply(*pair))]
+        if replies:
+            await self._connection.send(replies)
+        return len(outcomes)
+
+    async def _ask_large(self, query: _Query) -> Sequence[_Outcome]:
+        try:
+            question = await self._bounds.decode_query(self._codec, query.data)
+        except ValueError as error:
+            return [error]
+        return await self._read(partial(self._ask_machine, [query], lambda _: question), consistency="stale")
+
+    def _ask_machine(self, queries: list[_Query], decode: Callable[[bytes], Any], machine: Any) -> list[_Outcome]:
+        """The outcomes of the first queries, up to the next large one.  Runs where the machine is called."""
+        outcomes: list[_Outcome] = []
+        connection = self._connection
+        stopwatch, room = self._server.environment.clock.stopwatch, CLIENT_BATCH_BYTES
+        ends = stopwatch() + ANSWERING_SECONDS
+        for query in queries:
+            if outcomes and len(query.data) > self._quick_bytes:
+                break
+            outcome: _Outcome
+            try:
+                outcome = self._ask_one(query, decode, machine)
+            except NotYet as wait:
+                outcome = wait
+            except (Rejected, *NOT_HERE) as error:
+                # Encoded here, because only its bytes tell its size, and its fields may be a part of the state.
+                outcome = connection.failure(query.number, error)
+            except Exception as error:
+                problem = f"{self._server.node_id} cannot answer the query: {error_text(error)}"
+                outcome = connection.failure(query.number, ValueError(problem))
+            outcomes.append(outcome)
+            if not isinstance(outcome, Exception):
+                room -= len(outcome.answer if isinstance(outcome, _More) else outcome[4])
+            if room < 0 or stopwatch() > ends:
+                break
+        return outcomes
+
+    def _ask_one(self, query: _Query, decode: Callable[[bytes], Any], machine: Any) -> Reply | _More:
+        """Raises what the machine raises."""
+        connection, answers = self._connection, self._answers
+        stays_open = query.stays_open and connection.reads_exact and connection.reads_batches
+        if stays_open and (more := self._shared.get(query.data)) is not None:
+            return more
+        data = answers.encode(answer := machine.query(question := decode(query.data)))
+        data = data if connection.reads_exact else answers.for_old_client(data)
+        if len(data) > connection.longest:
+            return connection.failure(query.number, connection.too_large(answers.subject, data))
+        # After a large answer, or one that is only a page, the client asks again when it is ready.
+        is_small = stays_open and len(data) + BATCH_ITEM_BYTES <= connection.batch_bytes
+        if is_small and isinstance(machine, StoreHooks) and (later := machine._question_after(question, answer)):  # noqa: SLF001
+            try:
+                cast("Any", machine).query(later)
+            except NotYet as wait:
+                self._shared.add(query.data, more := _More(data, self._codec.encode(later), wait.topics))
+                return more
+        return query.number, DONE, *NOWHERE, data
+
+    def _reply(self, query: _Query, outcome: _Outcome) -> Reply | None:
+        """None if the query goes on waiting, or was cancelled."""
+        connection, number, has_waited = self._connection, query.number, query.waiter is not None
+        if not has_waited:
+            connection.count(-1, -len(query.data))
+        elif self._waiting.get(number) is query:
+            self.cancel(number)
+        else:
+            return None
+        if isinstance(outcome, _More):
+            query.data = outcome.question
+            goes_on = (query.problem or self._begin_wait(query, outcome.topics)) is None
+            return number, MORE if goes_on else DONE, *NOWHERE, outcome.answer
+        if isinstance(outcome, NotYet):
+            problem = query.problem or self._begin_wait(query, outcome.topics)
+            if problem is None:
+                return None if has_waited else (number, WAITS, *NOWHERE, b"")
+            outcome = problem
+        return connection.failure(number, outcome) if isinstance(outcome, Exception) else outcome
+
+    def _begin_wait(self, query: _Query, topics: tuple[Hashable, ...]) -> Exception | None:
+        """Let the query wait, or return why it cannot.  Raises ProtocolError."""
+        if not self._connection.reads_batches:
+            return ValueError("this client's version of trio_raft does not support waiting queries. Upgrade it")
+        if query.number in self._waiting:
+            raise ProtocolError(self._connection.peer, f"it used the number {query.number} for two calls")
+        count, size = len(self._waiting), self._waiting_bytes + len(query.data)
+        all_topics = self._topics + len(topics)
+        if count >= MOST_WAITING_QUERIES or size > self._connection.longest or all_topics > MOST_TOPICS:
+            return ValueError(
+                f"this client has {count} waiting queries, with {size} bytes and {all_topics} topics; the limits are "
+                f"{MOST_WAITING_QUERIES}, limits.max_frame_body and {MOST_TOPICS}. Cancel some, or open another client"
+            )
+        query.waiter = Waiter(topics, partial(self._wake, query))
+        self._waiting[query.number], self._waiting_bytes, self._topics = query, size, all_topics
+        self._server.waiters.add(query.waiter)
+        return None
