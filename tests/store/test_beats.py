@@ -74,6 +74,8 @@ async def test_a_change_is_evaluated_once_for_all_mirrors_and_costs_them_no_requ
             store = await stack.enter_async_context(client_store(cluster))
             mirrors.append(await stack.enter_async_context(store.mirror("flags/")))
         await trio.sleep(3)
+        await writer.put("flags/a", "now all are at one revision")
+        await trio.sleep(0.02)
         counts.clear()
         for number in range(10):
             await writer.put("flags/a", number)
