@@ -116,24 +116,13 @@ if TYPE_CHECKING or not _startup.is_deferred:
         TransferFailed,
         show_public_names,
     )
-    from trio_raft._node import Node, open_node, serve_node
     from trio_raft._runtime.environment import lease_clock
     from trio_raft._runtime.event_hub import EventReceiver
-    from trio_raft._server.core.statistics import PeerStatistics, Statistics
-    from trio_raft._server.jobs import LeadershipScope
-    from trio_raft._server.machine.changes import Changes
-    from trio_raft._server.machine.history import Expired
-    from trio_raft._server.membership.reconfiguration import Member
     from trio_raft._settings.config import TLS, Config, Limits, Snapshots, Timeouts
-    from trio_raft._storage.log_store import FileLogStore
-    from trio_raft._storage.memory import MemoryLogStore, MemorySnapshotStore
-    from trio_raft._storage.snapshot_store import FileSnapshotStore
     from trio_raft._transport.identity import certificate_names
     from trio_raft._transport.tcp import TCPTransport
     from trio_raft._types.figure import Figure
-    from trio_raft._types.histogram import Histogram
     from trio_raft._types.messages import LogIndex, Problem, ServerId, Term
-    from trio_raft._types.status import ClusterStatus, MemberStatus, Verification
     from trio_raft.abc import (
         Committed,
         LogPosition,
@@ -201,7 +190,7 @@ if TYPE_CHECKING or not _startup.is_deferred:
     )
 
     show_public_names(__name__, globals())
-    add_old_names(node=Node, ticket=Ticket, file_log_store=FileLogStore)
+    add_old_names(ticket=Ticket)
     del add_old_names, show_public_names
 
 __version__ = _VERSION
@@ -340,17 +329,50 @@ if TYPE_CHECKING:
     from trio_raft import aio as aio
     from trio_raft import store as store
     from trio_raft import sync as sync
+    from trio_raft._node_names import (
+        Changes,
+        ClusterStatus,
+        Expired,
+        FileLogStore,
+        FileSnapshotStore,
+        Histogram,
+        LeadershipScope,
+        Member,
+        MemberStatus,
+        MemoryLogStore,
+        MemorySnapshotStore,
+        Node,
+        PeerStatistics,
+        Statistics,
+        Verification,
+        open_node,
+        serve_node,
+    )
 else:
 
     def __getattr__(name: str) -> object:
-        """``trio_raft.store`` and its kin are imported at their first use."""
+        """The node's names, ``trio_raft.store`` and its kin are imported at their first use: see ``_startup``."""
         if name in ("aio", "store", "sync") or (_startup.is_deferred and name in ("abc", "events")):
             return importlib.import_module(f"{__name__}.{name}")
-        if _startup.is_deferred and name in __all__:
-            # A program has loaded the command's entry point, or has run it in its own process.
-            _startup.load_package()
-            return globals()[name]
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        # For a program that has loaded the command's entry point, or has run it in its own process.
+        _startup.load_package()
+        if name not in globals():
+            _load_node()
+        return globals()[name]
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
+    def _load_node() -> None:
+        from trio_raft._runtime.forks import without_fork  # noqa: PLC0415
+
+        # A child would wait for ever for a module that another thread was importing at the fork.
+        with without_fork():
+            import trio_raft._node_names as node_names  # noqa: PLC0415
+        for name in node_names.__all__:
+            globals().setdefault(name, getattr(node_names, name))
 
 
 del TYPE_CHECKING

@@ -35,11 +35,9 @@ from trio_raft.abc import (
 )
 
 
-def add_old_names(*, node: Any, ticket: Any, file_log_store: Any) -> None:
-    """Called once, by the package, with the classes of higher layers."""
-    accept_two_types(node)
+def add_old_names(*, ticket: Any) -> None:
+    """Called once, by the package, with the class of a higher layer."""
     alias(ticket, expect="begin_wait", forget="abort_wait")
-    alias(file_log_store, custody="open_files")
     alias(Append, durable_mark="new_durable_index")
     alias(StoredSnapshot, point="position")
     for cls in (SaveSnapshot, SnapshotMeta):
@@ -49,6 +47,12 @@ def add_old_names(*, node: Any, ticket: Any, file_log_store: Any) -> None:
     _accept_no_configurations(Recovered)
     _accept_packed_meta(StoredSnapshot)
     export("trio_raft.abc", SnapshotPoint=LogPosition, SnapshotConfiguration=SnapshotConfiguration)
+
+
+def add_old_node_names(*, node: Any, file_log_store: Any) -> None:
+    """Called once, by ``_node_names``."""
+    accept_two_types(node)
+    alias(file_log_store, custody="open_files")
 
 
 def add_old_recovery_names(*, report_progress: object) -> None:

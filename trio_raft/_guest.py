@@ -7,7 +7,7 @@ members like any other.  Its results and answers travel as bytes, so the host's 
 import enum
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import (
@@ -24,13 +24,14 @@ from trio_raft._calls.machine_types import (
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._client.client import Client, take_command, take_question
 from trio_raft._errors import ConfigurationError
-from trio_raft._node import Node
-from trio_raft._server.machine.expiry import defines_expiry, expire_of
-from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.hooks import defines_expiry, expire_of, hooks_of
 from trio_raft._server.machine.lifetime import defines_check, defines_digest, defines_snapshots, next_expiry_of
 from trio_raft._values import classes
 from trio_raft._values.hints import Hint, Resolver
 from trio_raft.abc import StateMachine
+
+if TYPE_CHECKING:
+    from trio_raft._node import Node
 
 __all__ = ["Answers", "Guest", "GuestCalls", "GuestT", "Host", "StoreHooks", "declarations"]
 
@@ -86,7 +87,7 @@ class Guest(_Outcomes):
 class GuestCalls(_Outcomes):
     """For callers: takes arguments as they are now, in any thread, and reads outcomes."""
 
-    def __init__(self, source: Node[Any] | Client[Any], host: type[Host]) -> None:
+    def __init__(self, source: "Node[Any] | Client[Any]", host: type[Host]) -> None:
         super().__init__(*host.guest_outcomes)
         self.take_command: Callable[[Any], Any]
         self.take_question: Callable[[Any], Any]
@@ -96,7 +97,7 @@ class GuestCalls(_Outcomes):
             self.take_command, self.take_question = source._encoder.take, copy_of  # noqa: SLF001
 
     @classmethod
-    def of(cls, source: Node[Any] | Client[Any]) -> "GuestCalls | None":
+    def of(cls, source: "Node[Any] | Client[Any]") -> "GuestCalls | None":
         """None if the machine of the node or client has no guest."""
         machine: Any = source._codecs.machine if isinstance(source, Client) else source.machine  # noqa: SLF001
         host: type[Any] = machine if isinstance(machine, type) else machine.__class__

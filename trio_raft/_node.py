@@ -58,9 +58,8 @@ from trio_raft._server.jobs import LeadershipScope, hold_leadership, run_while_l
 from trio_raft._server.listening import is_loopback, listen
 from trio_raft._server.machine.apply import Applier
 from trio_raft._server.machine.changes import ChangeFeed, Changes
-from trio_raft._server.machine.expiry import defines_expiry
 from trio_raft._server.machine.history import Expired, MachineHistory
-from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.hooks import defines_expiry, hooks_of
 from trio_raft._server.machine.lifetime import (
     ask_machine,
     claim_machine,

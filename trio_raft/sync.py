@@ -24,6 +24,7 @@ from zoneinfo import ZoneInfo
 
 import trio
 
+import trio_raft
 from trio_raft import store as on_trio
 from trio_raft._bridge.blocking import OpenOnDemand, call, start_thread, within
 from trio_raft._bridge.thread import Block
@@ -528,6 +529,7 @@ def _nothing_came(seconds: float | None) -> TimeoutError:
 
 def open_store(place: Config | str | os.PathLike[str], *, machine: OwnT | None = None) -> Store[OwnT]:
     """A member of a store: see ``trio_raft.store.open_store``."""
+    _ = trio_raft.open_node  # Imports the server now, not on the store's event loop at its first call.
     return Store(partial(on_trio.open_store, place, machine=machine))
 
 

@@ -13,7 +13,7 @@ import trio
 import trio_raft
 from tests.support.ports import held_ports
 from trio_raft._runtime import threads
-from trio_raft._server.machine.expiry import expire_of
+from trio_raft._server.machine.hooks import expire_of
 
 TENANT = contextvars.ContextVar("TENANT", default="")
 

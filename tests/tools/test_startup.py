@@ -1,4 +1,4 @@
-"""The command reads its arguments before it imports Trio; every other program gets the whole package at once."""
+"""The command reads its arguments before it imports Trio, and a client does not import the server."""
 
 import os
 import shutil
@@ -6,7 +6,9 @@ import subprocess
 import sys
 
 import pytest
+import trio
 
+import trio_raft.store
 from trio_raft.__main__ import _parser
 from trio_raft._cli import launcher
 from trio_raft._cli.serve.arguments import flag_of
@@ -87,6 +89,67 @@ print(trio_raft.Node.__module__)
     assert subprocess.check_output(command, env=os.environ | {"PYTHONPATH": paths}, timeout=60).endswith(
         b"\ntrio_raft\n"
     )
+
+
+def python(program, *arguments):
+    return [sys.executable, "-c", program, *map(str, arguments)]
+
+
+CLIENT = """
+import sys, trio_raft.sync
+imported = set(sys.modules)
+with trio_raft.sync.connect_store(sys.argv[1]) as store, store.lock("a") as lock:
+    store.put("a", 1, holding=lock)
+    assert store.get("a").value == 1
+assert not [name for name in sys.modules.keys() - imported if not name.startswith("encodings.")]
+print(*sys.modules)
+"""
+
+
+@pytest.mark.slow
+async def test_a_client_does_not_import_the_server(tmp_path, held_address):
+    config = trio_raft.Config(
+        node_id="n1", cluster_id="store", members={"n1": held_address}, data_directory=tmp_path, max_clients=2
+    )
+    with trio.fail_after(60):
+        async with trio_raft.store.open_store(config):
+            imported = set((await trio.run_process(python(CLIENT, held_address), capture_stdout=True)).stdout.split())
+    server = {f"trio_raft.{name}".encode() for name in ("_node", "_server.core", "_rules", "_storage", "_control")}
+    assert b"trio_raft._client" in imported
+    assert imported & {*server, b"asyncio"} == set()
+
+
+@pytest.mark.slow
+def test_the_names_of_the_node_behave_like_the_others():
+    program = """
+import sys, typing, unittest.mock, trio_raft.store
+assert set(trio_raft.__all__) <= set(dir(trio_raft)) and not hasattr(trio_raft, "nothing")
+assert "trio_raft._node" not in sys.modules
+with unittest.mock.patch("trio_raft.open_node"):
+    source = typing.get_type_hints(trio_raft.store.use_store)["source"]
+assert typing.get_origin(typing.get_args(source)[0]) is trio_raft.Node and trio_raft.open_node.__name__ == "open_node"
+assert trio_raft.Node[int, int] == trio_raft.Node[trio_raft.StateMachine[int, int]]
+from trio_raft import *
+assert Node.__module__ == FileLogStore.__module__ == Statistics.__module__ == "trio_raft"
+"""
+    subprocess.run(python(program), timeout=60, check=True)
+
+
+@pytest.mark.slow
+def test_a_fork_waits_while_another_thread_imports_the_server():
+    program = """
+import os, signal, sys, threading, trio_raft
+trio_raft._runtime.forks.LONGEST_WAIT = 30  # The machine may be busy.
+began = threading.Event()
+sys.addaudithook(lambda event, given: event == "import" and given[0] == "trio_raft._node" and began.set())
+threading.Thread(target=lambda: trio_raft.Node).start()
+began.wait()
+if os.fork() == 0:
+    signal.alarm(20)
+    os._exit(trio_raft.Node.__module__ != "trio_raft")
+assert os.wait()[1] == 0
+"""
+    subprocess.run(python(program), timeout=60, check=True)
 
 
 def test_serve_has_a_flag_for_each_setting():

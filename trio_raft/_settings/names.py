@@ -19,7 +19,8 @@ LONGEST_ID = 1000
 LONGEST_HOST = 255
 """Characters (RFC 1035)."""
 
-_LABEL = r"[A-Za-z0-9_\x80-\U0010ffff-]{1,63}"
+_LABEL = r"(?:[A-Za-z0-9_-]|[^\x00-\x7f]){1,63}"
+"""Not one set with the range of all other characters, which takes 15 ms to compile."""
 
 _ADDRESS = "host:port, for example 127.0.0.1:7000"
 

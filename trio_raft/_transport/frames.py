@@ -36,7 +36,7 @@ Reading order: ``encode_frame``, ``FrameDecoder``, the table of types, the check
 import struct
 import zlib
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from typing import Any, NewType, NoReturn, cast
 
 import attrs
@@ -182,8 +182,9 @@ def encode_message(message: Message, *, compact: bool = False) -> EncodedMessage
     if type(message) is ClientCalls or type(message) is ClientReplies:
         message_type, pack = _BATCH_ENCODERS[type(message)]
         return EncodedMessage(message_type, b"", (packed := pack(message),), len(packed))
-    message_type, unstructure = _ENCODERS[type(message)]
-    header = msgpack.packb(unstructure(message))
+    kind: type = type(message)
+    message_type = _MAP_TYPES[kind]
+    header = msgpack.packb(_encoder(kind)(message))
     if len(header) > MAX_HEADER_BYTES:
         raise ValueError(
             f"the header of {type(message).__name__} has {len(header)} bytes, but the limit is {MAX_HEADER_BYTES}"
@@ -491,6 +492,7 @@ _BODIES: Mapping[type[Message], _Body] = {
 }
 
 
+@cache
 def _encoder(message_class: type[Message]) -> Callable[[Message], dict[str, Any]]:
     """Makes the header's fields.  A field with its default value is left out."""
     body = _BODIES.get(message_class)
@@ -502,6 +504,7 @@ _Parts = tuple[bytes, bytes]
 """The header and the body of a frame."""
 
 
+@cache
 def _decoder(message_class: type[Message]) -> Callable[[_Parts, object], Message]:
     """Makes a message of a header that is a map, and the body."""
     body = _BODIES.get(message_class)
@@ -523,6 +526,17 @@ def _decoder(message_class: type[Message]) -> Callable[[_Parts, object], Message
         return message
 
     return decode
+
+
+def _decode_map(parts: _Parts, message_class: type) -> Message:
+    return _decoder(message_class)(parts, message_class)
+
+
+def prepare_all_messages() -> None:
+    """Generate all encoders and decoders now, for a node.  A client needs few, and makes each at its first use."""
+    for kind in _MAP_TYPES:
+        _encoder(kind)
+        _decoder(kind)
 
 
 def _require_no_body(data: bytes) -> None:
@@ -624,9 +638,9 @@ _unstructure_success = _CONVERTER.get_unstructure_hook(_CompactSuccess)
 _BATCHES = {number: kind for number, kind in MESSAGE_TYPES.items() if kind in (ClientCalls, ClientReplies)}
 _WITH_MAPS = {number: kind for number, kind in MESSAGE_TYPES.items() if number not in _BATCHES}
 _BATCH_ENCODERS = {kind: (number, _CONVERTER.get_unstructure_hook(kind)) for number, kind in _BATCHES.items()}
-_ENCODERS = {kind: (number, _encoder(kind)) for number, kind in _WITH_MAPS.items()}
+_MAP_TYPES: Mapping[type, int] = {kind: number for number, kind in _WITH_MAPS.items()}
 _DECODERS: Mapping[int, tuple[type[Message], Callable[[_Parts, Any], Message]]] = {
-    **{number: (kind, _decoder(kind)) for number, kind in _WITH_MAPS.items()},
+    **{number: (kind, _decode_map) for number, kind in _WITH_MAPS.items()},
     **{number: (kind, _CONVERTER.get_structure_hook(kind)) for number, kind in _BATCHES.items()},
     COMPACT_REQUEST: (AppendEntries, _CONVERTER.get_structure_hook(_CompactRequest)),
     COMPACT_SUCCESS: (AppendEntriesReply, _CONVERTER.get_structure_hook(_CompactSuccess)),

@@ -10,18 +10,17 @@ from typing import Any
 import attrs
 import trio
 
+import trio_raft  # Its names for nodes are used only with a node, so that a client does not import the server.
 from trio_raft import (
     TLS,
     Client,
     Config,
     ConfigurationError,
-    Node,
     NoLeader,
     OutcomeUnknown,
     StateMachineError,
     Timeouts,
     open_client,
-    open_node,
 )
 from trio_raft._settings import variables
 from trio_raft._values.plain import NotInUnion
@@ -61,7 +60,8 @@ async def open_store(
         config = Config(node_id="n1", cluster_id="store", members=members, listen="127.0.0.1:0", data_directory=place)
     config = attrs.evolve(config, snapshots=with_store_thresholds(config.snapshots))
     try:
-        async with open_node(config, StoreMachine(machine)) as node, use_store(node, timeouts=config.timeouts) as store:
+        opening = trio_raft.open_node(config, StoreMachine(machine))
+        async with opening as node, use_store(node, timeouts=config.timeouts) as store:
             yield store
     except StateMachineError as error:
         # The error advises an upgrade, which would not help.
@@ -113,7 +113,7 @@ async def connect_store(
 
 @asynccontextmanager
 async def use_store(
-    source: Node[StoreMachine[OwnT]] | Client[StoreMachine[OwnT]],
+    source: "trio_raft.Node[StoreMachine[OwnT]] | Client[StoreMachine[OwnT]]",
     *,
     timeouts: Timeouts | None = None,
     fail_fast: bool = False,
@@ -148,7 +148,7 @@ async def use_store(
 
 @asynccontextmanager
 async def _calls_to(
-    source: Node[StoreMachine] | Client[StoreMachine], timeouts: Timeouts
+    source: "trio_raft.Node[StoreMachine] | Client[StoreMachine]", timeouts: Timeouts
 ) -> AsyncIterator[Callable[[trio.Nursery], Calls]]:
     patience, longest = timeouts.replication_stall_timeout, timeouts.outcome_timeout
     if isinstance(source, Client):
@@ -190,7 +190,9 @@ def _require_trio(function: str) -> None:
         raise RuntimeError(f"trio_raft.store.{function} needs Trio. Under asyncio, use trio_raft.aio.{function}")
 
 
-async def _retry(node: Node[StoreMachine], patience: float, longest: float, call: Send, argument: object) -> Any:
+async def _retry(
+    node: "trio_raft.Node[StoreMachine]", patience: float, longest: float, call: Send, argument: object
+) -> Any:
     """Wait for a leader as long as a client does.  The call ends after ``longest`` seconds."""
     began = trio.current_time()
     try:

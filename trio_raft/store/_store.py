@@ -15,7 +15,8 @@ from zoneinfo import ZoneInfo
 
 import trio
 
-from trio_raft import Client, Node, StateMachine
+import trio_raft
+from trio_raft import Client, StateMachine
 from trio_raft._errors import note_in_doubt
 from trio_raft.store._background.call import as_foreign
 from trio_raft.store._background.job_type import annotated_value_type
@@ -92,7 +93,7 @@ class Store(Generic[OwnT_co]):
     def __init__(
         self,
         holding: Holding,
-        source: Node[StoreMachine[OwnT_co]] | Client[StoreMachine[OwnT_co]],
+        source: "trio_raft.Node[StoreMachine[OwnT_co]] | Client[StoreMachine[OwnT_co]]",
         *,
         fail_fast: bool = False,
     ) -> None:
@@ -102,7 +103,7 @@ class Store(Generic[OwnT_co]):
         """For mirrors and singletons."""
         self._holding, self._calls = holding, guarded(holding.calls, self._guard)
         self._own, self._process = OwnCalls(self._calls, source), Process(holding.calls.nursery)
-        self.node = source if isinstance(source, Node) else None
+        self.node = None if isinstance(source, Client) else source
         """The server in this program, for example to add members.  None for a client."""
 
     @property

@@ -20,10 +20,10 @@ from typing import Any, Generic, Literal, TypeVar, cast
 
 import trio
 
+from trio_raft import Node
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
 from trio_raft._client import client as outside
-from trio_raft._node import Node
 from trio_raft._runtime.environment import Clock, Environment
 from trio_raft._server.core.server import Server
 from trio_raft._settings.config import Config

@@ -8,12 +8,11 @@ come, and then crashed, would lose that command (S8).
 """
 
 import math
-from collections.abc import Callable
 from typing import Any
 
-from trio_raft._errors import ConfigurationError, Rejected, StateMachineError, StorageError, StorageFull
+from trio_raft._errors import Rejected, StateMachineError, StorageError, StorageFull
 from trio_raft._server.machine.history import ExpiryPlace, MachineHistory
-from trio_raft._server.machine.hooks import declared_signature, hooks_of, outer_signature
+from trio_raft._server.machine.hooks import expire_of
 from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._types.entry import LOG_START, LogIndex, LogPosition, Term, commands_in, is_in_session
@@ -106,32 +105,3 @@ class Expiry:
 
 def _failure(index: LogIndex, term: Term, error: Exception) -> StateMachineError:
     return machine_failure(error, index, term, "expiry at entry")
-
-
-def defines_expiry(machine: StateMachine[Any, Any]) -> bool:
-    """Does the machine define ``next_expiry`` and ``expire``?  Raises ConfigurationError for a wrong signature."""
-    found = hooks_of(machine).expiry
-    if found:
-        expire_of(machine)
-    return found
-
-
-def expire_of(machine: StateMachine[Any, Any]) -> Callable[[float, LogIndex, Term], None]:
-    """The machine's ``expire`` as a function of time, index and term.  Raises ConfigurationError."""
-    signature = declared_signature(machine.expire)
-    wanted = [each for each in list(signature.parameters.values())[1:] if each.name in ("index", "term")]
-    by_place = [each.name for each in wanted if each.kind is each.POSITIONAL_ONLY]
-    by_name = [each.name for each in wanted if each.name not in by_place]
-    try:
-        outer_signature(machine.expire).bind(0.0, *by_place, **dict.fromkeys(by_name))
-    except TypeError as error:
-        problem = f"{type(machine).__name__}.expire cannot be called ({error})"
-        raise ConfigurationError(
-            "", f"{problem}: define expire(self, time) or expire(self, time, index, term)"
-        ) from None
-
-    def expire(time: float, index: LogIndex, term: Term) -> None:
-        values = {"index": index, "term": term}
-        machine.expire(time, *(values[name] for name in by_place), **{name: values[name] for name in by_name})
-
-    return expire

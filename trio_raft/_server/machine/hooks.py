@@ -9,12 +9,15 @@ House rule: whatever is left alone, or called in doubt, is logged, once for each
 import inspect
 import logging
 import weakref
+from collections.abc import Callable
 from contextlib import suppress
 from types import NoneType
 from typing import Any
 
 import attrs
 
+from trio_raft._errors import ConfigurationError
+from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import evaluated_signature, signature_of
 from trio_raft.abc import StateMachine
 
@@ -46,6 +49,35 @@ def hooks_of(machine: StateMachine[Any, Any]) -> Hooks:
     if hooks is None:
         hooks = _known[type(machine)] = _find_hooks(machine)
     return hooks
+
+
+def defines_expiry(machine: StateMachine[Any, Any]) -> bool:
+    """Does the machine define ``next_expiry`` and ``expire``?  Raises ConfigurationError for a wrong signature."""
+    found = hooks_of(machine).expiry
+    if found:
+        expire_of(machine)
+    return found
+
+
+def expire_of(machine: StateMachine[Any, Any]) -> Callable[[float, LogIndex, Term], None]:
+    """The machine's ``expire`` as a function of time, index and term.  Raises ConfigurationError."""
+    signature = declared_signature(machine.expire)
+    wanted = [each for each in list(signature.parameters.values())[1:] if each.name in ("index", "term")]
+    by_place = [each.name for each in wanted if each.kind is each.POSITIONAL_ONLY]
+    by_name = [each.name for each in wanted if each.name not in by_place]
+    try:
+        outer_signature(machine.expire).bind(0.0, *by_place, **dict.fromkeys(by_name))
+    except TypeError as error:
+        problem = f"{type(machine).__name__}.expire cannot be called ({error})"
+        raise ConfigurationError(
+            "", f"{problem}: define expire(self, time) or expire(self, time, index, term)"
+        ) from None
+
+    def expire(time: float, index: LogIndex, term: Term) -> None:
+        values = {"index": index, "term": term}
+        machine.expire(time, *(values[name] for name in by_place), **{name: values[name] for name in by_name})
+
+    return expire
 
 
 def _find_hooks(machine: StateMachine[Any, Any]) -> Hooks:

@@ -4,7 +4,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from trio_raft import Client, Node
+import trio_raft
+from trio_raft import Client
 from trio_raft._guest import Answers, GuestCalls
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.refusals import is_unknown_class
@@ -35,7 +36,7 @@ def _name_missing_machine() -> Iterator[None]:
 class OwnCalls:
     """Each method takes its argument at once, in any thread, and returns the rest of the call."""
 
-    def __init__(self, calls: Calls, source: Node[Any] | Client[Any]) -> None:
+    def __init__(self, calls: Calls, source: "trio_raft.Node[Any] | Client[Any]") -> None:
         self._calls, self._guest_calls = calls, GuestCalls.of(source)
 
     @property

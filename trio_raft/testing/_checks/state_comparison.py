@@ -14,7 +14,7 @@ from typing import Any
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
 from trio_raft._errors import Rejected, error_text
-from trio_raft._server.machine.expiry import expire_of
+from trio_raft._server.machine.hooks import expire_of
 from trio_raft._server.machine.lifetime import next_expiry_of
 from trio_raft._types.entry import EntryKind, LogIndex, Term, command_in, is_in_session
 from trio_raft.abc import Committed, SavedState, StateMachine

@@ -12,8 +12,7 @@ import attrs
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
 from trio_raft._errors import Rejected, error_text
-from trio_raft._server.machine.expiry import expire_of
-from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.hooks import expire_of, hooks_of
 from trio_raft._server.machine.lifetime import defines_snapshots, next_expiry_of
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import signature_of

@@ -13,7 +13,7 @@ from trio_raft import Committed, ConfigurationError, Rejected, StateMachine, Sta
 from trio_raft._client.outage import Outage
 from trio_raft._runtime.environment import TrioClock, unix_time
 from trio_raft._runtime.topics import listeners
-from trio_raft._server.machine.expiry import expire_of
+from trio_raft._server.machine.hooks import expire_of
 from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import signature_of
