@@ -16,7 +16,7 @@ import math
 import socket
 from collections import deque
 from collections.abc import Callable, Collection
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, NoReturn, TypeVar, cast
 
 import trio
@@ -351,7 +351,7 @@ class Channel:
         because the reply may still arrive.
         """
         request_id = self.next_request_id()
-        with self._clock.move_on_after(within):
+        with self._time_limit(within):
             await self.send(message, request_id=request_id)
             return await self.receive_reply(request_id, reply_type)
         raise unanswered(self.peer, within)
@@ -361,7 +361,7 @@ class Channel:
 
         Raises as ``request`` does; ``within`` counts from this call.
         """
-        with self._clock.move_on_after(within):
+        with self._time_limit(within):
             frame = await self.receive()
             if frame.request_id != request_id:
                 await self._close("the peer replied to another request")
@@ -410,6 +410,10 @@ class Channel:
     def is_receiving(self) -> bool:
         """Has a part of a frame arrived?  Then the rest must make progress within ``frame_timeout``."""
         return self._frame_deadline is not None
+
+    def _time_limit(self, seconds: float) -> AbstractContextManager[object]:
+        """A cancel scope costs more than encoding a heartbeat, and a lone read waits for one."""
+        return nullcontext() if seconds == math.inf else self._clock.move_on_after(seconds)
 
     def _check_open(self) -> None:
         if self._closed:
