@@ -431,6 +431,14 @@ class Node(Generic[MachineT_co]):
         question = copy_of(question)
         return await self.read(lambda machine: machine.query(question))
 
+    async def _read_for_client(self, function: Callable[[MachineT_co], ValueT]) -> ValueT:
+        """A stale ``read`` that is a checkpoint only if it must wait.  That saves a turn of the event loop."""
+        server = self._server
+        if server.snapshots.restore_due or server.state.last_applied < server.start_index:
+            return await self.read(function, consistency="stale")
+        server.check_open()
+        return await self._call_reader(function)
+
     async def _call_reader(self, function: Callable[[MachineT_co], ValueT]) -> ValueT:
         server = self._server
         began, thread = server.stalls.begin(), server.machine_thread
@@ -915,7 +923,7 @@ def _assemble(
         extra_tasks=extra_tasks,
     )
     node = Node(server, services, machine, codec, snapshot_taker, history=history, gatherer=gatherer, verifier=verifier)
-    clients = None if client_codecs is None else ClientService(server, client_codecs, node.read)
+    clients = None if client_codecs is None else ClientService(server, client_codecs, node._read_for_client)  # noqa: SLF001
     serve_client = Channel.drop if clients is None else clients.serve
     extra_tasks += [] if clients is None else [("beats", clients.beats.run)]
     if is_real and stores.directory is not None:

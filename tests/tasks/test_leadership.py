@@ -21,7 +21,7 @@ from trio_raft._errors import NotLeader
 from trio_raft._rules.state import Role
 from trio_raft._server.core.server import Server
 from trio_raft._server.leader import _quorum_append_contact, _quorum_contact, lead
-from trio_raft._server.reads.read_index import confirm_leadership, confirm_read_index
+from trio_raft._server.reads.read_index import begin_reads, confirm_leadership, confirm_read_index
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.messages import Purpose
 from trio_raft.testing._world.network import MemoryNetwork
@@ -166,6 +166,7 @@ async def test_read_index_waits_for_the_no_op(autojump_clock: MockClock, nursery
         await confirm_read_index(server)
     assert scope.cancelled_caught
     assert server.state.commit_index == 0
+    assert begin_reads(server, trio.lowlevel.ParkingLot()) is None
 
 
 async def test_read_index_after_the_no_op(autojump_clock: MockClock, nursery: trio.Nursery) -> None:

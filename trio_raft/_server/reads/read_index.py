@@ -4,6 +4,9 @@ The leader notes its commit index, proves with a new round of heartbeats that it
 machine has applied that index.  Reads that arrive together share a round.
 """
 
+import attrs
+import trio
+
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._types.entry import LogIndex
@@ -24,6 +27,42 @@ async def confirm_applied(server: Server) -> None:
     index = await _confirm_read_index(server, leadership)
     while server.state.last_applied < index:
         await _park(server, leadership)
+
+
+@attrs.define(eq=False)
+class BegunReads:
+    """Reads that join a round as they arrive.  So the task that answers them is first woken by a follower's answer."""
+
+    _server: Server
+    _leadership: Leadership
+    _round: int
+    _index: LogIndex = LogIndex(0)
+    count: int = 0
+
+    def join(self) -> None:
+        """Add a read that has just arrived, unless a heartbeat has carried the round (Q4)."""
+        if self._server.leadership is self._leadership and self._leadership.reads.next_unsent == self._round:
+            self._index, self.count = self._server.state.commit_index, self.count + 1
+
+    async def confirm_applied(self) -> None:
+        """As the function of this name, for the reads that have joined."""
+        server, leadership = self._server, self._leadership
+        _require_same(server, leadership)
+        while not _is_confirmed(server, leadership, self._round) or server.state.last_applied < self._index:
+            await _park(server, leadership)
+
+
+def begin_reads(server: Server, lot: trio.lowlevel.ParkingLot) -> BegunReads | None:
+    """Begin a round for the task in this lot, and let it sleep on.  If that cannot be, wake it and return None."""
+    leadership = server.leadership
+    if leadership is not None and leadership.no_op_index <= server.state.commit_index:  # Q3
+        number = leadership.begin_round()
+        # The only voter gets no answer.
+        if not _is_confirmed(server, leadership, number):
+            lot.repark_all(leadership.read_lot)
+            return BegunReads(server, leadership, number)
+    lot.unpark_all()
+    return None
 
 
 async def confirm_leadership(server: Server) -> None:
@@ -52,13 +91,21 @@ async def _confirm_read_index(server: Server, leadership: Leadership) -> LogInde
 
 async def _confirm_round(server: Server, leadership: Leadership) -> None:
     number = leadership.begin_round()
-    while leadership.reads.confirmed(server.state.configuration, server.node_id) < number:
+    while not _is_confirmed(server, leadership, number):
         await _park(server, leadership)
+
+
+def _is_confirmed(server: Server, leadership: Leadership, number: int) -> bool:
+    return leadership.reads.confirmed(server.state.configuration, server.node_id) >= number
 
 
 async def _park(server: Server, leadership: Leadership) -> None:
     """Wait for a change that may matter to a read.  Raises NotLeader once the leadership is over."""
     await leadership.read_lot.park()
+    _require_same(server, leadership)
+
+
+def _require_same(server: Server, leadership: Leadership) -> None:
     server.check_open()
     if server.leadership is not leadership:
         raise server.not_leader()

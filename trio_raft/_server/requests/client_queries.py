@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from itertools import islice
-from typing import Any, Literal, Protocol, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 import attrs
 import trio
@@ -23,6 +23,7 @@ from trio_raft._errors import (
 )
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.waiters import Waiter
+from trio_raft._server.reads.read_index import BegunReads, begin_reads
 from trio_raft._server.requests.bounds import Bounds
 from trio_raft._server.requests.client_connection import NOT_HERE, NOWHERE, Connection
 from trio_raft._server.requests.forwarding import wait_until_current
@@ -47,9 +48,9 @@ MOST_TOPICS = 4 * MOST_WAITING_QUERIES
 
 
 class NodeRead(Protocol):
-    """``Node.read``."""
+    """``Node._read_for_client``."""
 
-    async def __call__(self, function: Callable[[Any], T], *, consistency: Literal["stale"]) -> T:
+    async def __call__(self, function: Callable[[Any], T]) -> T:
         """See there."""
         ...
 
@@ -118,6 +119,8 @@ class Queries:
         self._quick_bytes = math.inf if self._codec.is_identity else QUICK_BYTES
         self._new: list[_Query] = []
         self._new_lot = trio.lowlevel.ParkingLot()
+        self._begun: BegunReads | None = None
+        """The round of the first of ``_new``, if that began before the task woke."""
         self._waiting: dict[int, _Query] = {}
         """By number, until they are answered or cancelled."""
         self._waiting_bytes = self._topics = 0
@@ -132,7 +135,9 @@ class Queries:
     def take(self, number: int, data: bytes, stays_open: bool = False) -> None:
         self._new.append(_Query(number, data, stays_open))
         if self._new_lot:
-            self._new_lot.unpark_all()
+            self._begun = begin_reads(self._server, self._new_lot)
+        if self._begun is not None:
+            self._begun.join()
 
     def cancel(self, number: int) -> None:
         """Forget a waiting query."""
@@ -152,14 +157,18 @@ class Queries:
             while not self._new:
                 await self._new_lot.park()
             # Those that come later need a later read index (Q4).
-            queries, self._new = self._new, []
+            begun, self._begun = self._begun, None
+            count = len(self._new) if begun is None else begun.count
+            queries, self._new = self._new[:count], self._new[count:]
             try:
-                await wait_until_current(self._server)
+                await wait_until_current(self._server, begun)
             except NOT_HERE as error:
                 for query in queries:
                     query.problem = error
             while queries:
                 del queries[: await self._answer_some(queries[:MAX_CLIENT_BATCH])]
+                if queries or self._new:
+                    await trio.lowlevel.checkpoint()
 
     async def answer_woken(self) -> None:
         """They need no new read index: this server's state only moves forward."""
@@ -167,6 +176,8 @@ class Queries:
             while not self._woken:
                 await self._woken_lot.park()
             await self._answer_some(list(islice(self._woken, MAX_CLIENT_BATCH)))
+            if self._woken:
+                await trio.lowlevel.checkpoint()
 
     def _wake(self, query: _Query, problem: Exception | None) -> None:
         query.problem = problem
@@ -174,18 +185,15 @@ class Queries:
         self._woken_lot.unpark_all()
 
     async def _answer_some(self, queries: list[_Query]) -> int:
-        """Answer the first of these queries, and return how many."""
+        """Answer the first of these queries, and return how many.  This may be no checkpoint (A3)."""
         outcomes: Sequence[_Outcome]
         try:
             if queries[0].problem is not None:
-                await trio.lowlevel.checkpoint()
                 outcomes = [queries[0].problem]
             elif len(queries[0].data) > self._quick_bytes:
                 outcomes = await self._ask_large(queries[0])
             else:
-                outcomes = await self._read(
-                    partial(self._ask_machine, queries, self._codec.decode), consistency="stale"
-                )
+                outcomes = await self._read(partial(self._ask_machine, queries, self._codec.decode))
         except NOT_HERE as error:
             outcomes = [error] * len(queries)
         # No await until those that must wait are waiters.
@@ -199,7 +207,8 @@ class Queries:
             question = await self._bounds.decode_query(self._codec, query.data)
         except ValueError as error:
             return [error]
-        return await self._read(partial(self._ask_machine, [query], lambda _: question), consistency="stale")
+        await trio.lowlevel.checkpoint()
+        return await self._read(partial(self._ask_machine, [query], lambda _: question))
 
     def _ask_machine(self, queries: list[_Query], decode: Callable[[bytes], Any], machine: Any) -> list[_Outcome]:
         """The outcomes of the first queries, up to the next large one.  Runs where the machine is called."""

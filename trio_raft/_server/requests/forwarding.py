@@ -48,7 +48,7 @@ from trio_raft._server.core.peers import dial_peer
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import why_no_leader
 from trio_raft._server.elections.transfer import CLOSING_SHARE
-from trio_raft._server.reads.read_index import confirm_applied, confirm_leadership, confirm_read_index
+from trio_raft._server.reads.read_index import BegunReads, confirm_applied, confirm_leadership, confirm_read_index
 from trio_raft._server.requests.leader_service import carry_out
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.calls import CallTasks
@@ -225,11 +225,21 @@ async def verify_leader(server: Server) -> ServerId:
     return await _until_answered(server, ask)
 
 
-async def wait_until_current(server: Server) -> None:
+async def wait_until_current(server: Server, begun: BegunReads | None = None) -> None:
     """Return once the state machine of this server reflects every write that completed before this call.
+
+    With ``begun``, only the writes before those reads count.
 
     Raises the errors of ``find_leader``, and NotLeader if this server applies nothing for long.
     """
+    if begun is not None:
+        try:
+            await begun.confirm_applied()
+        except NotLeader:
+            if not server.config.forwarding:
+                raise
+        else:
+            return
 
     async def ask(link: LeaderLink | None) -> tuple[LeaderLink, LogIndex] | None:
         if link is None:

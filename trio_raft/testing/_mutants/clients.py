@@ -4,12 +4,14 @@ import math
 from functools import partial
 from typing import Any
 
+import trio
+
 from trio_raft._calls.session import Session
 from trio_raft._client.link import Link
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.waiters import Waiters
 from trio_raft._server.requests import client_queries, waiting
-from trio_raft.testing._mutants.mutant import replaces, wraps
+from trio_raft.testing._mutants.mutant import Patch, patches, replaced, replaces, wraps
 
 
 @wraps("no-wake-after-restore", "Q6", Waiters, "wake_all")
@@ -19,9 +21,20 @@ def wake_only_with_errors(original: Any, self: Waiters, problem: Exception | Non
         original(self, problem)
 
 
-@replaces("client-query-unconfirmed", "Q1", client_queries, "wait_until_current")
-async def answer_without_read_index(_server: Server) -> None:
+@patches("client-query-unconfirmed", "Q1")
+def answer_without_read_index() -> list[Patch]:
     """a member answers the queries of clients without a read index"""
+
+    def wake_at_once(_server: Server, lot: trio.lowlevel.ParkingLot) -> None:
+        lot.unpark_all()
+
+    async def never_wait(*_: object) -> None:
+        pass
+
+    return [
+        replaced(client_queries, "begin_reads", wake_at_once),
+        replaced(client_queries, "wait_until_current", never_wait),
+    ]
 
 
 @replaces("cut-off-member-keeps-waiters", "Q6", waiting, "wait_until_current")
