@@ -9,9 +9,9 @@ Columns:
                              run in a separate client process
   others_percent             the part of the machine that other programs used meanwhile
   figure, lowest, highest    for clients: per_second divided by its_per_second within one round, or KiB; the median
-                             and the extremes. For store, workers and gateway-watchers: the column ours divided by the
-                             column its. For gateway: trio_raft's per_second divided by etcd's, or in a baseline's row
-                             by the baseline's
+                             and the extremes. For store, fleet, workers and gateway-watchers: the column ours divided
+                             by the column its. For gateway: trio_raft's per_second divided by etcd's, or in a
+                             baseline's row by the baseline's
   member_cpu_us              processor time per request of the member that the callers are connected to
 
 Compare only figures of one run on a quiet machine.
@@ -52,7 +52,6 @@ from comparison.program import (
     work_until_signal,
 )
 from comparison.queue_peers import ARQ, PGQUEUER
-from comparison.store import LOADS
 from comparison.systems import ETCD, HASHICORP, SKELETON, SUBJECT, System, baseline, etcd_at, hashicorp_at
 from comparison.tables import Row
 
@@ -180,6 +179,7 @@ def read_arguments() -> argparse.Namespace:
             "\nbenchmarks/peers/install.sh installs the other systems. A missing system is named and skipped.",
         ]
     )
+    with_baseline = ", ".join(name for name, measure in MEASURES.items() if measure.takes_baseline)
     parser = argparse.ArgumentParser(
         description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -198,10 +198,9 @@ def read_arguments() -> argparse.Namespace:
     )
     parser.add_argument(
         "--loads",
-        type=loads_named,
-        default=(),
         metavar="NAME,...",
-        help=f"loads of the store, among {', '.join(LOADS)} (default: all)",
+        help="; ".join(f"for {name}, among {', '.join(each.loads)}" for name, each in MEASURES.items() if each.loads)
+        + " (default: all)",
     )
     parser.add_argument(
         "--callers",
@@ -214,14 +213,14 @@ def read_arguments() -> argparse.Namespace:
         "--rounds",
         type=count,
         metavar="N",
-        help="number of rounds (default: 4, overview and workers 3, clients 5, failover 10, "
+        help="number of rounds (default: 4, overview, fleet and workers 3, clients 5, failover 10, "
         "store-size and store-jobs 1)",
     )
     parser.add_argument(
         "--seconds",
         type=positive,
         metavar="S",
-        help="time of each measurement (default: 2, clients, workers, store-size and store-jobs 1)",
+        help="time of each measurement (default: 2, clients, fleet, workers, store-size and store-jobs 1)",
     )
     parser.add_argument("--minutes", type=positive, default=60.0, metavar="M", help="store-steady only (default: 60)")
     parser.add_argument(
@@ -251,7 +250,7 @@ def read_arguments() -> argparse.Namespace:
         "--baseline",
         type=Path,
         metavar="DIRECTORY",
-        help="store, gateway and workers only: another checkout of trio_raft, which also takes turns",
+        help=f"{with_baseline} only: another checkout of trio_raft, which also takes turns",
     )
     add_common_options(parser)
     parser.add_argument(
@@ -260,28 +259,26 @@ def read_arguments() -> argparse.Namespace:
         help="instead of a table, print one JSON object with all figures as the last line",
     )
     arguments = parser.parse_args()
-    if (other := arguments.baseline) and not (
-        arguments.measure in ("store", "gateway", "workers") and (other / "trio_raft").is_dir()
-    ):
-        parser.error("argument --baseline: only for store, gateway and workers; it must contain the package trio_raft")
+    measure = MEASURES[arguments.measure]
+    if (other := arguments.baseline) and not (measure.takes_baseline and (other / "trio_raft").is_dir()):
+        parser.error(f"argument --baseline: only for {with_baseline}; it must contain the package trio_raft")
     if arguments.keys < 1:
         parser.error("argument --keys: must be a positive number")
     builds = [build.name for build in arguments.hashicorp or ()]
     if len(set(builds)) < len(builds):
         parser.error("argument --hashicorp: each program needs a label of its own")
-    if arguments.loads and arguments.measure not in ("store", "overview"):
-        parser.error("argument --loads: only for store and overview")
+    if arguments.loads is not None and not measure.loads:
+        parser.error("argument --loads: only for store, overview and fleet")
+    try:
+        arguments.loads = () if arguments.loads is None else names_among(arguments.loads, measure.loads)
+    except argparse.ArgumentTypeError as error:
+        parser.error(f"argument --loads: {error}")
     return arguments
 
 
 def systems_named(words: str) -> list[System]:
     """Parse a list of systems."""
     return [SYSTEMS[name] for name in names_among(words, SYSTEMS)]
-
-
-def loads_named(words: str) -> list[str]:
-    """Parse a list of the store's loads."""
-    return names_among(words, LOADS)
 
 
 def names_among(words: str, known: Collection[str]) -> list[str]:

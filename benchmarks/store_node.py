@@ -49,7 +49,7 @@ def main() -> None:
         data_directory=arguments.directory,
         timeouts=trio_raft.Timeouts(**given_settings("timeouts")),
         limits=trio_raft.Limits(**given_settings("limits")),
-        max_clients=8,
+        max_clients=1024,
     )
     tune_garbage_collector()
     trio.run(serve, config)

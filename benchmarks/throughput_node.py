@@ -1,7 +1,10 @@
 """The node program of ``throughput.py`` and ``compare.py``, controlled over standard input and output."""
 
 import argparse
+import itertools
 import sys
+import time
+from collections import deque
 from pathlib import Path
 
 import trio
@@ -10,9 +13,11 @@ from node_program import (
     Answer,
     Request,
     RequestFailed,
+    distinct_commands,
     given_settings,
     propose_in_loops,
     serve_requests,
+    summary,
     tune_garbage_collector,
 )
 
@@ -103,10 +108,33 @@ async def handle(node: BenchmarkNode, request: Request) -> Answer:
                 seconds=request["seconds"],
                 command_bytes=request["command_bytes"],
             )
+        case "submit":
+            return await submit_in_window(node, request["callers"], request["seconds"], request["command_bytes"])
         case "write":
             return await write_when_possible(node, request["seconds"])
         case unknown:
             raise RequestFailed(f"unknown request {unknown!r}")
+
+
+async def submit_in_window(node: BenchmarkNode, in_flight: int, seconds: float, command_bytes: int) -> Answer:
+    """Keep so many writes in flight from one task, for some seconds."""
+    commands, now = itertools.cycle(distinct_commands(command_bytes)), time.perf_counter
+    window = deque[tuple[trio_raft.Ticket[None], float]]()
+    latencies: list[float] = []
+    began = now()
+    while (is_running := now() < began + seconds or not latencies) or window:
+        while is_running and len(window) < in_flight:
+            command = next(commands)
+            try:
+                window.append((node.submit_nowait(command), now()))
+            except trio.WouldBlock:
+                window.append((await node.submit(command), now()))
+        ticket, sent_at = window.popleft()
+        # Tickets settle in batches, and a wait for each of them would cost a task switch.
+        if not ticket.settled or ticket.failed:
+            await ticket.wait()
+        latencies.append(now() - sent_at)
+    return summary(latencies, now() - began)
 
 
 async def write_when_possible(node: BenchmarkNode, seconds: float) -> Answer:

@@ -9,8 +9,8 @@ In reading order:
 * ``interleaving``: rounds, in which all systems take turns.
 * ``outside``: clients in their own processes.
 * ``writes``: embedded writes, and the figures of any load.
-* ``clients``, ``store``, ``store_size``, ``store_steady``, ``gateway``, ``gateway_watchers``, ``workers``,
-  ``nodes``, ``failover``: one measurement each.
+* ``clients``, ``store``, ``store_size``, ``store_steady``, ``fleet``, ``gateway``, ``gateway_watchers``,
+  ``workers``, ``nodes``, ``failover``: one measurement each.
 * ``overview``: ``store`` and ``writes`` in one run and one table.
 * ``monitoring``: what scrapes cost, for ``throughput.py``.
 * ``measures``: the list of the measurements, with their defaults.

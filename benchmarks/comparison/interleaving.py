@@ -32,7 +32,7 @@ class Plan:
     directory: Path
     keys: int = 1_000_000
     loads: Sequence[str] = ()
-    """Of the store. Empty stands for all."""
+    """Of the store or the fleet. Empty stands for all."""
     watchers: int = 480
     stalled: int = 100
     jobs: int = 100_000

@@ -2,6 +2,7 @@
 
 import os
 import platform
+import resource
 import socket
 import sysconfig
 import time
@@ -28,6 +29,13 @@ def held_ports(count: int) -> Iterator[list[int]]:
             # After the bind, which could otherwise choose a port that another program holds in the same way.
             holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         yield [holder.getsockname()[1] for holder in holders]
+
+
+def allow_open_files(count: int) -> None:
+    """Raise the limit of this process and of its later children, as far as the system permits."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft < count:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (min(count, hard), hard))
 
 
 def file_system(directory: Path) -> str:

@@ -5,7 +5,19 @@ from functools import partial
 
 import attrs
 
-from . import clients, failover, gateway, gateway_watchers, nodes, overview, store, store_size, store_steady, workers
+from . import (
+    clients,
+    failover,
+    fleet,
+    gateway,
+    gateway_watchers,
+    nodes,
+    overview,
+    store,
+    store_size,
+    store_steady,
+    workers,
+)
 from .interleaving import Plan, Results
 from .queue_peers import ARQ, PGQUEUER
 from .systems import ETCD, HASHICORP, SKELETON, SUBJECT, System
@@ -34,6 +46,9 @@ class Measure:
     adapt: Callable[[System], System] = _as_given
     """Gives a system the programs that this measurement needs."""
     callers: Sequence[int] = (1,)
+    loads: Sequence[str] = ()
+    """Those among which ``--loads`` chooses."""
+    takes_baseline: bool = False
     rounds: int = 4
     seconds: float = 2.0
     show: Callable[[Sequence[Row], Mapping[str, str]], None] = print_table
@@ -47,6 +62,8 @@ MEASURES = {
         columns=overview.COLUMNS,
         systems=(SUBJECT, ETCD, HASHICORP, SKELETON),
         callers=(1, 16, 64, 256, 1024),
+        loads=store.LOADS,
+        takes_baseline=True,
         rounds=3,
         show=overview.show,
     ),
@@ -66,6 +83,19 @@ MEASURES = {
         columns=store.COLUMNS,
         systems=(SUBJECT, ETCD),
         callers=(store.CALLERS,),
+        loads=store.LOADS,
+        takes_baseline=True,
+    ),
+    "fleet": Measure(
+        summary="many connections, plain Python, mirrors and idle clients beside etcd, with goals; ignores --callers",
+        measure=fleet.measure,
+        summarise=fleet.summarise,
+        columns=fleet.COLUMNS,
+        systems=(SUBJECT, ETCD),
+        loads=fleet.LOADS,
+        takes_baseline=True,
+        rounds=3,
+        seconds=1.0,
     ),
     "gateway": Measure(
         summary="puts and ranges by HTTP and JSON at a leader and a follower, beside etcd's own gateway, with goals",
@@ -74,6 +104,7 @@ MEASURES = {
         columns=gateway.COLUMNS,
         systems=(SUBJECT, ETCD),
         adapt=gateway.with_gateway,
+        takes_baseline=True,
         callers=(gateway.CALLERS,),
     ),
     "gateway-watchers": Measure(
@@ -92,6 +123,7 @@ MEASURES = {
         columns=workers.COLUMNS,
         systems=(SUBJECT, ARQ, PGQUEUER),
         callers=workers.CONCURRENCIES,
+        takes_baseline=True,
         rounds=3,
         seconds=1.0,
     ),

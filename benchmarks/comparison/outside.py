@@ -93,13 +93,18 @@ class Outside:
         )
 
 
+async def leader_address(turn: Turn) -> str:
+    """Where the leader serves clients."""
+    address: str = (await turn.cluster.driver_of(turn.leader).ask(do="clients", within=EXTRA_SECONDS))["address"]
+    return address
+
+
 @asynccontextmanager
 async def python_client(
     turn: Turn, program: str, *, loop: str, directory: Path, command_bytes: int
 ) -> AsyncIterator[Outside]:
     """Run a client program, with one connection to the leader, for the length of a block."""
-    address = (await turn.cluster.servers[turn.leader].ask(do="clients", within=EXTRA_SECONDS))["address"]
-    command = [*turn.system.python, str(BENCHMARKS / program), f"--loop={loop}", address]
+    command = [*turn.system.python, str(BENCHMARKS / program), f"--loop={loop}", await leader_address(turn)]
     async with run_child(f"{loop} client", command, directory / f"{loop}-client.log") as child:
         client = Outside(turn, child, command_bytes)
         await client.connect(1)

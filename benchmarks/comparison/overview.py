@@ -8,7 +8,7 @@ import attrs
 
 from . import store, writes
 from .interleaving import Plan, Results, one_round
-from .systems import HASHICORP, SUBJECT, Etcd
+from .systems import BASELINE, HASHICORP, SUBJECT, Etcd
 from .tables import Row, by_round, print_markdown, side_by_side
 
 COLUMNS = {"load": "---", SUBJECT.name: "---:", "peer": "---", "peer's figure": "---:", "ratio (range)": "---:"}
@@ -21,7 +21,9 @@ async def measure(plan: Plan, results: Results) -> None:
     """Make one row for each round, system and load. In a round, the sides of a ratio follow each other closely."""
     of_store = attrs.evolve(
         plan,
-        systems=[system for system in plan.systems if system == SUBJECT or isinstance(system, Etcd)],
+        systems=[
+            system for system in plan.systems if system.name in (SUBJECT.name, BASELINE) or isinstance(system, Etcd)
+        ],
         callers=(store.CALLERS,),
         loads=plan.loads or STORE_LOADS,
     )
@@ -38,13 +40,19 @@ def summarise(rows: list[Row]) -> list[Row]:
     peers = [name for name in dict.fromkeys(str(row["system"]) for row in rows) if name != SUBJECT.name]
     builds = [name for name in peers if name.split()[0] == HASHICORP.name]
     groups = [group for group in (builds, *([name] for name in peers if name not in builds)) if group]
+    loads = dict.fromkeys(
+        (kind, int(row[kind] or 0)) for kind in ("callers", "in_flight") for row in rows if kind in row
+    )
     for group in groups or [[]]:
-        for callers in dict.fromkeys(int(row["callers"] or 0) for row in rows):
-            rates_of = partial(by_round, rows, "writes_per_second", callers=callers)
-            measured = {name: rates for name in group if (rates := rates_of(system=name))}
+        for kind, count in loads:
+            rates_of = partial(by_round, rows, "writes_per_second")
+            # A peer has no load with one task. It gets as many callers, which is no slower.
+            its = {kind if group == [BASELINE] else "callers": count}
+            measured = {name: rates for name in group if (rates := rates_of(system=name, **its))}
             best = _fastest(measured)
-            figures = side_by_side(rates_of(system=SUBJECT.name), measured[best] if best else {})
-            table.append({"load": f"embedded writes/s, {store.callers_in_words(callers)}", "beside": best, **figures})
+            figures = side_by_side(rates_of(system=SUBJECT.name, **{kind: count}), measured[best] if best else {})
+            load = store.callers_in_words(count) if kind == "callers" else f"one task, {count:,} in flight"
+            table.append({"load": f"embedded writes/s, {load}", "beside": best, **figures})
     return table
 
 

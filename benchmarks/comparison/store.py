@@ -58,11 +58,18 @@ async def measure(plan: Plan, results: Results) -> None:
 
 async def measure_turn(plan: Plan, turn: Turn) -> None:
     """Make one row for each load."""
+    async with any_client(turn, plan) as client:
+        await _measure_loads(client, plan)
+
+
+@asynccontextmanager
+async def any_client(turn: Turn, plan: Plan) -> AsyncIterator[Outside]:
+    """A client of the turn's system, which is the store or etcd."""
     if turn.system.name in (STORE.name, BASELINE):
         async with store_client(turn, plan.directory, plan.command_bytes) as client:
-            await _measure_loads(client, plan)
+            yield client
     elif isinstance(turn.system, Etcd):
-        await _measure_loads(await etcd_client(turn, command_bytes=plan.command_bytes), plan)
+        yield await etcd_client(turn, command_bytes=plan.command_bytes)
     else:
         raise BenchmarkFailed(f"only {SUBJECT.name} and {ETCD.name} have a store")
 
@@ -88,9 +95,14 @@ async def store_client(turn: Turn, directory: Path, command_bytes: int) -> Async
         yield client
 
 
-async def _measure_loads(client: Outside, plan: Plan) -> None:
+async def fill_and_warm_up(client: Outside, plan: Plan) -> None:
+    """Write the keys that gets read."""
     await client.call_each("put", callers=CALLERS, count=KEYS)
     await client.measure("put", callers=CALLERS, seconds=plan.warm_up_seconds)
+
+
+async def _measure_loads(client: Outside, plan: Plan) -> None:
+    await fill_and_warm_up(client, plan)
     for load in sorted(plan.loads or LOADS, key=LOADS.index):
         if load in CALLS:
             for callers in plan.callers:

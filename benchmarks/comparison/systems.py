@@ -11,7 +11,8 @@ separate client, as a Go program would use it. Every driver answers these reques
     {"do": "usage"}                      {"entries": …, "batches": …, "term": …}, without the unknown ones
     {"do": "write", "seconds": 20.0}     {}, when a write is accepted within this time
 
-trio_raft's nodes also answer ``clients`` and ``monitor``, for the measurements so named.
+trio_raft's nodes also answer ``monitor``, and ``submit``. That is as ``propose``, but one task has as many writes in
+flight as there would be callers. The nodes and etcd's client answer ``clients`` with the ``address`` for clients.
 """
 
 import os
@@ -59,10 +60,12 @@ class Cluster:
         """The process ids of all servers and drivers."""
         return {child.name: child.process.pid for child in {**self.drivers, **self.servers}.values()}
 
-    async def load(self, server: str, *, callers: int, seconds: float, command_bytes: int) -> Answer:
+    async def load(
+        self, server: str, *, callers: int, seconds: float, command_bytes: int, do: str = "propose"
+    ) -> Answer:
         """Let callers beside a server write for some seconds. Each writes again when its last command was applied."""
         return await self.driver_of(server).ask(
-            do="propose", callers=callers, seconds=seconds, command_bytes=command_bytes, within=seconds + EXTRA_SECONDS
+            do=do, callers=callers, seconds=seconds, command_bytes=command_bytes, within=seconds + EXTRA_SECONDS
         )
 
     async def usage(self, leader: str) -> Answer:
@@ -234,7 +237,7 @@ SKELETON = System("skeleton", _python("skeleton.py"), remark="not Raft: the limi
 HASHICORP = System(
     "hashicorp",
     (str(PEERS / "hashicorp"),),
-    remark="its log in boltdb, MaxAppendEntries 1024",
+    remark="its log in boltdb, MaxAppendEntries 1024, a log cache of 16,384",
     package="hashicorp",
     needs=PEERS / "hashicorp",
 )

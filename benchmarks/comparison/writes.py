@@ -6,12 +6,15 @@ from functools import partial
 from .children import Answer, BenchmarkFailed
 from .interleaving import Plan, Turn, warm_up
 from .machine import Meter
-from .systems import Cluster
+from .systems import BASELINE, SUBJECT, Cluster
 from .tables import Row
+
+LEAST_IN_FLIGHT = 256
+"""From this number of callers on, one task of trio_raft also keeps as many writes in flight."""
 
 
 async def measure_turn(plan: Plan, turn: Turn) -> None:
-    """Make one row for each number of callers."""
+    """Make one row for each number of callers, and for each number of writes that one task has in flight."""
     await warm_up(turn.cluster, turn.leader, seconds=plan.seconds, command_bytes=plan.command_bytes)
     for callers in plan.callers:
         figures = await measure_load(
@@ -19,6 +22,15 @@ async def measure_turn(plan: Plan, turn: Turn) -> None:
         )
         turn.record(figures, callers=callers)
         turn.report(f"{callers} callers, {figures['writes_per_second']:,.0f} writes/s")
+    for count in plan.callers:
+        if count >= LEAST_IN_FLIGHT and turn.system.name in (SUBJECT.name, BASELINE):
+            size = plan.command_bytes
+            load = partial(
+                turn.cluster.load, turn.leader, do="submit", callers=count, seconds=plan.seconds, command_bytes=size
+            )
+            figures = await measure_request(turn.cluster, turn.leader, load, callers=count, command_bytes=size)
+            turn.record(figures, in_flight=count)
+            turn.report(f"one task, {count} in flight, {figures['writes_per_second']:,.0f} writes/s")
 
 
 async def measure_load(cluster: Cluster, leader: str, *, callers: int, seconds: float, command_bytes: int) -> Row:

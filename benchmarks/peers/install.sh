@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs hashicorp/raft with boltdb, etcd, Redis and PostgreSQL from Debian's packages (apt-get, as root or through
-# sudo), and builds the programs with which benchmarks/compare.py drives them. It installs arq and pgqueuer with pip, for
-# the Python that will run compare.py: $PYTHON, or that of the checkout's .venv, or python3.
+# sudo), and builds the programs with which benchmarks/compare.py drives them. It installs arq, pgqueuer and grpcio with
+# pip, for the Python that will run compare.py: $PYTHON, or that of the checkout's .venv, or python3.
 #
 # The programs go to ${XDG_CACHE_HOME:-~/.cache}/trio_raft-benchmarks; remove that directory to uninstall them. If one
 # system fails, the script reports it, installs the others and ends with status 1.
@@ -36,6 +36,13 @@ go_program() { # name, directory of its source
     GO111MODULE=off GOPATH=/usr/share/gocode GOFLAGS= go build -o "$PEERS/$1" "./$2" || failed "$1 was not built"
 }
 
+python_packages() { # name of their directory, packages
+    target=$PEERS/$1-$("$PYTHON" -c 'import sys; print(sys.implementation.cache_tag)') || return
+    shift
+    rm -rf "$target" &&
+        "$PYTHON" -m pip install --quiet --disable-pip-version-check --no-warn-conflicts --target "$target" "$@"
+}
+
 package_version() {
     dpkg-query --show --showformat '${Version}' "$1" 2>/dev/null || echo 'not installed'
 }
@@ -50,10 +57,8 @@ as_root env DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-re
 go_program hashicorp hashicorp
 go_program etcd-client etcd
 # shellcheck disable=SC2086  # a list of packages
-tag=$("$PYTHON" -c 'import sys; print(sys.implementation.cache_tag)') && rm -rf "$PEERS/queues-$tag" &&
-    "$PYTHON" -m pip install --quiet --disable-pip-version-check --no-warn-conflicts \
-        --target "$PEERS/queues-$tag" $QUEUES ||
-    failed 'arq and pgqueuer are missing'
+python_packages queues $QUEUES || failed 'arq and pgqueuer are missing'
+python_packages grpc grpcio==1.86.1 || failed 'grpcio is missing'
 {
     echo "hashicorp $(package_version golang-github-hashicorp-raft-dev)"
     echo "etcd $(package_version etcd-server)"

@@ -19,7 +19,18 @@ import snapshots
 import store_memory
 import throughput
 import trio
-from comparison import clients, gateway, gateway_watchers, interleaving, nodes, store, store_size, store_steady, workers
+from comparison import (
+    clients,
+    fleet,
+    gateway,
+    gateway_watchers,
+    interleaving,
+    nodes,
+    store,
+    store_size,
+    store_steady,
+    workers,
+)
 from comparison.measures import MEASURES
 from comparison.queue_peers import ARQ, PGQUEUER
 from comparison.systems import BASELINE, BENCHMARKS, ETCD, HASHICORP, SKELETON, System
@@ -44,6 +55,8 @@ def small_and_patient(monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(BENCHMARKS.parent))
     monkeypatch.setenv("PYTHONWARNINGS", "error")
     monkeypatch.setattr(clients, "WAITING", 100)
+    for name, value in {"MIRRORS": 3, "FEW": 2, "MANY": 4, "STARTS": 1}.items():
+        monkeypatch.setattr(fleet, name, value)
     monkeypatch.setattr(gateway, "KEYS", 128)
     monkeypatch.setattr(gateway_watchers, "LARGE_BYTES", 100_000)
     monkeypatch.setattr(store, "MANY_WAITERS", 20)
@@ -107,7 +120,7 @@ def script(path, commands):
 def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
-        *("overview", "failover", "gateway", "gateway-watchers", "workers"),
+        *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet"),
     }
 
 
@@ -152,6 +165,14 @@ async def test_measurements_of_the_store(shared_clusters, table):
     with_verdicts = {row["what"] for row in await table("store-jobs", "--keys=1000") if "met" in row}
     assert with_verdicts == {store_size.JOBS.ratio, "snapshot: elections"}
 
+    # Before the locks, whose leases would count as those of the idle clients.
+    rows = await table("fleet")
+    assert [row["load"] for row in rows] == [figure.load for figure in fleet.FIGURES]
+    # An idle member may do nothing at all in so short a time.
+    certain = [row for row in rows if not row["load"].endswith(("of a core", "not current", "added"))]
+    assert all(row["ours"] > 0 for row in certain)
+    assert [row["beside"] for row in certain if row["figure"]] == [fleet.TRIO_MS.load, fleet.FEW_MIB.load]
+
     # Without etcd, the only ratio is that of many waiters to few.
     rows = await table("store")
     calls = [f"{unit}, 64 callers" for unit in store.CALLS.values()]
@@ -166,8 +187,9 @@ async def test_measurements_of_the_store(shared_clusters, table):
 
 @pytest.mark.usefixtures("warm_starts")
 async def test_overview_and_failover(shared_clusters, table):
-    rows = await table("overview", "--loads=add", "--callers=1")
-    loads = ["adds/s, 64 callers", "embedded writes/s, 1 caller"]
+    rows = await table("overview", "--loads=add", "--callers=1,256")
+    embedded = ["1 caller", "256 callers", "one task, 256 in flight"]
+    loads = ["adds/s, 64 callers", *(f"embedded writes/s, {load}" for load in embedded)]
     assert [(row["load"], row["ours"] > 0) for row in rows] == [(load, True) for load in loads]
 
     [row] = await table("failover")
@@ -283,6 +305,17 @@ async def test_overview_of_hashicorp(table):
     need(HASHICORP)
     [row] = await table("overview", "--systems=hashicorp", "--callers=4", FOR_GO)
     assert (row["its"] > 0, row["figure"]) == (True, None)
+
+
+@pytest.mark.soak
+async def test_fleet_of_etcd(table):
+    """etcd has every figure but those of the start, of the idle clients, and of stale mirrors."""
+    need(ETCD)
+    if not fleet.GRPC.exists():
+        pytest.skip("grpcio is not installed")
+    rows = await table("fleet", "--systems=etcd", FOR_GO)
+    assert [row["load"] for row in rows[8:]] == [fleet.MIRRORS_CPU.load, fleet.CHANGE_CPU.load, fleet.CHANGE_MS.load]
+    assert all(row["its"] > 0 for row in rows)
 
 
 @pytest.mark.soak

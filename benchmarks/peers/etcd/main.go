@@ -34,11 +34,12 @@ type server struct {
 	client *clientv3.Client
 }
 
-// cluster is all servers by name, the leader, and the callers' connections to it.
+// cluster is all servers by name, the leader, the callers' connections to it, and the fleet's watches.
 type cluster struct {
 	servers map[string]server
 	leader  server
 	clients []*clientv3.Client
+	watches []clientv3.WatchChan
 }
 
 // call makes one call. No two calls of a request get the same number.
@@ -87,6 +88,12 @@ func (c *cluster) obey(request driven.Request) (driven.Answer, error) {
 		return c.handOver(request)
 	case "watch":
 		return watch(c.clients[0], request)
+	case "clients":
+		return driven.Answer{"address": strings.TrimPrefix(c.leader.url, "http://")}, nil
+	case "join":
+		return driven.Answer{}, c.join(request)
+	case "change":
+		return c.change(request)
 	case "write":
 		return c.writeAnywhere(request)
 	}

@@ -3,7 +3,7 @@
 //	hashicorp --directory=D n1 n1=HOST:PORT n2=HOST:PORT ...
 //
 // It uses the library's default settings with two exceptions: MaxAppendEntries is 1024, as in trio_raft, and there are no
-// snapshots. The callers run in this process, beside the server.
+// snapshots. The log cache holds far more than is in flight. The callers run in this process, beside the server.
 package main
 
 import (
@@ -25,7 +25,7 @@ import (
 
 const (
 	maxAppendEntries = 1024
-	logCacheEntries  = 512
+	logCacheEntries  = 16384
 	applyTimeout     = 10 * time.Second
 	lookAgain        = time.Millisecond
 )
