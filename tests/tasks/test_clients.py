@@ -138,6 +138,14 @@ def test_refusals_of_clients() -> None:
         client_handshake().check_reply(attrs.evolve(serving(clients=1).answer(hello), refusal=""), receiver=N2)
 
 
+def test_clients_leave_files_for_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a crowd would stop one member after the other (A2)."""
+    monkeypatch.setattr("resource.getrlimit", lambda _: (1024, 1024))
+    hello = client_handshake().hello(receiver=N2, purpose=Purpose.CLIENT)
+    assert serving(clients=703, max_clients=1024).answer(hello).accepted
+    assert "limit of open files" in serving(clients=704, max_clients=1024).answer(hello).refusal
+
+
 def test_settings_of_clients(tmp_path: Path) -> None:
     """No member has the id of the clients, and max_clients is a whole number."""
     with pytest.raises(ConfigurationError, match="members: must not contain the id 'client'"):

@@ -203,6 +203,24 @@ async def test_hosts_take_turns() -> None:
     assert order.index("10.0.0.2") < 4
 
 
+@pytest.mark.parametrize("hosts", [1, 20])
+async def test_handshake_that_has_begun_overtakes_new_ones(hosts: int) -> None:
+    """Behind a crowd it would time out, and so would each of the others in its turn."""
+    order: list[bool] = []
+
+    async def step(host: int, has_begun: bool) -> None:
+        await wait_for_turn(f"10.0.0.{host}", has_begun=has_begun)
+        order.append(has_begun)
+
+    async with trio.open_nursery() as nursery:
+        for number in range(20):
+            nursery.start_soon(step, number % hosts, False)
+        for _ in range(3):
+            await trio.lowlevel.checkpoint()
+        nursery.start_soon(step, 0, True)
+    assert order.index(True) < 4
+
+
 async def test_name_that_is_no_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A certificate with a name that Python cannot decode ends its connection, and not the node (W1)."""
 

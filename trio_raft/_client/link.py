@@ -119,6 +119,8 @@ class Link:
         """Who leads, as this member says."""
         self.leader_lot = trio.lowlevel.ParkingLot()
         """Where a task waits for the next word of that."""
+        self.clients = 0
+        """How many clients this member has, as it says."""
         self.problem = ""
         """Why this member gets no more calls; empty if it does."""
         self.old_member = None if channel.peer_features & Feature.EXACT_VALUES else channel.peer
@@ -330,7 +332,7 @@ class Link:
                 call.current_at = current_at
                 call.news.set()
         was_at_leader = self.leader == self.member and not self.no_leader
-        self.members, self.leader = reply.members, reply.leader
+        self.members, self.leader, self.clients = reply.members, reply.leader, reply.clients
         if was_at_leader and reply.is_beat and reply.leader == self.member:
             return
         if self._names_leader:

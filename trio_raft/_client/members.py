@@ -2,7 +2,8 @@
 
 A client keeps one connection.  Any member can serve it, and the leader does so fastest: so a client that is served by
 another member also dials the leader, and moves there if that works.  When its member fails or falls silent, it goes to
-the next one.  While its member has no leader, it asks all others, and moves to the first that has one.
+the next one.  While its member has no leader, it asks all others, and moves to the first that has one.  A client
+of a crowd waits for its turn before each of these moves (``crowd.py``).
 
 A client stays with the cluster that served it first.  Another one with the same id has another origin.  Only a client
 that *follows restores* moves on, to a later generation of that cluster, and never back (O5).
@@ -22,6 +23,7 @@ import trio
 
 from trio_raft._calls.command_codec import downgraded
 from trio_raft._calls.machine_types import CallCodecs
+from trio_raft._client.crowd import Crowd
 from trio_raft._client.link import Link, PendingCall, lineage_behind, why_no_leader
 from trio_raft._client.outage import Outage
 from trio_raft._client.problems import EarlyWarning, WhyNot, in_words, problem_of
@@ -116,6 +118,7 @@ class Members:
             follows_restores=follows_restores,
             lineage=self._lineage,
         )
+        self._crowd = Crowd(config, environment)
         self._told: dict[ServerId, str] = {}
         """Where the members are, as one of them said.  The settings may be older, or for another network."""
         self._name = ""
@@ -235,22 +238,24 @@ class Members:
     async def _stay_connected(self) -> None:
         backoff = Backoff(self.timeouts)
         while True:
-            places = self._places()
+            places, began = self._places(), self.clock.now()
             names = {member or address for member, address in places}
             self._problems = {name: problem for name, problem in self._problems.items() if name in names}
             for member, address in places:
                 if await self._try(member, address):
                     backoff.reset()
                     self._warning.note_served()
+                    failed_for = 0.0
                     break  # It has told where the others are.
             else:
+                failed_for = self.clock.now() - began
                 if not (self._follows_restores and self._stranger and self._bound):  # See ``_log_stranger``.
                     self._warning.note_failures(self._problems, self.clock.now())
             self._is_replaced = {problem.text for problem in self._problems.values()} == {_OTHER_CLUSTER}
             if self._is_replaced:
                 self._lot.unpark_all()
             self._log_stranger()
-            await self.clock.sleep(backoff.next_pause())
+            await self.clock.sleep(max(backoff.next_pause(), self._crowd.draw_pause(failed_for)))
 
     def _log_stranger(self) -> None:
         """Tasks that retry for ever log only their first error, which was the outage before this."""
@@ -362,6 +367,7 @@ class Members:
             self.link, self._bound = None, link if link.binds else self._bound
             self._problems[name], self._left = _problem_of_link(link, reason), link.member
             self._stranger, self._has_logged_stranger = "", False
+            self._crowd.note(link.clients)
             link.end(reason)
             self._wake_calls()
             await channel.drop()
@@ -378,6 +384,12 @@ class Members:
                 tried, pause, next_try = leader, self.timeouts.heartbeat_timeout, -math.inf
             if leader in (link.member, _ANY_MEMBER) or self.clock.now() < next_try:
                 continue
+            self._crowd.note(link.clients)
+            if self._crowd.spread:
+                # This client is served, so those that have lost their member go first.
+                await self.clock.sleep(2 * (self._crowd.spread + self._crowd.draw_pause()))
+                if leader != link.leader:
+                    continue
             for address in dict.fromkeys(filter(None, (self._config.members.get(leader), link.members.get(leader)))):
                 if (channel := await self._dial(leader, address)) is not None:
                     if channel.peer_role == "leader" and self._leader is None:
@@ -393,6 +405,7 @@ class Members:
             await link.leader_lot.park()
             if link.no_leader and not link.problem:
                 self._told, began = link.members or self._told, self.clock.now()
+                self._crowd.note(link.clients)
                 self.outage.look()
                 async with trio.open_nursery() as search:
                     for places in self._other_places(link.member):
@@ -424,6 +437,8 @@ class Members:
         self, link: Link, places: list[tuple[ServerId, str]], began: float, search: trio.CancelScope
     ) -> None:
         """End the search when the member at one of these places has a leader."""
+        if self._crowd.spread:
+            await self.clock.sleep(self._crowd.draw_pause())
         for member, address in cycle(places):
             if (channel := await self._dial(member, address)) is not None:
                 try:
@@ -456,6 +471,6 @@ class Members:
         return False
 
     def _pause_since(self, began: float) -> float:
-        """Seconds between probes: short while an election may end at any moment, and longer in an outage."""
-        timeouts = self.timeouts
-        return min(max(timeouts.heartbeat_interval / 2, (self.clock.now() - began) / 20), timeouts.heartbeat_timeout)
+        """Seconds between probes: short while an election may end at any moment, longer in an outage or a crowd."""
+        pause = max(self.timeouts.heartbeat_interval / 2, (self.clock.now() - began) / 20, self._crowd.spread)
+        return min(pause, self.timeouts.heartbeat_timeout)

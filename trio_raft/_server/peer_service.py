@@ -84,7 +84,7 @@ class PeerService:
         known: Channel | None = None
         # Strangers whose host is not known are counted as one.
         host = name_of(stream).rpartition(":")[0] or "an unknown host"
-        with self._strangers.admit(host):
+        with self._strangers.admit(host, free_for_clients=self._free_for_clients()):
             channel = await self._shake_hands(stream, host)
             if channel is not None and (channel.peer == CLIENT or self._is_member(channel)):
                 known = channel
@@ -97,9 +97,12 @@ class PeerService:
     def _is_member(self, channel: Channel) -> bool:
         return self._server.state.configuration.names(channel.peer, channel.peer_incarnation)
 
+    def _free_for_clients(self) -> int:
+        return self._server.handshake.most_clients - self._server.clients
+
     async def _serve_client(self, channel: Channel) -> None:
         # The handshake has asked for this, too, but several may have come at the same time.
-        if self._server.clients >= self._server.config.max_clients:
+        if self._free_for_clients() <= 0:
             await channel.drop()
             return
         self._server.clients += 1

@@ -265,9 +265,9 @@ class Limits:
     Larger: members can take more memory and descriptors."""
 
     max_strangers: int = 256
-    """Unauthenticated connections: those that are still in the handshake, and those of servers that ask to join.  When
-    there are more, the oldest is closed.  Each takes a few KiB, for ``dial_timeout`` at most.  Where this process may
-    open few files (``ulimit -n``), a quarter of that number is the limit.
+    """Unauthenticated connections: those that are still in the handshake, and those of servers that ask to join.  Each
+    free place in ``max_clients`` allows one more.  Beyond that, the oldest is closed.  Each takes a few KiB, for
+    ``dial_timeout`` at most.  Where this process may open few files (``ulimit -n``), a quarter of those is the limit.
     Larger: they can take more memory and descriptors.  Smaller: a flood of them can keep members out."""
 
     arriving_bytes: int = attrs.field(default=32 * MEBIBYTE, converter=as_bytes)
@@ -500,7 +500,7 @@ class Config:
     max_clients: int = 0
     """How many programs outside the cluster may be connected to this server at once (``open_client``).  0: none, so
     that only your own program decides who may write.  Each takes some KiB, and up to ``limits.max_frame_body`` bytes
-    for the calls that it has in flight."""
+    for the calls that it has in flight.  Three quarters of ``ulimit -n``, less 64, are the limit if that is lower."""
     io_uring: bool = True
     """Has no effect: a thread writes the log.  Accepted so that existing settings stay valid."""
     tls: TLS | None = None

@@ -68,6 +68,7 @@ import attrs
 import msgpack
 
 from trio_raft._errors import HandshakeRefused, ProtocolError, RefusedByPeer, how_to_add, quoted, shown_id
+from trio_raft._runtime.platform import open_file_limit
 from trio_raft._settings.config import Config
 from trio_raft._transport.frames import PROTOCOL_VERSION
 from trio_raft._transport.identity import why_not_proven
@@ -81,6 +82,9 @@ LOWEST_VERSION = 1
 
 FEATURES = int(sum(Feature))
 """What this version can read."""
+
+OWN_FILES = 64
+"""Descriptors that clients leave for the log, for snapshots and for members."""
 
 _KINDS = tuple(sorted(int(kind) for kind in ENTRY_KINDS))
 
@@ -144,6 +148,11 @@ class Handshake:
     """See ``Hello``."""
     purposes: frozenset[Purpose] = frozenset(Purpose)
     """The kinds of connections that this server accepts."""
+
+    @property
+    def most_clients(self) -> int:
+        """The node stops if it cannot open the next file of its log, and strangers may take a quarter of the files."""
+        return min(self.config.max_clients, max(open_file_limit() * 3 // 4 - OWN_FILES, 1))
 
     def hello(self, *, receiver: ServerId, purpose: Purpose) -> Hello:
         """The first message, from the dialling side.  ``receiver`` may be empty to join, and for clients."""
@@ -315,7 +324,8 @@ class Handshake:
             f"{_SECOND_PROCESS}",
             "purpose": "it does not accept this kind of connection",
             "limits": "limits.max_frame_body of one server is smaller than the largest batch of the other",
-            "clients": "it serves no clients, or has reached its limit. Raise max_clients in its settings",
+            "clients": "it serves no clients, or has reached its limit. Raise max_clients in its settings, or its "
+            "limit of open files",
             "unsettled": f"it has another cluster id than {self.config.cluster_id!r}, and has not joined yet",
         }
         return explanations.get(refusal.refusal_code, "it gives no reason; see its log")
@@ -374,6 +384,8 @@ class Handshake:
             return "clients", f"{own} serves no clients. To serve them, set max_clients in its settings"
         if self.clients() >= limit:
             return "clients", f"{own} has {limit} clients. To serve more, raise max_clients in its settings"
+        if self.clients() >= (limit := self.most_clients):
+            return "clients", f"{own} has {limit} clients. To serve more, raise its limit of open files (ulimit -n)"
         return None
 
     def _origin_objection(self, peer: ServerId, origin: str) -> tuple[str, str] | None:

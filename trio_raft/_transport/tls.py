@@ -46,21 +46,24 @@ TLS_BEGINS = b"\x16"
 _turns: trio.lowlevel.RunVar[WeakValueDictionary[str, trio.StrictFIFOLock]] = trio.lowlevel.RunVar(
     "trio_raft TLS handshakes"
 )
-"""For each host that shakes hands now, a lock; and one for "all" together."""
+"""A lock for each queue of ``wait_for_turn`` in which a connection waits now."""
 
 
-async def wait_for_turn(host: str) -> None:
+async def wait_for_turn(host: str, *, has_begun: bool = False) -> None:
     """Return in a turn of the event loop in which no other accepted connection takes a step of its handshake.
 
     A step takes up to a millisecond of processor time, and strangers may begin hundreds at once (A3).  The hosts take
-    turns, so that a member does not wait for all connections of a stranger (A2).
+    turns, so that a member does not wait for all connections of a stranger (A2).  Handshakes that have begun
+    get every other turn.  Behind a crowd of new ones they would time out, and their work would be lost.
     """
     try:
         turns = _turns.get()
     except LookupError:
         turns = WeakValueDictionary[str, trio.StrictFIFOLock]()
         _turns.set(turns)
-    async with turns.setdefault(host, trio.StrictFIFOLock()), turns.setdefault("all", trio.StrictFIFOLock()):
+    stage = "begun" if has_begun else "new"
+    of_host, of_stage, of_all = (turns.setdefault(key, trio.StrictFIFOLock()) for key in (f"{stage} {host}", stage, ""))
+    async with of_host, of_stage, of_all:
         await trio.lowlevel.checkpoint()
 
 
@@ -152,7 +155,7 @@ class TLSStream(TCPStream):
             except ssl.SSLWantReadError:
                 await trio.lowlevel.wait_readable(tls)
                 if self._accepted:
-                    await wait_for_turn(self.queue)
+                    await wait_for_turn(self.queue, has_begun=True)
             except ssl.SSLWantWriteError:
                 await trio.lowlevel.wait_writable(tls)
             except (OSError, ValueError) as error:

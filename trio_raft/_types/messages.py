@@ -591,6 +591,8 @@ class ClientReply:
     current_ms: int = 0
     """With ``probe_ms``: a time on that clock, or 0.  The queries that still wait have missed no write that had
     completed by then."""
+    clients: int = 0
+    """With ``members``: how many clients the member has, or 0 if its version does not say."""
 
 
 BATCHED_ASKS = ClientAsks.COMMAND, ClientAsks.QUESTION, ClientAsks.FOLLOW

@@ -3,7 +3,7 @@
 Serving what they ask over their connections is in ``peer_service.py``.
 """
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
@@ -163,18 +163,20 @@ class Strangers:
     """
 
     def __init__(self, limit: int) -> None:
+        self._limit = limit
         # The node stops if it cannot open the next file of its log.
-        self._limit = max(min(limit, open_file_limit() // 4), 1)
+        self._files = max(open_file_limit() // 4, 1)
         self._hosts: dict[trio.CancelScope, str] = {}
         """Where each connection comes from; the oldest comes first."""
 
     @contextmanager
-    def admit(self, host: str) -> Iterator[None]:
+    def admit(self, host: str, *, free_for_clients: int = 0) -> Iterator[None]:
         """A new connection, which is served in this block.
 
-        If there are too many, the oldest block of the host that has the most is cancelled.
+        If there are too many, the oldest block of the host that has the most is cancelled.  The free places for
+        clients count as room: a crowd of them would otherwise end each other's handshakes, again and again.
         """
-        if len(self._hosts) >= self._limit:
+        if len(self._hosts) >= min(self._limit + free_for_clients, self._files):
             [(busiest, _)] = Counter(self._hosts.values()).most_common(1)
             oldest = next(scope for scope, each in self._hosts.items() if each == busiest)
             del self._hosts[oldest]
@@ -208,7 +210,7 @@ class Connections:
     """The open connections from peers, past the handshake."""
 
     def __init__(self) -> None:
-        self._open: dict[tuple[ServerId, Purpose], deque[Connection]] = {}
+        self._open: dict[tuple[ServerId, Purpose], dict[Channel, Connection]] = {}
         """Oldest first."""
 
     def add(self, channel: Channel) -> tuple[Connection, list[Connection]]:
@@ -216,31 +218,30 @@ class Connections:
 
         Clients are many programs with one id, so none of them replaces another.
         """
-        connections = self._open.setdefault((channel.peer, channel.purpose), deque())
-        added = Connection(channel)
-        for older in connections:
+        connections = self._open.setdefault((channel.peer, channel.purpose), {})
+        earlier = [] if channel.peer == CLIENT else list(connections.values())
+        added = connections[channel] = Connection(channel)
+        for older in earlier:
             # A connection from another process of the peer says nothing about this one.
             older.superseded |= older.boot_id == added.boot_id
-        connections.append(added)
-        return added, [] if channel.peer == CLIENT else list(connections)[:-CONNECTIONS_PER_PURPOSE]
+        return added, [*earlier, added][:-CONNECTIONS_PER_PURPOSE]
 
     def cancel(self, channel: Channel) -> None:
         """End the task that serves this connection, if it is still open."""
-        for connection in self._open.get((channel.peer, channel.purpose), ()):
-            if connection.channel is channel:
-                connection.scope.cancel()
+        if connection := self._open.get((channel.peer, channel.purpose), {}).get(channel):
+            connection.scope.cancel()
 
     def remove(self, connection: Connection) -> None:
         """The connection has ended."""
         key = connection.channel.peer, connection.channel.purpose
         connections = self._open[key]
-        connections.remove(connection)
+        del connections[connection.channel]
         if not connections:
             del self._open[key]
 
     def has_successor(self, connection: Connection) -> bool:
         """Is another connection open by which the same process of the peer replaced this one?"""
-        others = self._open.get((connection.channel.peer, connection.channel.purpose), ())
+        others = self._open.get((connection.channel.peer, connection.channel.purpose), {}).values()
         return connection.superseded and any(other.boot_id == connection.boot_id for other in others)
 
     def has_heartbeat_connection(self, peer: ServerId, boot_id: str) -> bool:
@@ -249,7 +250,7 @@ class Connections:
         A superseded connection does not count: it may be half open for ever.  Connections for other purposes do not
         count either: they may be idle and half open, and the peer drops them whenever it is in doubt.
         """
-        connections = self._open.get((peer, Purpose.CONTROL), ())
+        connections = self._open.get((peer, Purpose.CONTROL), {}).values()
         return any(other.boot_id == boot_id and not other.superseded for other in connections)
 
 

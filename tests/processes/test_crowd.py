@@ -1,0 +1,72 @@
+"""A thousand clients arrive at once, and then lose a member."""
+
+import re
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+import trio
+
+from tests.processes.deployed import until
+from tests.processes.programs import run_program, start_program
+from tests.processes.served import members_at
+from tests.support.ports import held_ports
+from trio_raft import TLS
+from trio_raft.store import connect_store
+
+CROWD, MODULE = Path(__file__).parent / "crowd.py", Path("-m")
+PROCESSES, CLIENTS, LEASE_SECONDS = 4, 250, 10
+
+
+@pytest.mark.soak
+@pytest.mark.alone
+@pytest.mark.parametrize(("uses_tls", "kills_leader"), [(False, True), (True, True), (True, False)])
+async def test_crowd_keeps_its_leases(tmp_path, uses_tls, kills_leader):
+    """Only the death of the leader causes an election.  With ``-s``, this prints how long the crowd took."""
+
+    async def read(program):
+        async for data in program.process.stdout:
+            program.output += data.decode()
+
+    async def winners():
+        won = re.compile(r"now leader in term (\d+)")
+        terms = {int(term): name for name, server in servers.items() for term in won.findall(server.output)}
+        return [terms[term] for term in sorted(terms)]
+
+    async def crowd_has(word, began):
+        for program in crowd:
+            await program.wait_for_output(word)
+        print(f"{word} after {trio.current_time() - began:.1f} s")  # noqa: T201
+
+    async with AsyncExitStack() as stack:
+        members, servers = members_at(list(stack.enter_context(held_ports(3)))), {}
+        hosts = list(map("=".join, members.items()))
+        assert (await run_program(MODULE, "trio_raft", "certificates", str(tmp_path), *hosts, "client")).status == 0
+        for name in members:
+            flags = [f"--node-id={name}", f"--data-directory={tmp_path / name}-data"]
+            flags += [f"--members={','.join(hosts)}", *[f"--tls={tmp_path / name}"] * uses_tls]
+            started = start_program(MODULE, "trio_raft", "serve", *flags, with_errors=True)
+            servers[name] = await stack.enter_async_context(started)
+        nursery = await stack.enter_async_context(trio.open_nursery())
+        for server in servers.values():
+            nursery.start_soon(read, server)
+        tls = TLS.from_directory(tmp_path / "client") if uses_tls else None
+        store = await stack.enter_async_context(connect_store([*members.values()], tls=tls))
+        await store.put("begun", 1)
+        before = await until(winners)
+
+        arguments, began = [str(CLIENTS), str(tmp_path / "client") * uses_tls, *members.values()], trio.current_time()
+        crowd = [await stack.enter_async_context(start_program(CROWD, *arguments)) for _ in range(PROCESSES)]
+        await crowd_has("arrived", began)
+        await trio.sleep(LEASE_SECONDS / 2)  # Meanwhile the clients gather at the leader.
+        assert await winners() == before
+
+        victim = next(name for name in members if (name == before[-1]) == kills_leader)
+        servers[victim].process.kill()
+        began = trio.current_time()
+        await store.put("moved", 1)
+        await crowd_has("moved", began)
+        await trio.sleep_until(began + LEASE_SECONDS + 2)
+        assert [program.process.poll() for program in crowd] == [None] * PROCESSES
+        assert len(await winners()) == len(before) + kills_leader
+        nursery.cancel_scope.cancel()

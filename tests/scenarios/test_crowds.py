@@ -1,0 +1,105 @@
+"""A crowd of clients arrives, and moves, without swamping the members."""
+
+from collections import Counter
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+import trio
+
+from tests.scenarios.test_clients import running_stores
+from tests.support.scenario import limits_with
+from trio_raft._client import crowd, members
+
+CLIENTS = 12
+
+
+@pytest.fixture
+def dials(monkeypatch):
+    """When a client dialled, and whom.  The clients count as a thousand, so their spread is a second."""
+    monkeypatch.setattr(crowd, "FEW", 0)
+    monkeypatch.setattr(crowd, "PLAIN_SHARE", 1 / CLIENTS)
+    made, dial = [], members.dial
+
+    async def noted(*arguments, receiver, **options):
+        made.append((trio.current_time(), receiver))
+        return await dial(*arguments, receiver=receiver, **options)
+
+    monkeypatch.setattr(members, "dial", noted)
+    return made
+
+
+@asynccontextmanager
+async def crowd_of(cluster, *known):
+    async with AsyncExitStack() as stack:
+        yield [await stack.enter_async_context(cluster.open_client(members=known)) for _ in range(CLIENTS)]
+
+
+async def all_served(clients):
+    async with trio.open_nursery() as nursery:
+        for client in clients:
+            nursery.start_soon(client.query, "")
+
+
+def most_at_once(dials):
+    return max(sum(0 <= other - time < 0.05 for other, _ in dials) for time, _ in dials)
+
+
+async def test_handshakes_of_clients_do_not_end_each_other(autojump_clock, dials):
+    """Clients that have a place need none of the strangers' (A2)."""
+    async with running_stores(1, max_clients=CLIENTS, limits=limits_with(max_strangers=1)) as cluster:
+        await cluster.elected()
+        for number in range(CLIENTS):
+            cluster.network.set_delay(f"client{number + 1}", "n1", 0.1)
+        async with crowd_of(cluster) as clients:
+            await all_served(clients)
+        assert len(dials) == CLIENTS
+
+
+@pytest.mark.parametrize("is_killed", [True, False])
+async def test_crowd_follows_the_leadership_in_turns(autojump_clock, dials, is_killed):
+    """All are soon served again, and later by the new leader.  Few of them dial at the same time."""
+    async with running_stores(max_clients=CLIENTS) as cluster:
+        leader = await cluster.elected()
+        async with crowd_of(cluster, leader.node_id) as clients:
+            await trio.sleep(1)
+            dials.clear()
+            await (cluster.kill(leader.node_id) if is_killed else leader.transfer_leadership())
+            with trio.fail_after(1.2 if is_killed else 0.2):
+                await all_served(clients)
+            await trio.sleep(5)
+            assert (await cluster.elected()).statistics().clients == CLIENTS
+            assert most_at_once(dials) <= CLIENTS // 3
+
+
+async def test_crowd_asks_seldom_for_a_leader(autojump_clock, dials, monkeypatch):
+    """The members need their CPU time for the election.  A lone client asks each of them 20 times a second."""
+    answers, why_no_leader = [], members.why_no_leader
+    monkeypatch.setattr(members, "why_no_leader", lambda reply: answers.append(reply) or why_no_leader(reply))
+    async with running_stores(max_clients=CLIENTS) as cluster:
+        leader = await cluster.elected()
+        async with crowd_of(cluster, leader.node_id) as clients:
+            await trio.sleep(1)
+            dials.clear()
+            for name in cluster.ids:
+                cluster.partition([name], [other for other in cluster.ids if other != name])
+            await trio.sleep(4)
+            assert Counter(name for _, name in dials) == dict.fromkeys(cluster.others(leader), CLIENTS)
+            assert 0 < len(answers) <= 2 * 4 * CLIENTS
+            cluster.heal()
+            await all_served(clients)
+
+
+async def test_clients_that_time_out_together_come_back_apart(autojump_clock, dials):
+    """No member has told them yet that they are a crowd."""
+    async with running_stores(1, max_clients=CLIENTS) as cluster:
+        await cluster.elected()
+        cluster.network.pause("n1")
+        async with crowd_of(cluster) as clients:
+            await trio.sleep(0.9)
+            assert most_at_once(dials) == CLIENTS
+            dials.clear()
+            await trio.sleep(1.1)
+            assert len(dials) == CLIENTS
+            assert most_at_once(dials) <= CLIENTS // 3
+            cluster.network.resume("n1")
+            await all_served(clients)

@@ -1,0 +1,43 @@
+"""Taking turns with the other clients of a member.
+
+Whatever makes one client move makes all of them move, and just when the members need their CPU time for an election.
+So members say how many clients they have, and a client of a crowd waits for a random time that grows with that number.
+"""
+
+from trio_raft._runtime.environment import Environment
+from trio_raft._settings.config import Config
+
+FEW = 50
+"""So many clients do not wait for each other."""
+
+PLAIN_SHARE, TLS_SHARE, LONGEST_SPREAD = 0.001, 0.002, 3.0
+"""In heartbeat timeouts.  A client's share is about the CPU time that its arrival costs a member."""
+
+
+class Crowd:
+    """How many clients are likely to do the same as this one, at the same moment."""
+
+    def __init__(self, config: Config, environment: Environment) -> None:
+        self._timeouts, self._environment = config.timeouts, environment
+        self._share = PLAIN_SHARE if config.tls is None else TLS_SHARE
+        self._size, self._counted_at = 0, environment.clock.now()
+
+    def note(self, clients: int) -> None:
+        """A member has so many.  A smaller number counts only later: the others may still be on their way to it."""
+        now = self._environment.clock.now()
+        if clients >= self._size or now > self._counted_at + self._timeouts.replication_stall_timeout:
+            self._size, self._counted_at = clients, now
+
+    @property
+    def spread(self) -> float:
+        """Seconds that a member needs to receive the crowd."""
+        return min(max(self._size - FEW, 0) * self._share, LONGEST_SPREAD) * self._timeouts.heartbeat_timeout
+
+    def draw_pause(self, failed_for: float = 0.0) -> float:
+        """A random part of the spread.  ``failed_for``: the seconds in which all members were just tried in vain.
+
+        If no member has told a number yet, slow failures are the only sign of a crowd.  Without a random pause, those
+        who have timed out together would come back together.
+        """
+        spread = self.spread if self._size else min(failed_for, self._timeouts.retry_backoff_cap)
+        return spread * self._environment.random.random() if spread > self._timeouts.retry_backoff else 0.0
