@@ -7,7 +7,7 @@ import textwrap
 import pytest
 
 MACOS = """
-import fcntl, os, sys, time, trio
+import fcntl, os, sys, time, trio, zoneinfo
 for name in ("fdatasync", "posix_fadvise", "posix_fallocate", "O_DIRECT", "RWF_DSYNC"):
     vars(os).pop(name, None)  # Not every build of Python has all of them.
 del time.CLOCK_BOOTTIME
