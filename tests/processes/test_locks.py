@@ -84,8 +84,9 @@ async def check_exclusion(
         for owner in ("ann", "bob", "eve"):
             nursery.start_soon(use_printer, owner, printer, http, list(urls), rng, time.time)
         await more_turns(printer)
-        for fault in faults:
-            async with fault(servers.leader() if rng.random() < 0.5 else rng.choice(NODES)):
+        for number, fault in enumerate(faults):
+            # The first hits the leader, or by chance its job might never move.
+            async with fault(servers.leader() if number == 0 or rng.random() < 0.5 else rng.choice(NODES)):
                 await more_turns(printer)
             await more_turns(printer)
         nursery.cancel_scope.cancel()

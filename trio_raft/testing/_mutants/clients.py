@@ -38,7 +38,7 @@ def answer_without_read_index() -> list[Patch]:
 
 
 @replaces("cut-off-member-keeps-waiters", "Q6", waiting, "wait_until_current")
-async def never_ask_whether_current(_server: Server) -> None:
+async def never_ask_whether_current(_server: Server, _begun: object = None) -> None:
     """a member with waiters never asks whether it is still current"""
 
 
