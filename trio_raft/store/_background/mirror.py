@@ -172,10 +172,12 @@ class Follower:
                 return CONFIRM_SECONDS
             gives_up = self._now() + CONFIRM_SECONDS
             while True:
-                with trio.move_on_after(max(gives_up - self._now(), 0)) as waiting:
-                    answers, current_at = await query.take()
-                if waiting.cancelled_caught:
+                news = None
+                with trio.move_on_after(max(gives_up - self._now(), 0)):
+                    news = await query.take()
+                if news is None:
                     return 0
+                answers, current_at = news
                 has_ended, gives_up = query.settled, max(gives_up, current_at + UNCONFIRMED_SECONDS)
                 await self._update([batch for each in answers for batch in self._watch._note(each)], current_at)  # noqa: SLF001
                 if has_ended:
