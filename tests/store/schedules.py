@@ -51,7 +51,8 @@ def bounds_for(timeouts):
     """A due run starts at most so many seconds after each of these has ended.  An outage ends with a leader."""
     steady, reconnect = 0.5 + timeouts.heartbeat_timeout / 5, 3 + 2 * timeouts.heartbeat_timeout
     dead = 1.05 * TTL + 2 * steady  # Log time may be slowed to meet the wall clocks.
-    return {"its due time": steady, "a deploy": steady + 0.5, "a death": dead + 2, "an outage": dead + reconnect}
+    bounds = {"its due time": steady, "a deploy": steady + 0.5, "a death": dead + 2, "an outage": dead + reconnect}
+    return bounds | {"a return": reconnect + steady}
 
 
 @attrs.frozen
@@ -387,7 +388,7 @@ class Periodic:
                 last_instant = self.judge_instant(run, last_instant, is_by_hand)
             elif last_call is not None and not is_by_hand:
                 self.judge_period(last_call, run)
-            self.judge_delay(run, used, "uses no period" if unused else "starts in time")
+            self.judge_delay(run, used, unused)
             used, unused, last_call = run, [], run
 
     def could_not_report(self, life):
@@ -400,6 +401,13 @@ class Periodic:
         claims = [self.trio_time(each.claimed) for each in self.runs.values() if each.claimed >= run.claimed][:2]
         back = self.bounds["an outage"] - self.bounds["a death"]
         return any(began - 1 <= claims[0] < claims[-1] <= ended + back for began, ended in run.life.cut_offs)
+
+    def returns_with(self, run):
+        """The end of each cut-off that began as this claim was granted, and kept its process from giving it back."""
+        if not run.is_given_back:
+            return []
+        claimed, reported = self.trio_time(run.claimed), self.trio_time(run.reported) + ROUNDING
+        return [ended for began, ended in run.life.cut_offs if began - 1 <= claimed <= ended <= reported]
 
     def judge_instant(self, run, last, is_by_hand):
         """Returns the last instant that had a run."""
@@ -433,7 +441,7 @@ class Periodic:
         else:
             self.problems["once"] = story
 
-    def judge_delay(self, run, used, promise):
+    def judge_delay(self, run, used, unused):
         """The run must have started when it was due, or within the bound of each trouble that was in its way."""
         rule, since = run.life.rule, used.claimed if used else 0
         if is_cron(rule):
@@ -445,14 +453,16 @@ class Periodic:
         # A new period counts only from the trouble that has brought its process the lock.
         changes = [began for began, _, _ in self.troubles if since < self.log_time(began) <= run.rule_since + ROUNDING]
         due = max([due, *ends, *changes])
-        after, start = "its due time", due
+        after, start, returns = "its due time", due, [time for each in unused for time in self.returns_with(each)]
         for began, ended, kind in sorted(self.troubles):
             deadline = start + self.bounds[after]
             if began <= min(deadline, run.began) and ended + self.bounds[kind] > deadline:
                 after, start = kind, ended
+            elif began > deadline and began in returns:  # Until then, nobody else could know that there was no call.
+                after, start = "a return", began
         if run.began > start + self.bounds[after]:
             text = f"{run} starts {run.began - start:.2f} s after {after}. It was due at {due}, and follows {used}"
-            self.problems[promise] = f"{text}. Troubles: {self.troubles}"
+            self.problems["uses no period" if unused else "starts in time"] = f"{text}. Troubles: {self.troubles}"
         if (delay := run.began - start) > 0 and (start >= due or run.began > due + self.bounds["its due time"]):
             limit = math.ceil(delay * 4) / 4 if delay < 1 else math.ceil(delay)
             self.counts[f"starts after {after}, within {limit:5.2f} s"] += 1

@@ -40,6 +40,12 @@ def test_promises_hold_in_each_scene(scene):
     assert run_seed(0, **SCENES[scene])
 
 
+def test_run_starts_when_a_holder_returns_with_its_claim():
+    """In one of the first seeds, the claim is granted just as its holder is cut off."""
+    runs = (run_seed(seed, **SCENES["lost claim"] | {"seconds": (25,)}) for seed in range(12))
+    assert any(what.startswith("starts after a return") for counts in runs for what in counts)
+
+
 # ------------------------------------------------------------------------------------ deliberate faults
 
 
