@@ -18,6 +18,7 @@ from trio_raft.testing._swarm import plan
 from trio_raft.testing._swarm.mutation_testing import FOCUSED
 from trio_raft.testing._swarm.plan import Overrides
 from trio_raft.testing._swarm.seed_run import run_seed
+from trio_raft.testing._swarm.wake_ups import WakeUps
 
 RULES = Path(__file__).parents[2] / "docs" / "rules.md"
 
@@ -83,10 +84,11 @@ def test_mutants_know_what_may_catch_them() -> None:
 
 
 @pytest.mark.parametrize("name", extent(["earlier-read-index"], QUICK))
-def test_mutant_is_caught(name: str) -> None:
+def test_mutant_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A mutant fails a run by a check of the rule that it breaks, or by one that it names
     (C2, E1, E2, E9, E11, N2, N3, N4, N5, N6, R2, R6, R7, R11, S1, S7, S11, X3).
     """
+    monkeypatch.setattr(WakeUps, "_check_current", lambda *_: None)  # It finds a stale read before the history does.
     reports = (run_seed(seed, mutant=name, overrides=OVERRIDES) for seed in range(ENOUGH))
     caught = next(report for report in reports if MUTANTS[name].is_caught_by(report.check))
     assert not caught.ok
@@ -173,6 +175,13 @@ def test_mutant_is_caught_in_runs_with_outside_clients(name, faults):
     overrides = attrs.evolve(OVERRIDES, faults=tuple(faults.split(",")), snapshots=True)
     seeds = (seed for seed in range(ENOUGH) if plan.draw_plan(seed).outside)
     assert any(MUTANTS[name].is_caught_by(run_seed(seed, mutant=name, overrides=overrides).check) for seed in seeds)
+
+
+def test_member_that_claims_to_be_current_is_caught():
+    """The same seed passes without the mutant (Q7)."""
+    name = "cut-off-member-claims-current"
+    assert MUTANTS[name].is_caught_by(run_seed(0, mutant=name, overrides=FOCUSED[name]).check)
+    assert run_seed(0, overrides=FOCUSED[name]).violation == ""
 
 
 @pytest.mark.parametrize(

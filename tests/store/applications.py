@@ -1,6 +1,7 @@
 """Mirrors, singletons and workers in the simulator, under faults, deploys and a long outage.  A seed repeats its run.
 
 python -m tests.store.applications --seeds 0:500 --processes 2
+python -m tests.store.applications --mutant cut-off-member-claims-current    # some seeds must fail
 """
 
 import itertools
@@ -37,12 +38,14 @@ RESUME_SECONDS = 20
 class Applications(Simulation):
     """Each member and each client runs the same application, and deploys it again now and then."""
 
+    client_faults = (*Simulation.client_faults, "client stranded", "client stranded")
+
     def __init__(self, cluster, seed):
         super().__init__(cluster, seed)
         self.draw = random.Random(f"{seed}/applications")
         self.has_faults = True
         self.problems, self.counts = {}, Counter()
-        self.mirrors, self.samples, self.acknowledged = {}, [], []
+        self.mirrors, self.samples = {}, []
         self.running, self.starts = Counter(), {"report": [], "leader": []}
         self.pushed, self.done = set(), set()
 
@@ -111,7 +114,7 @@ class Applications(Simulation):
             changes = [Put("flags/a", number), Put("flags/b", number), Delete(f"flags/{first}"), Push("mail", number)]
             changes += [Put(f"flags/{second}", number, ttl=self.draw.choice([None, 1]))]
             with suppress(RaftError):
-                self.acknowledged.append((await store.commit(changes), trio.current_time()))
+                await store.commit(changes)
                 self.pushed.add(number)
             await trio.sleep(self.draw.uniform(0, 3))
 
@@ -145,13 +148,14 @@ class Applications(Simulation):
                 return
             await trio.sleep(0.5)
 
-    def check_history(self, revisions):
-        """``revisions``: the changes of each, as the state machines have made them."""
-        states, state = {as_text(bytes(STAMP.size)): {}}, {}
+    def check_history(self, revisions, applied_at):
+        """The changes of each revision, as the state machines have made them, and when the first one did."""
+        states, state, writes = {as_text(bytes(STAMP.size)): {}}, {}, {}
         for revision, changes in sorted(revisions.items()):
             for key, record, kind in changes:
                 if key.startswith("flags/"):
                     state = {**state, key.removeprefix("flags/"): unpack(record[STAMP.size :])}
+                    writes[revision] = applied_at[revision]
                     if kind != PUT:
                         del state[key.removeprefix("flags/")]
             states[revision] = state
@@ -159,7 +163,7 @@ class Applications(Simulation):
         for name, time, revision, items, is_current in self.samples:
             if items != states[revision] or revision < last.get(name, ""):
                 self.problems["some revision"] = f"{name} shows {items} as {revision} at {time}"
-            if is_current and any(new > revision and at < time - CURRENT_SECONDS for new, at in self.acknowledged):
+            if is_current and any(new > revision and at < time - CURRENT_SECONDS for new, at in writes.items()):
                 self.problems["is_current"] = f"{name} calls {revision} current at {time}"
             last[name] = revision
             self.counts["samples that are current" if is_current else "samples that are not current"] += 1
@@ -207,7 +211,7 @@ async def simulate(seed, clusters):
 
 def run_seed(seed, simulate=simulate):
     """Raises BrokenPromise and SimulationFailed.  Returns how often each thing happened."""
-    clusters, revisions, counts = [], {}, Counter()
+    clusters, revisions, applied_at, counts = [], {}, {}, Counter()
     add, after = _history.KeyHistory.add, _history.KeyHistory.after
 
     def noting_add(history, changes):
@@ -216,6 +220,7 @@ def run_seed(seed, simulate=simulate):
             if history is state.history:
                 plain = [(key, state.keys.without_tail(record), kind) for key, record, kind, _ in changes]
                 revisions[as_text(changes[0][1])] = plain
+                applied_at.setdefault(as_text(changes[0][1]), trio.current_time())
         return add(history, changes)
 
     def noting_after(history, revision, *more):
@@ -228,7 +233,7 @@ def run_seed(seed, simulate=simulate):
         if seed % 2:  # A mirror that is cut off for some seconds must load all keys again.
             stack.enter_context(mock.patch.multiple(_history, HISTORY_BYTES=24 << 10, BLOCK_BYTES=4 << 10))
         applications = run(simulate, seed, clusters, seed=seed)
-    applications.check_history(revisions)
+    applications.check_history(revisions, applied_at)
     if applications.problems:
         raise BrokenPromise(applications.problems)
     return applications.counts + counts

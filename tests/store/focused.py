@@ -128,6 +128,7 @@ FOCUSED = {
     "dead waiters": (scene(Scenes.dead_waiters), {"scene: dead waiters"}),
     "handover": (scene(Scenes.handover), {"scene: handover"}),
     "closing": (scene(Scenes.closing), set()),
+    "stranded": (scene(Scenes.stranded), {"scene: stranded"}),
     "raw keys": (partial(restores, play=raw_keys, size=1, pace=PACE), {"raw swap", "raw erase", "raw watch: changes"}),
     "numbered leases": (partial(restores, play=numbered_leases, size=1, pace=5), {"numbered leases ended"}),
     "restores": (

@@ -1,5 +1,5 @@
 """Checks that the right thing happens in time: calls end (X6), released locks are free (X7), holders stay (X8), a
-block begins with its whole lease (X10), and dead waiters cost seconds and no attempt.
+block begins with its whole lease (X10), dead waiters cost seconds and no attempt, and a stale mirror says so (Q7).
 
 Among random faults, almost any delay has an excuse.  So each of these scenes has only one fault.  The seed draws
 the fault, its moment, and the calls.  The programs are a client and a store on each member.
@@ -36,6 +36,9 @@ ONE_ELECTION = 2.1
 DEAD_WAITERS = {"lock": 8.5, "job": 6.5}
 """Seconds by which any number of dead waiters delay the next: as in ``docs/store.md``, and half a second."""
 
+CURRENT_SECONDS = 3.0
+"""A mirror that is current lacks no write that is older: as in ``docs/store.md``."""
+
 APP = "app"
 
 Block = Callable[[], AbstractAsyncContextManager[Any]]
@@ -60,6 +63,8 @@ class Scenes:
         await (*scenes, self.dead_waiters)[self.seed % (len(scenes) + 1)]()
         await self.handover()
         await self.closing()
+        if self.seed % 2:
+            await self.stranded()
 
     # ------------------------------------------------------------------------------------ scenes
 
@@ -245,6 +250,21 @@ class Scenes:
             await stores["n1"].push("closing", "job")
             if await stores["n1"].holders("closing") or not await stores["n1"].queue_length("closing"):
                 self.problems.setdefault("released", f"a waiter of the closed store of {host} got a lock or a job")
+
+    async def stranded(self) -> None:
+        """A client is cut off together with its member, which still sends beats.  The others go on writing."""
+        leader = (await self.cluster.wait_leader()).node_id
+        other = self.random.choice([member for member in self.cluster.ids if member != leader])
+        async with self.programs(APP, other) as (stores, _), stores[APP].mirror("flags/") as flags:
+            await trio.sleep(self.random.uniform(2, 2.5))  # The client moves to the leader, and relies on its beats.
+            self.cluster.partition([leader, APP])
+            await self.cluster.until(lambda: getattr(self.cluster.leader(), "node_id", leader) != leader, "an election")
+            revision = await stores[other].put("flags/a", 1)
+            await trio.sleep(CURRENT_SECONDS)
+            if flags.is_current and flags.revision < revision:
+                self.problems.setdefault("is_current", f"a mirror at {leader} lacks a write of {CURRENT_SECONDS} s ago")
+            self.cluster.heal()
+        self.counts["scene: stranded"] += 1
 
     # ------------------------------------------------------------------------------------ programs
 

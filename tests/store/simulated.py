@@ -3,6 +3,7 @@
 Seeds take turns: random faults, the scenes of ``liveness``, and ``restores``.
 
 python -m tests.store.simulated --seeds 0:500 --processes 2
+python -m tests.store.simulated --mutant cut-off-member-claims-current    # some seeds must fail
 """
 
 import argparse
@@ -36,6 +37,7 @@ from trio_raft.store._client import calls
 from trio_raft.testing import Cluster, ClusterSettings, Latency, run, running_cluster
 from trio_raft.testing._faults.fault_plan import FaultPlan
 from trio_raft.testing._faults.nemesis import Nemesis
+from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._swarm.seed_run import FAULT_FUNCTIONS
 
 SECONDS = 10.0
@@ -84,6 +86,8 @@ class OnTheBeat(RawUser):
 
 class Simulation:
     """The programs of one run."""
+
+    client_faults: tuple[str, ...] = ("client dies", "client cut off", "client deaf", "client loses leader")
 
     def __init__(self, cluster: Cluster[StoreMachine], seed: int) -> None:
         self.cluster, self.seed = cluster, seed
@@ -147,11 +151,16 @@ class Simulation:
             await nemesis.wait(draw.uniform(0, SECONDS / 2))
             if nemesis.stopped:
                 return
-            fault = draw.choice(["client dies", "client cut off", "client deaf", "client loses leader"])
+            fault = draw.choice(self.client_faults)
             seconds = draw.choice([0.3, 1.5, TTL + 1.5])
             members = [nemesis.leader() or "n1"] if fault == "client loses leader" else self.cluster.ids
             links = [(member, host) for member in members]
             links += [] if fault == "client deaf" else [(host, member) for member in members]
+            if fault == "client stranded":
+                # With the old leader, and until a mirror must have noticed that it misses the next leader's writes.
+                side, seconds = (nemesis.leader() or "n1", host), TTL + 1.5
+                others = [member for member in members if member not in side]
+                links = [*itertools.product(side, others), *itertools.product(others, side)]
             nemesis.record(fault, f"{host} for {seconds} s")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(nemesis.cut_links, links, seconds)
@@ -263,10 +272,13 @@ def _prepare_process() -> None:
     gc.set_threshold(50_000)
 
 
-def _try_seed(run_one: Callable[[int], Counter[str]], seed: int) -> tuple[int, Counter[str], float, str]:
+def _try_seed(
+    run_one: Callable[[int], Counter[str]], mutant: str | None, seed: int
+) -> tuple[int, Counter[str], float, str]:
     began = time.process_time()
     try:
-        counts, failure = run_one(seed), ""
+        with MUTANTS[mutant].applied() if mutant else nullcontext():
+            counts, failure = run_one(seed), ""
     except Exception:
         counts, failure = Counter(), traceback.format_exc()
     return seed, counts, time.process_time() - began, failure
@@ -276,14 +288,16 @@ def main(run_one: Callable[[int], Counter[str]], description: str) -> int:
     parser = argparse.ArgumentParser(description=description.splitlines()[0])
     parser.add_argument("--seeds", default="0:20", metavar="FIRST:END", help="default: %(default)s")
     parser.add_argument("--processes", type=int, default=1, help="default: %(default)s")
+    parser.add_argument("--mutant", choices=MUTANTS, metavar="NAME", help="run with this deliberate fault")
     options = parser.parse_args()
     first, _, end = options.seeds.partition(":")
     if not (first.isdigit() and end.isdigit() and int(first) < int(end)) or options.processes < 1:
         parser.error("give at least one seed, as in --seeds 0:500, and at least one process")
     seeds, total, costs, failed = range(int(first), int(end)), Counter[str](), [], []
+    try_seed = functools.partial(_try_seed, run_one, options.mutant)
     _prepare_process()
     with multiprocessing.Pool(options.processes, _prepare_process) if options.processes > 1 else nullcontext() as pool:
-        for seed, counts, cost, failure in (pool.imap if pool else map)(functools.partial(_try_seed, run_one), seeds):
+        for seed, counts, cost, failure in (pool.imap if pool else map)(try_seed, seeds):
             total += counts
             costs.append(cost)
             if failure:

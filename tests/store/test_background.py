@@ -516,7 +516,7 @@ async def delete_a_key(cluster, application, other):
 async def write_behind_a_partition(cluster, application, other):
     """The mirror cannot know of the write, so it must stop calling itself current."""
     cluster.partition(["app"])
-    application.acknowledged.append((await other.put("flags/a", 1), trio.current_time()))
+    await other.put("flags/a", 1)
     await trio.sleep(mirror.CURRENT_SECONDS + 1)
     cluster.heal()
 

@@ -19,6 +19,8 @@ from trio_raft._calls import command_codec
 from trio_raft._client.link import Link
 from trio_raft._client.members import Members
 from trio_raft._server.core.standing import Standing
+from trio_raft._server.core.waiters import Waiters
+from trio_raft._server.requests import waiting
 from trio_raft.store import HistoryGone, Lock, StoreMachine
 from trio_raft.store._client.renewal import RELEASE_SECONDS, Holding, _Keeper
 from trio_raft.store._client.watch import Watch
@@ -215,6 +217,13 @@ def hang_up_at_first_refusal(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Link, "__init__", faulty)
 
 
+def claim_to_be_current(patch: pytest.MonkeyPatch) -> None:
+    with MUTANTS["cut-off-member-claims-current"].applied():
+        faulty = waiting._confirm_now_and_then, Waiters.current_at
+    patch.setattr(waiting, "_confirm_now_and_then", faulty[0])
+    patch.setattr(Waiters, "current_at", faulty[1])
+
+
 def release_only_while_the_block_waits(patch: pytest.MonkeyPatch) -> None:
     release = _Keeper._release
 
@@ -379,6 +388,7 @@ def grant_more_time(patch: pytest.MonkeyPatch) -> None:
         (queue_renewals_behind_writes, "lease kept", "backlog"),
         (stay_with_member_without_leader, "lease kept", "leader cut off"),
         (enter_before_the_answer, "whole lease", "handover"),
+        (claim_to_be_current, "is_current", "stranded"),
         (let_comparisons_hold, "linearizable", "raw keys"),
         (read_stale_ranges, "linearizable", "raw keys"),
         pytest.param(watch_from(1), "raw watches", "raw keys", id="skip_a_raw_change"),

@@ -11,7 +11,7 @@ from trio_raft._client.link import Link
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.waiters import Waiters
 from trio_raft._server.requests import client_queries, waiting
-from trio_raft.testing._mutants.mutant import Patch, patches, replaced, replaces, wraps
+from trio_raft.testing._mutants.mutant import Patch, patches, replaced, replaces, wrapped, wraps
 
 
 @wraps("no-wake-after-restore", "Q6", Waiters, "wake_all")
@@ -37,9 +37,24 @@ def answer_without_read_index() -> list[Patch]:
     ]
 
 
-@replaces("cut-off-member-keeps-waiters", "Q6", waiting, "wait_until_current")
-async def never_ask_whether_current(_server: Server, _begun: object = None) -> None:
+@replaces("cut-off-member-keeps-waiters", "Q6", waiting, "_confirm_now_and_then")
+async def never_ask_whether_current(_server: Server) -> None:
     """a member with waiters never asks whether it is still current"""
+    await trio.Event().wait()
+
+
+@patches("cut-off-member-claims-current", "Q7")
+def claim_to_be_current() -> list[Patch]:
+    """a member tells its clients that their waiting queries are current now, and not as of its last read index"""
+
+    async def note_clock(original: Any, server: Server) -> None:
+        vars(server.waiters)["_now"] = server.environment.clock.now_for_leases
+        await original(server)
+
+    def now(self: Waiters) -> float | None:
+        return None if vars(self)["_due"] or "_now" not in vars(self) else float(vars(self)["_now"]())
+
+    return [wrapped(waiting, "_confirm_now_and_then", note_clock), replaced(Waiters, "current_at", now)]
 
 
 @replaces("woken-client-query-dropped", "Q6", client_queries.Queries, "_wake")

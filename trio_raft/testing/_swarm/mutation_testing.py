@@ -79,6 +79,7 @@ FOCUSED: Mapping[str, Overrides] = {
     "no-wake-after-restore": _only("left behind", "client link"),
     "client-query-unconfirmed": _only("isolate leader", "client link"),
     "cut-off-member-keeps-waiters": _only("isolate leader", "client link"),
+    "cut-off-member-claims-current": _only("isolate leader", "client link"),
     "refusal-ends-other-calls": _only("client link", seconds=1.0),
     "outcome-awaited-for-ever": _only("client link", seconds=1.0),
 }

@@ -1,4 +1,4 @@
-"""No waiter misses its wake-up (Q6).
+"""No waiter misses its wake-up (Q6), and no server calls its waiters more current than they are (Q7).
 
 House rule: a waiter is judged by the state of the machine, not by the topics that were notified.
 """
@@ -19,6 +19,9 @@ WOKEN = "No waiter misses its wake-up (Q6)"
 
 NOT_KEPT = "A server without a leader keeps no waiter (Q6)"
 
+CURRENT = "A server that calls its waiters current has applied what was committed by then (Q1, Q2, Q3, Q4, Q5, Q7)"
+"""The claim rests on a read index, so a wrong one shows here too."""
+
 
 class WakeUps:
     """Checks the waiters of all servers.  Each waits for a ``Look``."""
@@ -27,6 +30,8 @@ class WakeUps:
         self._cluster = cluster
         self._alone: dict[Waiter, tuple[object, float]] = {}
         """Waiters whose server knows no leader: its situation, and since when that is unchanged."""
+        self._lacks: dict[Server, tuple[int, float]] = {}
+        """An entry that a server has not applied, and when it was seen to be committed, on its clock for leases."""
         for member in cluster.members.values():
             if member.life is not None and member.life.server is not None:
                 self._observe(member.id, member.life, member.life.server)
@@ -48,11 +53,13 @@ class WakeUps:
         while True:
             await self._cluster.clock.sleep(LOOK_SECONDS)
             before, self._alone = self._alone, {}
+            lacked, self._lacks = self._lacks, {}
             for member in self._cluster.members.values():
                 life = member.life
                 if life is None or life.server is None or life.is_ending or member.paused:
                     continue
                 server = life.server
+                self._check_current(server, lacked.get(server))
                 for waiter in _waiters_of(server):
                     self._check_due(waiter, server, life.machine)
                     if server.state.leader is None:
@@ -71,6 +78,21 @@ class WakeUps:
                 server.node_id,
                 expected=f"that {look} is asked again, because its key was written at {written_at}",
                 seen=f"it still waits, with entry {server.state.last_applied} applied",
+            )
+
+    def _check_current(self, server: Server, lacked: tuple[int, float] | None) -> None:
+        applied, current_at = server.state.last_applied, server.waiters.current_at
+        if lacked is None or lacked[0] <= applied:
+            if (committed := self._cluster.invariants.truth.committed[-1].index) > applied:
+                self._lacks[server] = committed, server.environment.clock.now_for_leases()
+            return
+        index, since = self._lacks[server] = lacked
+        if server.waiters and current_at is not None and current_at > since:
+            self._cluster.invariants.fail(
+                CURRENT,
+                server.node_id,
+                expected=f"that it has applied entry {index}, which was committed {current_at - since:.2f} s earlier",
+                seen=f"it has applied entry {applied}",
             )
 
     def _check_alone(self, waiter: Waiter, server: Server, since: float) -> None:
