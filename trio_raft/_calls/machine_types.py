@@ -1,5 +1,6 @@
 """The types of commands and results that a state machine declares."""
 
+import functools
 import inspect
 from abc import abstractmethod
 from typing import Any, ClassVar, ForwardRef, Protocol, TypeVar, cast
@@ -181,3 +182,9 @@ class CallCodecs:
             OutcomeCodec(answer, subject="the answer"),
             machine,
         )
+
+
+@functools.lru_cache(maxsize=16)
+def codecs_of_store(machine: type[StateMachine[Any, Any]]) -> CallCodecs:
+    """For all clients in a process.  The store has so many commands that this costs far more than a connection."""
+    return CallCodecs.of(machine)

@@ -52,9 +52,8 @@ class Misfit(Exception):
             self.error = problem.error
 
 
-def constructed_shape(kind: Any, fields: list[Field], parts: Parts, if_changed: Structure | None = None) -> Shape:
-    """A class that is decoded by calling its constructor.  ``if_changed`` decodes values that have other fields."""
-    fields = [field for field in fields if field.parameter]
+def _constructor(kind: Any, fields: list[Field], parts: Parts) -> Structure:
+    """Generating this function takes a millisecond."""
     template: Any = attrs.fields(Field).kind
     attributes = [
         template.evolve(name=_free(field.name), alias=field.parameter, default=None if field.default else attrs.NOTHING)
@@ -67,10 +66,23 @@ def constructed_shape(kind: Any, fields: list[Field], parts: Parts, if_changed: 
     construct: Structure = make_dict_structure_fn_from_attrs(
         attributes, kind, CONVERTER, variables, _cattrs_use_linecache=False, **hooks
     )
+    return construct
+
+
+def constructed_shape(
+    kind: Any, fields: list[Field], parts: Parts, if_changed: Structure | None = None, *, is_lazy: bool = False
+) -> Shape:
+    """A class that is decoded by calling its constructor.  ``if_changed`` decodes values that have other fields.
+
+    ``is_lazy``: the first value that is decoded generates the decoder.  A client decodes no commands.
+    """
+    fields = [field for field in fields if field.parameter]
+    construct = None if is_lazy else _constructor(kind, fields, parts)
     known, required = frozenset(field.name for field in fields), [field.name for field in fields if not field.default]
     reported: set[str] = set()
 
     def structure(value: Any, _: Any) -> Any:
+        nonlocal construct
         if value.__class__ is not dict or value.keys() != known:
             if if_changed is not None:
                 return if_changed(value, None)
@@ -79,6 +91,8 @@ def constructed_shape(kind: Any, fields: list[Field], parts: Parts, if_changed: 
             for name in sorted((varying_defaults(kind) & known).difference(value, reported)):
                 reported.add(name)
                 logging.getLogger("trio_raft").warning("%s", _varying_default(kind, name))
+        if construct is None:
+            construct = _constructor(kind, fields, parts)
         return construct(value, kind)
 
     return Shape(_fields_encoder(kind, fields, parts), structure, weigh=_weigher(parts, steps=1))

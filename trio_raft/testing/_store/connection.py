@@ -4,7 +4,6 @@ House rule: calls, results and errors are encoded and decoded as on the wire, wi
 finds what cannot be sent, and shares no object with the machine.
 """
 
-import functools
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -16,7 +15,7 @@ from trio_raft import Client, Limits, NoLeader, NotYet, Rejected, Timeouts
 from trio_raft._calls.arguments import Encoded
 from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.leader_calls import decode_outcome, encode_error
-from trio_raft._calls.machine_types import CallCodecs
+from trio_raft._calls.machine_types import codecs_of_store
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._client.client import LARGEST_COMMAND
 from trio_raft._errors import error_text
@@ -41,7 +40,8 @@ class Connection(Client[Any]):
     process: Process
 
     def __init__(self, server: Server, timeouts: Timeouts, machine: Any) -> None:
-        self._server, self._codecs, self._outage = server, _codecs_of(machine), server.outage
+        self._server, self._outage = server, server.outage
+        self._codecs = codecs_of_store(StoreMachine if machine is None else class_for_clients(machine))
         self._encoder = CommandEncoder(self._codecs.commands, TrioClock(), timeouts, most_bytes=LARGEST_COMMAND)
         if machine is not None:
             server.require_machine(machine)
@@ -117,11 +117,6 @@ class Connection(Client[Any]):
             raise trio.ClosedResourceError("the store is closed")
         if server.outages:
             raise NoLeader(calls.patience, server.why_no_leader)
-
-
-@functools.cache
-def _codecs_of(machine: Any) -> CallCodecs:
-    return CallCodecs.of(StoreMachine if machine is None else class_for_clients(machine))
 
 
 def _check_frame(data: bytes) -> None:
