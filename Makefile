@@ -113,7 +113,7 @@ bench-store: $(WITH)-test
 compare: $(WITH)-test
 	@$(RUN) benchmarks/compare.py overview
 	@$(RUN) benchmarks/compare.py clients
-	@$(RUN) benchmarks/compare.py fleet --loads shared,connections,plain,start,mirrors
+	@$(RUN) benchmarks/compare.py fleet
 
 # Both suites. Tracing makes the longest simulations several times as slow.
 coverage: $(WITH)-dev $(WITH)-test-etcd

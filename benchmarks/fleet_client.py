@@ -20,8 +20,8 @@ async def _run_for_ever(_lock_or_job: object) -> None:
 class Fleet:
     """Clients that have a connection each. One more client, the writer, changes their key."""
 
-    def __init__(self, address: str, writer: Store, nursery: trio.Nursery) -> None:
-        self._address, self._writer, self._nursery = address, writer, nursery
+    def __init__(self, addresses: list[str], writer: Store, nursery: trio.Nursery) -> None:
+        self._addresses, self._writer, self._nursery = addresses, writer, nursery
         self._mirrors: list[Mirror[object]] = []
         self._values = map(str, itertools.count())
 
@@ -39,18 +39,18 @@ class Fleet:
                 raise RequestFailed(f"unknown request {unknown!r}")
 
     async def _join(self, count: int, seconds: float, *, with_jobs: bool) -> None:
-        began = trio.current_time()
+        began, leases = trio.current_time(), (await self._writer.usage()).leases
         for number in range(count):
             await trio.sleep_until(began + seconds * number / count)
             await self._nursery.start(self._client, with_jobs)
         # Each singleton holds the lock or waits for it, and so has a lease.
-        while with_jobs and (await self._writer.usage()).leases < len(self._mirrors):  # noqa: ASYNC110
+        while with_jobs and (await self._writer.usage()).leases < leases + count:  # noqa: ASYNC110
             await trio.sleep(POLL_SECONDS)
         # A full collection would stall all clients at once, which processes of their own never do.
         tune_garbage_collector()
 
     async def _client(self, with_jobs: bool, *, task_status: trio.TaskStatus[None]) -> None:
-        async with connect_store([self._address]) as store, store.mirror(PREFIX) as mirror:
+        async with connect_store(self._addresses) as store, store.mirror(PREFIX) as mirror:
             self._mirrors.append(mirror)
             task_status.started()
             if with_jobs:
@@ -71,20 +71,20 @@ class Fleet:
         return summary(latencies, time.perf_counter() - began)
 
 
-async def serve(address: str) -> None:
+async def serve(addresses: list[str]) -> None:
     """Answer requests until standard input ends."""
-    async with connect_store([address]) as writer, trio.open_nursery() as nursery:
-        await serve_requests(Fleet(address, writer, nursery).handle)
+    async with connect_store(addresses) as writer, trio.open_nursery() as nursery:
+        await serve_requests(Fleet(addresses, writer, nursery).handle)
         nursery.cancel_scope.cancel()
 
 
 def main() -> None:
     """Read the arguments and run the clients."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("address", metavar="HOST:PORT", help="a member of the store")
-    address = parser.parse_args().address
+    parser.add_argument("addresses", nargs="+", metavar="HOST:PORT", help="members of the store")
+    addresses = parser.parse_args().addresses
     tune_garbage_collector()
-    trio.run(serve, address)
+    trio.run(serve, addresses)
 
 
 if __name__ == "__main__":

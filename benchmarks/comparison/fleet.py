@@ -13,7 +13,7 @@
 import statistics
 import sys
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
 import attrs
@@ -23,7 +23,7 @@ from . import store
 from .children import BenchmarkFailed, output_of, progress, run_child
 from .interleaving import Plan, Results, Turn, one_round
 from .machine import Meter, allow_open_files, resident_bytes
-from .outside import Outside, etcd_client, leader_address
+from .outside import Outside, client_address, etcd_client, leader_address
 from .systems import BASELINE, BENCHMARKS, ETCD, EXTRA_SECONDS, PEERS, START_SECONDS, STORE, Etcd
 from .tables import Row, at_least, by_round, side_by_side, yes_or_no
 
@@ -41,6 +41,8 @@ JOINS_PER_TURN = 100
 """So many clients start in the time of one turn. Real processes do not start in step either."""
 MIRROR_TURNS, IDLE_TURNS = 5, 10
 """Idle clients are measured for so many turns. The default time includes each of their periodic calls."""
+PROCESSES = 4
+"""For the idle clients. The event loop of a single one would take so long for a turn that handshakes time out."""
 SPARE_FILES = 256
 
 GRPC = PEERS / f"grpc-{sys.implementation.cache_tag}"
@@ -176,18 +178,23 @@ async def _measure_start(turn: Turn) -> None:
 
 
 @asynccontextmanager
-async def _fleet(plan: Plan, turn: Turn) -> AsyncIterator[Outside]:
+async def _fleet(plan: Plan, turn: Turn, addresses: Sequence[str] = (), number: int = 0) -> AsyncIterator[Outside]:
+    """Without ``addresses``, all clients use the leader, as etcd's do here."""
     if isinstance(turn.system, Etcd):
         yield await etcd_client(turn, command_bytes=plan.command_bytes)
         return
-    command = [*turn.system.python, str(BENCHMARKS / "fleet_client.py"), await leader_address(turn)]
-    async with run_child("fleet", command, plan.directory / "fleet.log") as child:
+    command = [*turn.system.python, str(BENCHMARKS / "fleet_client.py"), *(addresses or [await leader_address(turn)])]
+    async with run_child("fleet", command, plan.directory / f"fleet{number}.log") as child:
         yield Outside(turn, child, plan.command_bytes)
 
 
-async def _join(plan: Plan, fleet: Outside, count: int, *, with_jobs: bool) -> None:
-    seconds = plan.seconds * count / JOINS_PER_TURN
-    await fleet.child.ask(do="join", count=count, seconds=seconds, with_jobs=with_jobs, within=seconds + EXTRA_SECONDS)
+async def _join(plan: Plan, fleets: Sequence[Outside], count: int, *, with_jobs: bool) -> None:
+    each = count // len(fleets)
+    seconds = plan.seconds * each / JOINS_PER_TURN
+    for fleet in fleets:
+        await fleet.child.ask(
+            do="join", count=each, seconds=seconds, with_jobs=with_jobs, within=seconds + EXTRA_SECONDS
+        )
     await trio.sleep(plan.seconds)
 
 
@@ -195,26 +202,27 @@ def _members(turn: Turn) -> list[int]:
     return [server.process.pid for server in turn.cluster.servers.values()]
 
 
-async def _measure_idle_time(fleet: Outside, figure: Figure, clients: int, seconds: float) -> None:
+async def _measure_idle_time(fleets: Sequence[Outside], figure: Figure, clients: int, seconds: float) -> None:
     """Record the busiest member's share of a core. Stale mirrors would show that it has not served all clients."""
-    turn, generator = fleet.turn, fleet.child.process.pid
+    turn, generators = fleets[0].turn, [fleet.child.process.pid for fleet in fleets]
     term = (await turn.cluster.usage(turn.leader))["term"]
-    meter = Meter([*_members(turn), generator])
+    meter = Meter([*_members(turn), *generators])
     await trio.sleep(seconds)
     spent = meter.read()
     if (await turn.cluster.usage(turn.leader))["term"] != term:
         raise BenchmarkFailed(f"the leader changed while {clients} idle clients were measured")
     percent = {process: 100 * used / spent.seconds for process, used in spent.by_process.items()}
-    details: Row = {"clients_percent": percent.pop(generator), "others_percent": round(100 * spent.others_share, 1)}
+    of_clients = sum(map(percent.pop, generators))
+    details: Row = {"clients_percent": of_clients, "others_percent": round(100 * spent.others_share, 1)}
     _record(turn, figure, max(percent.values()), details)
     if not isinstance(turn.system, Etcd):
-        current = (await fleet.child.ask(do="count current", within=EXTRA_SECONDS))["current"]
-        _record(turn, _stale(figure), clients - current)
+        answers = [await fleet.child.ask(do="count current", within=EXTRA_SECONDS) for fleet in fleets]
+        _record(turn, _stale(figure), clients - sum(answer["current"] for answer in answers))
 
 
 async def _measure_mirrors(plan: Plan, fleet: Outside) -> None:
-    await _join(plan, fleet, MIRRORS, with_jobs=False)
-    await _measure_idle_time(fleet, MIRRORS_CPU, MIRRORS, MIRROR_TURNS * plan.seconds)
+    await _join(plan, [fleet], MIRRORS, with_jobs=False)
+    await _measure_idle_time([fleet], MIRRORS_CPU, MIRRORS, MIRROR_TURNS * plan.seconds)
     meter = Meter(_members(fleet.turn))
     figures = await fleet.measure_own("change", callers=1, seconds=2 * plan.seconds)
     _record(fleet.turn, CHANGE_CPU, 1000 * sum(meter.read().by_process.values()) / int(figures["writes"] or 0), figures)
@@ -226,14 +234,16 @@ async def _measure_idle_clients(plan: Plan, turn: Turn) -> None:
         return max(map(resident_bytes, _members(turn))) / (1 << 20)
 
     empty, joined = largest_mib(), 0
-    async with _fleet(plan, turn) as fleet:
+    async with AsyncExitStack() as stack:
+        addresses = [await client_address(turn, member) for member in turn.cluster.servers]
+        fleets = [await stack.enter_async_context(_fleet(plan, turn, addresses, n)) for n in range(PROCESSES)]
         for clients, cpu, size, growth in (
             (FEW, FEW_CPU, FEW_MIB, FEW_GROWTH),
             (MANY, MANY_CPU, MANY_MIB, MANY_GROWTH),
         ):
-            await _join(plan, fleet, clients - joined, with_jobs=True)
+            await _join(plan, fleets, clients - joined, with_jobs=True)
             joined = clients
-            await _measure_idle_time(fleet, cpu, clients, IDLE_TURNS * plan.seconds)
+            await _measure_idle_time(fleets, cpu, clients, IDLE_TURNS * plan.seconds)
             _record(turn, size, mib := largest_mib())
             _record(turn, growth, mib - empty)
 

@@ -95,7 +95,12 @@ class Outside:
 
 async def leader_address(turn: Turn) -> str:
     """Where the leader serves clients."""
-    address: str = (await turn.cluster.driver_of(turn.leader).ask(do="clients", within=EXTRA_SECONDS))["address"]
+    return await client_address(turn, turn.leader)
+
+
+async def client_address(turn: Turn, member: str) -> str:
+    """Where a member serves clients."""
+    address: str = (await turn.cluster.driver_of(member).ask(do="clients", within=EXTRA_SECONDS))["address"]
     return address
 
 
