@@ -1,6 +1,6 @@
 """A child process with many clients, each with a lease of 10 s and a mirror.
 
-    python crowd.py CLIENTS CERTIFICATES ADDRESS ADDRESS ADDRESS
+    python crowd.py CLIENTS CERTIFICATES ADDRESS...
 
 CERTIFICATES is a directory, or empty.  It prints ``arrived`` when all clients have both, and ``moved`` when all have
 seen the key ``moved``.  It ends with an error if a lease is lost.
@@ -15,9 +15,13 @@ from trio_raft import TLS
 from trio_raft._runtime.platform import raise_open_file_limit
 from trio_raft.store import connect_store
 
+ARRIVAL_SECONDS = 20
+"""A client needs 5 ms of CPU time to start, and more with TLS.  These clients have no machines of their own."""
+
 
 async def main(clients, certificates, addresses):
-    async def client():
+    async def client(delay):
+        await trio.sleep(delay)
         tls = TLS.from_directory(certificates) if certificates else None
         async with connect_store(addresses, tls=tls) as store, store.lease(10), store.mirror("") as mirror:
             mirrors.append(mirror)
@@ -25,8 +29,8 @@ async def main(clients, certificates, addresses):
 
     mirrors = []
     async with trio.open_nursery() as nursery:
-        for _ in range(clients):
-            nursery.start_soon(client)
+        for number in range(clients):
+            nursery.start_soon(client, number * ARRIVAL_SECONDS / clients)
         for state, holds in (("arrived", lambda _: True), ("moved", lambda mirror: "moved" in mirror)):
             while sum(map(holds, mirrors)) < clients:  # noqa: ASYNC110  # a mirror tells nobody
                 await trio.sleep(0.1)

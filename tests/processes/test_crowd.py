@@ -1,4 +1,4 @@
-"""A thousand clients arrive at once, and then lose a member."""
+"""A thousand clients lose their member at the same moment."""
 
 import re
 from contextlib import AsyncExitStack
@@ -54,14 +54,14 @@ async def test_crowd_keeps_its_leases(tmp_path, uses_tls, kills_leader):
         store = await stack.enter_async_context(connect_store([*members.values()], tls=tls))
         await store.put("begun", 1)
         before = await until(winners)
+        victim = next(name for name in members if (name == before[-1]) == kills_leader)
 
-        arguments, began = [str(CLIENTS), str(tmp_path / "client") * uses_tls, *members.values()], trio.current_time()
+        arguments, began = [str(CLIENTS), str(tmp_path / "client") * uses_tls, members[victim]], trio.current_time()
         crowd = [await stack.enter_async_context(start_program(CROWD, *arguments)) for _ in range(PROCESSES)]
         await crowd_has("arrived", began)
-        await trio.sleep(LEASE_SECONDS / 2)  # Meanwhile the clients gather at the leader.
+        await trio.sleep(LEASE_SECONDS / 2)
         assert await winners() == before
 
-        victim = next(name for name in members if (name == before[-1]) == kills_leader)
         servers[victim].process.kill()
         began = trio.current_time()
         await store.put("moved", 1)

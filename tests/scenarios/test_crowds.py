@@ -8,7 +8,7 @@ import trio
 
 from tests.scenarios.test_clients import running_stores
 from tests.support.scenario import limits_with
-from trio_raft._client import crowd, members
+from trio_raft._client import crowd, link, members
 
 CLIENTS = 12
 
@@ -16,7 +16,8 @@ CLIENTS = 12
 @pytest.fixture
 def dials(monkeypatch):
     """When a client dialled, and whom.  The clients count as a thousand, so their spread is a second."""
-    monkeypatch.setattr(crowd, "FEW", 0)
+    for module in crowd, link, members:
+        monkeypatch.setattr(module, "FEW", 0)
     monkeypatch.setattr(crowd, "PLAIN_SHARE", 1 / CLIENTS)
     made, dial = [], members.dial
 
@@ -57,7 +58,7 @@ async def test_handshakes_of_clients_do_not_end_each_other(autojump_clock, dials
 
 @pytest.mark.parametrize("is_killed", [True, False])
 async def test_crowd_follows_the_leadership_in_turns(autojump_clock, dials, is_killed):
-    """All are soon served again, and later by the new leader.  Few of them dial at the same time."""
+    """All are soon served again, and by the new leader once they are busy.  Few of them dial at the same time."""
     async with running_stores(max_clients=CLIENTS) as cluster:
         leader = await cluster.elected()
         async with crowd_of(cluster, leader.node_id) as clients:
@@ -66,9 +67,28 @@ async def test_crowd_follows_the_leadership_in_turns(autojump_clock, dials, is_k
             await (cluster.kill(leader.node_id) if is_killed else leader.transfer_leadership())
             with trio.fail_after(1.2 if is_killed else 0.2):
                 await all_served(clients)
-            await trio.sleep(5)
+            await trio.sleep(20)
+            assert (await cluster.elected()).statistics().clients < CLIENTS
+            with trio.move_on_after(8):
+                while True:
+                    await all_served(clients)
+                    await trio.sleep(0.05)
             assert (await cluster.elected()).statistics().clients == CLIENTS
             assert most_at_once(dials) <= CLIENTS // 3
+
+
+async def test_idle_clients_do_not_join_a_crowd_at_the_leader(autojump_clock, monkeypatch):
+    """They come one by one, so a follower never has a crowd unless its first clients stay."""
+    for module in crowd, link, members:
+        monkeypatch.setattr(module, "FEW", 3)
+    async with running_stores(max_clients=CLIENTS) as cluster, AsyncExitStack() as stack:
+        leader = await cluster.elected()
+        follower = cluster.others(leader)[0]
+        for _ in range(CLIENTS):
+            await stack.enter_async_context(cluster.open_client(members=[follower]))
+            await trio.sleep(1)
+        await trio.sleep(200)
+        assert (leader.statistics().clients, cluster.nodes[follower].statistics().clients) == (4, CLIENTS - 4)
 
 
 async def test_crowd_asks_seldom_for_a_leader(autojump_clock, dials, monkeypatch):

@@ -169,6 +169,22 @@ async def test_beats_do_not_hide_a_member_that_hears_nothing(raft_cluster, calls
         cluster.heal()
 
 
+async def test_a_call_that_takes_long_is_followed_by_one_probe(raft_cluster, monkeypatch, counts):
+    """A member that is slow would get 2.5 probes a second from each of its clients."""
+    wait_until_current = client_queries.wait_until_current
+
+    async def slowly(*arguments):
+        await trio.sleep(4)
+        await wait_until_current(*arguments)
+
+    async with raft_cluster(StoreMachine, SETTINGS, size=1) as cluster, client_store(cluster, "app") as store:
+        await store.put("a", 1)
+        monkeypatch.setattr(client_queries, "wait_until_current", slowly)
+        counts.clear()
+        assert (await store.get("a")).value == 1
+        assert counts["frames"] == 2
+
+
 @pytest.mark.slow
 async def test_a_short_lease_and_a_mirror_last_through_a_silent_leader(raft_cluster):
     lead = Runs(1e6)

@@ -2,7 +2,12 @@
 
 Whatever makes one client move makes all of them move, and just when the members need their CPU time for an election.
 So members say how many clients they have, and a client of a crowd waits for a random time that grows with that number.
+
+An idle crowd costs its cluster two things: the work for each connection, and a round of replication for each renewal of
+a lease.  So its clients stay with the members that they first reached, and renew at the same moments.
 """
+
+from collections.abc import Callable
 
 from trio_raft._runtime.environment import Environment
 from trio_raft._settings.config import Config
@@ -12,6 +17,12 @@ FEW = 50
 
 PLAIN_SHARE, TLS_SHARE, LONGEST_SPREAD = 0.001, 0.002, 3.0
 """In heartbeat timeouts.  A client's share is about the CPU time that its arrival costs a member."""
+
+BUSY_CALLS, BUSY_WINDOW = 20, 2.0
+"""A client that makes so many calls within so many heartbeat timeouts is worth a place at the leader."""
+
+TICK = 0.2
+"""Seconds between the moments at which a crowd renews."""
 
 
 class Crowd:
@@ -32,6 +43,18 @@ class Crowd:
     def spread(self) -> float:
         """Seconds that a member needs to receive the crowd."""
         return min(max(self._size - FEW, 0) * self._share, LONGEST_SPREAD) * self._timeouts.heartbeat_timeout
+
+    def since_tick(self, ahead: float) -> float:
+        """Seconds since the last tick, at so many seconds from now.  Wall clocks that differ cost only more rounds."""
+        return (self._environment.clock.wall_time() + ahead) % TICK
+
+    async def wait_until_busy(self, calls: Callable[[], int]) -> None:
+        """``calls``: how many the client has made so far."""
+        while True:
+            before = calls()
+            await self._environment.clock.sleep(BUSY_WINDOW * self._timeouts.heartbeat_timeout)
+            if calls() - before >= BUSY_CALLS:
+                return
 
     def draw_pause(self, failed_for: float = 0.0) -> float:
         """A random part of the spread.  ``failed_for``: the seconds in which all members were just tried in vain.

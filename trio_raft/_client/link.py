@@ -24,6 +24,7 @@ import trio
 from trio_raft._calls.leader_calls import decode_outcome
 from trio_raft._calls.machine_types import MOST_CLIENT_CALLS, PROBE_INTERVAL
 from trio_raft._calls.tickets import Ticket
+from trio_raft._client.crowd import FEW
 from trio_raft._client.probes import Probes
 from trio_raft._errors import NoLeader, OutcomeUnknown, ProposalDropped, ProtocolError, one_line
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
@@ -147,7 +148,8 @@ class Link:
         """Bytes of the sent calls."""
         self._cancelled: list[int] = []
         """Waiting queries that the member must forget."""
-        self._last_number = 0
+        self._last_number = self._probed_number = 0
+        """Of the last call that has left, and of the last one that a probe has followed."""
         self._lone_calls = 0
         self._probe_is_due = True
         self._probes = Probes(clock, PROBE_INTERVAL * timeouts.heartbeat_timeout)
@@ -161,7 +163,7 @@ class Link:
             clock,
             probe_interval=PROBE_INTERVAL * timeouts.heartbeat_timeout,
             patience=self._patience,
-            needs_probe=lambda: bool(self._sent) or self._probes.is_due(),
+            needs_probe=lambda: self._has_unprobed_call() or self._probes.is_due(),
         )
 
     # ------------------------------------------------------------------------------------ for callers
@@ -190,6 +192,10 @@ class Link:
         self._open[call] = None
         self.work_lot.unpark_all()
         return call
+
+    def count_calls(self) -> int:
+        """How many have left so far."""
+        return self._last_number
 
     def cancel(self, call: PendingCall) -> None:
         """The caller of a query has given up.  If the query waits, or will, the member is told."""
@@ -235,6 +241,10 @@ class Link:
         is_busy = self._size > CLIENT_BATCH_BYTES // 4
         return self._timeouts.request_timeout if is_busy else PATIENCE * self._timeouts.heartbeat_timeout
 
+    def _has_unprobed_call(self) -> bool:
+        """One probe shows that a call has arrived.  With more, a crowd would slow a slow member further."""
+        return bool(self._sent) and next(reversed(self._sent)) > self._probed_number
+
     async def _watch_calls(self) -> None:
         """End the connection if the member answers no call for long.  It may be alive, but able to apply nothing."""
         timeout = self._timeouts.request_timeout
@@ -259,7 +269,7 @@ class Link:
     def next_frames(self) -> bytes:
         """See ``Outbox``."""
         if self._probe_is_due:
-            self._probe_is_due = False
+            self._probe_is_due, self._probed_number = False, self._last_number
             return self._probes.next_frame()
         first = self._last_number + 1
         if cancelled := tuple(self._cancelled[: min(MAX_CLIENT_BATCH, self._batch_bytes // BATCH_ITEM_BYTES)]):
@@ -323,7 +333,10 @@ class Link:
             if self._unsent or self._urgent:
                 self.work_lot.unpark_all()
         self._stop_if_retired()
-        return min(self._answered_at if self._sent else now, self._probes.waiting_since) if only_beats else None
+        if not only_beats:
+            return None
+        is_in_doubt = self._has_unprobed_call() or (self._sent and self._probes.waiting_since < math.inf)
+        return min(self._answered_at if is_in_doubt else now, self._probes.waiting_since)
 
     def _note_members(self, reply: ClientReply) -> None:
         current_at = self._probes.note_reply(reply)
@@ -331,9 +344,10 @@ class Link:
             if call.has_waited and not call.settled and current_at > call.current_at:
                 call.current_at = current_at
                 call.news.set()
-        was_at_leader = self.leader == self.member and not self.no_leader
+        stays = self.leader == self.member or (bool(self.leader) and reply.clients > FEW)
+        is_unchanged = stays and reply.leader == self.leader and not self.no_leader
         self.members, self.leader, self.clients = reply.members, reply.leader, reply.clients
-        if was_at_leader and reply.is_beat and reply.leader == self.member:
+        if is_unchanged and reply.is_beat:
             return
         if self._names_leader:
             self.no_leader = why_no_leader(reply)

@@ -3,7 +3,7 @@
 A client keeps one connection.  Any member can serve it, and the leader does so fastest: so a client that is served by
 another member also dials the leader, and moves there if that works.  When its member fails or falls silent, it goes to
 the next one.  While its member has no leader, it asks all others, and moves to the first that has one.  A client
-of a crowd waits for its turn before each of these moves (``crowd.py``).
+of a crowd waits for its turn before each of these moves, and goes to the leader only if it is busy (``crowd.py``).
 
 A client stays with the cluster that served it first.  Another one with the same id has another origin.  Only a client
 that *follows restores* moves on, to a later generation of that cluster, and never back (O5).
@@ -23,7 +23,7 @@ import trio
 
 from trio_raft._calls.command_codec import downgraded
 from trio_raft._calls.machine_types import CallCodecs
-from trio_raft._client.crowd import Crowd
+from trio_raft._client.crowd import FEW, Crowd
 from trio_raft._client.link import Link, PendingCall, lineage_behind, why_no_leader
 from trio_raft._client.outage import Outage
 from trio_raft._client.problems import EarlyWarning, WhyNot, in_words, problem_of
@@ -198,6 +198,10 @@ class Members:
         waited = self.clock.now() - max(began, self._served_at[asks])
         if waited >= self.timeouts.replication_stall_timeout:
             raise NoLeader(waited, self._why()) from error
+
+    def renews_early_by(self, due_in: float) -> float:
+        """For a lease that is due for renewal in so many seconds."""
+        return self._crowd.since_tick(due_in) if self.link is not None and self.link.clients > FEW else 0.0
 
     @property
     def uses_restored_cluster(self) -> bool:
@@ -377,8 +381,12 @@ class Members:
     async def _prefer_leader(self, link: Link) -> None:
         """While another member leads, try to connect to it.  Then this link ends, after the replies that are due."""
         tried, pause, next_try = _ANY_MEMBER, 0.0, -math.inf
+        at_leader, is_busy = 0, False
         while True:
             await link.leader_lot.park()
+            if not is_busy and link.leader != link.member and max(link.clients, at_leader) > FEW:
+                await self._crowd.wait_until_busy(link.count_calls)
+                is_busy = True
             leader = link.leader
             if leader != tried:
                 tried, pause, next_try = leader, self.timeouts.heartbeat_timeout, -math.inf
@@ -392,7 +400,8 @@ class Members:
                     continue
             for address in dict.fromkeys(filter(None, (self._config.members.get(leader), link.members.get(leader)))):
                 if (channel := await self._dial(leader, address)) is not None:
-                    if channel.peer_role == "leader" and self._leader is None:
+                    at_leader = channel.peer_clients
+                    if channel.peer_role == "leader" and (is_busy or at_leader <= FEW) and self._leader is None:
                         self._leader = channel
                         link.retire(f"{leader} leads")
                         return

@@ -171,6 +171,8 @@ class Channel:
         """Has the peer announced ``Feature.COMPACT_HEADERS``?"""
         self.peer_address = ""
         """Where the dialling side says that it can be reached; empty on the dialling side itself."""
+        self.peer_clients = 0
+        """How many other clients the member had when this one dialled it."""
         self.peer_is_established = False
         """Has the dialling side finished its first start?  False on the dialling side itself."""
         self.certificate_problem = ""
@@ -573,7 +575,7 @@ async def dial(
             channel.certificate_problem = handshake.certificate_problem(reply.sender, names, address=given)
             channel.peer_role, channel.peer_origin = reply.role, reply.origin
             channel.peer_cluster_id, channel.peer_lineage = reply.cluster_id, reply.lineage
-            channel.peer_vocabulary = reply.vocabulary
+            channel.peer_vocabulary, channel.peer_clients = reply.vocabulary, reply.clients
             return channel
         raise ChannelBroken(peer, f"{doing} took longer than {timeouts.dial_timeout} s")
 

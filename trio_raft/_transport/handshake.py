@@ -208,6 +208,7 @@ class Handshake:
             origin=self.origin(),
             role=self.role(),
             vocabulary=self.vocabulary() if refusal is None and hello.purpose not in _FOR_OUTSIDERS else b"",
+            clients=self.clients() if refusal is None and hello.sender == CLIENT else 0,
         )
         if reply.accepted and hello.follows_restores:
             reply = attrs.evolve(reply, cluster_id=self.config.cluster_id, lineage=str(self.lineage() or ""))

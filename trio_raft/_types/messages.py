@@ -210,6 +210,8 @@ class HelloReply:
     """This and the next field are only for a client that follows restores."""
     lineage: str = ""
     """The text of the cluster's ``Lineage``."""
+    clients: int = 0
+    """How many the sender has.  Only for a client, which does not move to a leader that has a crowd."""
 
 
 # ---------------------------------------------------------------------------------------------- elections

@@ -153,8 +153,8 @@ async def _calls_to(
     patience, longest = timeouts.replication_stall_timeout, timeouts.outcome_timeout
     if isinstance(source, Client):
         sends = source.propose, partial(source.propose, urgent=True), source.query
-        open_query = source._open_query  # noqa: SLF001
-        yield partial(Calls, *sends, lambda: source.why_not_connected, patience, longest, False, open_query=open_query)
+        calls_in = partial(Calls, *sends, lambda: source.why_not_connected, patience, longest, False)
+        yield partial(calls_in, open_query=source._open_query, renews_early_by=source._members.renews_early_by)  # noqa: SLF001
         return
     async with source.session() as session, source.session(urgent=True) as urgent:
         write = partial(_retry, source, patience, longest)

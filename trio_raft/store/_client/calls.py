@@ -62,6 +62,7 @@ class Calls:
     """For what goes on beside the callers.  A nursery around a caller's block would wrap its exceptions in a group."""
     open_query: Callable[[Any], AbstractContextManager[OpenQuery | None]] = lambda _: nullcontext()
     """Gives None if a query cannot stay open now."""
+    _renews_early_by: Callable[[float], float] = lambda _: 0.0
     _is_upgrading: bool = attrs.field(default=False, init=False)
     """Has this store changed the cluster to format 2, or is it trying to?"""
     _has_format_2: bool = attrs.field(default=False, init=False)
@@ -95,6 +96,11 @@ class Calls:
                 raise LeaseLost("the lease is from before the cluster was restored")
             send = partial(self._until_restore, send)
         return send(command) if urgent else self.writes.run(send, command)
+
+    def renewal_time(self, confirmed_at: float, ttl: float) -> float:
+        """When to renew a lease.  A client of a crowd does so a little early, together with the others."""
+        due = confirmed_at + ttl / 3
+        return due - self._renews_early_by(due - trio.current_time())
 
     async def after_writes(self) -> Send:
         """Wait until the writes under way have ended.  Returns how to send a command that none of them can follow.

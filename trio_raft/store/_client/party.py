@@ -189,7 +189,7 @@ class Party:
         else:
             if command.worker == self._id and not self._sending.cancelled_caught:
                 self._takers.use(are_used=False)
-                self._renew_at = sent + command.ttl / 3 if renews_all else self._renew_at
+                self._renew_at = self._calls.renewal_time(sent, command.ttl) if renews_all else self._renew_at
                 self._may_be_known, self._told = command.room >= 0, (command.room, command.takes_isolated)
                 self._take_in(command, outcomes, iter(result), sent, sent_for_lease)
                 self._exchanged.set()

@@ -273,7 +273,7 @@ class _Keeper:
         safe = safe_seconds(lease.ttl if was_granted else v1.SHORTEST_LEASE)
         lease._safe_until = max(lease._safe_until, sent_for_lease + safe)  # noqa: SLF001
         if was_granted == self._is_granted and sent >= self.confirmed_at:
-            self.confirmed_at, self._renew_at = sent, sent + lease.ttl / 3
+            self.confirmed_at, self._renew_at = sent, self._calls.renewal_time(sent, lease.ttl)
             self._renewing.deadline = sent + safe_seconds(lease.ttl)
         return result
 
