@@ -14,7 +14,8 @@ from trio.testing import wait_all_tasks_blocked
 from tests.support.tls import Authority
 from tests.tasks.streams import close_while_receiving, ended, receive_all
 from trio_raft._transport.credentials import TLSSocket
-from trio_raft._transport.tls import RECORD_BYTES, RECORDS_PER_TURN, TLSStream, wait_for_turn
+from trio_raft._transport.tls import RECORD_BYTES, RECORDS_PER_TURN, TLSStream
+from trio_raft._transport.turns import STEPS_PER_TURN, wait_for_turn
 
 MORE_THAN_A_BUFFER_HOLDS = 16 << 20
 
@@ -196,11 +197,11 @@ async def test_hosts_take_turns() -> None:
         order.append(host)
 
     async with trio.open_nursery() as nursery:
-        for _ in range(20):
+        for _ in range(20 * STEPS_PER_TURN):
             nursery.start_soon(step, "10.0.0.9")
         await trio.lowlevel.checkpoint()
         nursery.start_soon(step, "10.0.0.2")
-    assert order.index("10.0.0.2") < 4
+    assert order.index("10.0.0.2") < 2 * STEPS_PER_TURN
 
 
 @pytest.mark.parametrize("hosts", [1, 20])
@@ -213,12 +214,34 @@ async def test_handshake_that_has_begun_overtakes_new_ones(hosts: int) -> None:
         order.append(has_begun)
 
     async with trio.open_nursery() as nursery:
-        for number in range(20):
+        for number in range(20 * STEPS_PER_TURN):
             nursery.start_soon(step, number % hosts, False)
         for _ in range(3):
             await trio.lowlevel.checkpoint()
         nursery.start_soon(step, 0, True)
-    assert order.index(True) < 4
+    assert order.index(True) < 3 * STEPS_PER_TURN
+
+
+async def test_newest_handshake_goes_first() -> None:
+    """The peers of the older ones may have given up.  Neither they nor their places hold up the others."""
+    order: list[int] = []
+
+    async def step(number: int) -> None:
+        await wait_for_turn("10.0.0.9")
+        order.append(number)
+
+    for _ in range(2):
+        order.clear()
+        async with trio.open_nursery() as nursery:
+            for number in range(20 * STEPS_PER_TURN):
+                nursery.start_soon(step, number)
+            await trio.lowlevel.checkpoint()
+            nursery.start_soon(step, -1)
+            for _ in range(8):
+                await trio.lowlevel.checkpoint()
+            nursery.cancel_scope.cancel()
+        assert order.index(-1) < 2 * STEPS_PER_TURN
+        assert 2 * STEPS_PER_TURN <= len(order) <= 8 * STEPS_PER_TURN
 
 
 async def test_name_that_is_no_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 Reading order: ``frames`` (messages as bytes), ``handshake`` (two nodes check that they belong together), ``channel``
 (requests and replies over one connection), ``calls`` (many calls at once over a channel), ``tcp`` (the default
 transport) with ``names`` (host names), ``tls`` (the same with certificates; ``credentials`` loads them, ``chain`` says
-when they expire, and ``identity`` which member they name), ``reasons`` (why a connection failed, in words).
-``default`` chooses between ``tcp`` and ``tls``, and ``backoff`` pauses between attempts.
+when they expire, and ``identity`` which member they name) with ``turns`` (the order of handshakes), ``reasons`` (why a
+connection failed, in words).  ``default`` chooses between ``tcp`` and ``tls``, and ``backoff`` pauses between
+attempts.
 """

@@ -14,7 +14,6 @@ import socket
 import ssl
 from collections.abc import Collection, Sequence
 from typing import cast
-from weakref import WeakValueDictionary
 
 import trio
 
@@ -30,6 +29,7 @@ from trio_raft._transport.tcp import (
     dial_tcp,
     listen_tcp,
 )
+from trio_raft._transport.turns import wait_for_turn
 from trio_raft.abc import Transport
 
 RECORD_BYTES = 16 << 10
@@ -41,30 +41,6 @@ RECORDS_PER_TURN = 256
 
 TLS_BEGINS = b"\x16"
 """The first byte of each TLS connection (RFC 8446, 5.1)."""
-
-
-_turns: trio.lowlevel.RunVar[WeakValueDictionary[str, trio.StrictFIFOLock]] = trio.lowlevel.RunVar(
-    "trio_raft TLS handshakes"
-)
-"""A lock for each queue of ``wait_for_turn`` in which a connection waits now."""
-
-
-async def wait_for_turn(host: str, *, has_begun: bool = False) -> None:
-    """Return in a turn of the event loop in which no other accepted connection takes a step of its handshake.
-
-    A step takes up to a millisecond of processor time, and strangers may begin hundreds at once (A3).  The hosts take
-    turns, so that a member does not wait for all connections of a stranger (A2).  Handshakes that have begun
-    get every other turn.  Behind a crowd of new ones they would time out, and their work would be lost.
-    """
-    try:
-        turns = _turns.get()
-    except LookupError:
-        turns = WeakValueDictionary[str, trio.StrictFIFOLock]()
-        _turns.set(turns)
-    stage = "begun" if has_begun else "new"
-    of_host, of_stage, of_all = (turns.setdefault(key, trio.StrictFIFOLock()) for key in (f"{stage} {host}", stage, ""))
-    async with of_host, of_stage, of_all:
-        await trio.lowlevel.checkpoint()
 
 
 class TLSStream(TCPStream):

@@ -1,0 +1,63 @@
+"""The order in which accepted connections take the steps of their TLS handshakes.
+
+A step takes a millisecond or two of CPU time, and strangers or a crowd of clients may begin hundreds at once (A3).
+
+* Each turn of the event loop has a few steps.  With only one, a busy member would finish ten handshakes in a second.
+* The hosts take turns, so that a member does not wait for all connections of a stranger (A2).
+* Handshakes that have begun get half of the steps, and of a host's new ones the newest goes first.  In the order of
+  arrival, each would get its steps just as its peer gives up, and under overload none would ever finish.
+"""
+
+from contextlib import ExitStack
+from weakref import WeakValueDictionary
+
+import trio
+
+STEPS_PER_TURN = 16
+
+
+class _Places:
+    """A semaphore that may serve the newest waiter first."""
+
+    def __init__(self, *, newest_first: bool) -> None:
+        self._free, self._order = STEPS_PER_TURN // 2, reversed if newest_first else iter
+        self._waiting: dict[trio.lowlevel.Task, None] = {}
+
+    @trio.lowlevel.enable_ki_protection
+    async def take(self, until: ExitStack) -> None:
+        """This is a checkpoint only if it has to wait."""
+
+        def give_up(_: object) -> trio.lowlevel.Abort:
+            del self._waiting[task]
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        if self._free:
+            self._free -= 1
+        else:
+            self._waiting[task := trio.lowlevel.current_task()] = None
+            await trio.lowlevel.wait_task_rescheduled(give_up)
+        until.callback(self._pass_on)
+
+    @trio.lowlevel.enable_ki_protection
+    def _pass_on(self) -> None:
+        if self._waiting:
+            del self._waiting[task := next(self._order(self._waiting))]
+            trio.lowlevel.reschedule(task)
+        else:
+            self._free += 1
+
+
+_queues = trio.lowlevel.RunVar[WeakValueDictionary[tuple[bool, str | None], _Places]]("trio_raft TLS handshakes")
+"""Those in which a connection waits now: by stage, and by host or for all hosts."""
+
+
+async def wait_for_turn(host: str, *, has_begun: bool = False) -> None:
+    """Return when this connection may take the next step of its handshake."""
+    try:
+        queues = _queues.get()
+    except LookupError:
+        _queues.set(queues := WeakValueDictionary[tuple[bool, str | None], _Places]())
+    with ExitStack() as step:
+        await queues.setdefault((has_begun, host), _Places(newest_first=not has_begun)).take(step)
+        await queues.setdefault((has_begun, None), _Places(newest_first=False)).take(step)
+        await trio.lowlevel.checkpoint()
