@@ -1,4 +1,4 @@
-"""A child process with many clients, each with a lease of 10 s and a mirror.
+"""A child process with many clients, each with a lease of 10 s and a watch.
 
     python crowd.py CLIENTS CERTIFICATES ADDRESS...
 
@@ -8,33 +8,47 @@ seen the key ``moved``.  It ends with an error if a lease is lost.
 
 import gc
 import sys
+from collections import Counter
 
 import trio
 
-from trio_raft import TLS
+from trio_raft import Timeouts, open_client
+from trio_raft._client.client import settings_of
 from trio_raft._runtime.platform import raise_open_file_limit
-from trio_raft.store import connect_store
+from trio_raft._runtime.threads import client_environment
+from trio_raft._settings.variables import as_tls
+from trio_raft._transport.default import own_transport
+from trio_raft.store import StoreMachine, use_store
 
 ARRIVAL_SECONDS = 20
-"""A client needs 5 ms of CPU time to start, and more with TLS.  These clients have no machines of their own."""
+"""A client needs 5 ms of CPU time to start.  These clients have no machines of their own."""
 
 
 async def main(clients, certificates, addresses):
-    async def client(delay):
+    async def run(delay):
         await trio.sleep(delay)
-        tls = TLS.from_directory(certificates) if certificates else None
-        async with connect_store(addresses, tls=tls) as store, store.lease(10), store.mirror("") as mirror:
-            mirrors.append(mirror)
+        opening = open_client(addresses, "store", StoreMachine, transport=transport)
+        async with opening as client, use_store(client) as store, store.lease(10):
+            watch = store.watch("moved")
+            await anext(watch)
+            count("arrived")
+            await anext(watch)
+            count("moved")
             await trio.sleep_forever()
 
-    mirrors = []
+    def count(state):
+        counts[state] += 1
+        if counts[state] == clients:
+            print(state, flush=True)  # noqa: T201
+
+    # One for all, because loading certificates takes ten times as long as the rest of a client's start.
+    settings = settings_of(addresses, "store", as_tls(certificates or None), Timeouts(), insecure=False)
+    transport, counts = await own_transport(settings, client_environment()), Counter()
+    if certificates:
+        transport.credentials.keep_current = lambda *_: trio.Event().wait()
     async with trio.open_nursery() as nursery:
         for number in range(clients):
-            nursery.start_soon(client, number * ARRIVAL_SECONDS / clients)
-        for state, holds in (("arrived", lambda _: True), ("moved", lambda mirror: "moved" in mirror)):
-            while sum(map(holds, mirrors)) < clients:  # noqa: ASYNC110  # a mirror tells nobody
-                await trio.sleep(0.1)
-            print(state, flush=True)  # noqa: T201
+            nursery.start_soon(run, number * ARRIVAL_SECONDS / clients)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """A thousand clients lose their member at the same moment."""
 
+import os
 import re
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -16,6 +17,8 @@ from trio_raft.store import connect_store
 
 CROWD, MODULE = Path(__file__).parent / "crowd.py", Path("-m")
 PROCESSES, CLIENTS, LEASE_SECONDS = 4, 250, 10
+TLS_CLIENTS = CLIENTS if (os.cpu_count() or 1) >= PROCESSES + 2 else 100
+"""Both sides of a thousand handshakes together need more CPU time than two cores have in a lease."""
 
 
 @pytest.mark.soak
@@ -56,7 +59,8 @@ async def test_crowd_keeps_its_leases(tmp_path, uses_tls, kills_leader):
         before = await until(winners)
         victim = next(name for name in members if (name == before[-1]) == kills_leader)
 
-        arguments, began = [str(CLIENTS), str(tmp_path / "client") * uses_tls, members[victim]], trio.current_time()
+        clients, began = TLS_CLIENTS if uses_tls else CLIENTS, trio.current_time()
+        arguments = [str(clients), str(tmp_path / "client") * uses_tls, members[victim]]
         crowd = [await stack.enter_async_context(start_program(CROWD, *arguments)) for _ in range(PROCESSES)]
         await crowd_has("arrived", began)
         await trio.sleep(LEASE_SECONDS / 2)

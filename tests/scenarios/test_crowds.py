@@ -64,8 +64,9 @@ async def test_crowd_follows_the_leadership_in_turns(autojump_clock, dials, is_k
         async with crowd_of(cluster, leader.node_id) as clients:
             await trio.sleep(1)
             dials.clear()
+            lost_at = trio.current_time()
             await (cluster.kill(leader.node_id) if is_killed else leader.transfer_leadership())
-            with trio.fail_after(1.2 if is_killed else 0.2):
+            with trio.fail_after(1.2 + crowd.ELECTION if is_killed else 0.2):
                 await all_served(clients)
             await trio.sleep(20)
             assert (await cluster.elected()).statistics().clients < CLIENTS
@@ -75,6 +76,7 @@ async def test_crowd_follows_the_leadership_in_turns(autojump_clock, dials, is_k
                     await trio.sleep(0.05)
             assert (await cluster.elected()).statistics().clients == CLIENTS
             assert most_at_once(dials) <= CLIENTS // 3
+            assert dials[0][0] >= lost_at + crowd.ELECTION
 
 
 async def test_idle_clients_do_not_join_a_crowd_at_the_leader(autojump_clock, monkeypatch):

@@ -15,8 +15,12 @@ from trio_raft._settings.config import Config
 FEW = 50
 """So many clients do not wait for each other."""
 
-PLAIN_SHARE, TLS_SHARE, LONGEST_SPREAD = 0.001, 0.002, 3.0
+PLAIN_SHARE, TLS_SHARE, LONGEST_SPREAD = 0.003, 0.006, 3.0
 """In heartbeat timeouts.  A client's share is about the CPU time that its arrival costs a member."""
+
+ELECTION = 0.4
+"""Heartbeat timeouts that a crowd waits first when it has lost the leader.  Candidates dial, too, and would queue
+behind it."""
 
 BUSY_CALLS, BUSY_WINDOW = 20, 2.0
 """A client that makes so many calls within so many heartbeat timeouts is worth a place at the leader."""
@@ -55,6 +59,11 @@ class Crowd:
             await self._environment.clock.sleep(BUSY_WINDOW * self._timeouts.heartbeat_timeout)
             if calls() - before >= BUSY_CALLS:
                 return
+
+    @property
+    def head_start(self) -> float:
+        """Seconds that the members get for an election."""
+        return min(ELECTION * self._timeouts.heartbeat_timeout, self.spread)
 
     def draw_pause(self, failed_for: float = 0.0) -> float:
         """A random part of the spread.  ``failed_for``: the seconds in which all members were just tried in vain.

@@ -125,6 +125,7 @@ class Members:
         """Of the present member in ``_problems``."""
         self._left = _ANY_MEMBER
         """The member that served this client last."""
+        self._has_lost_leader = False
         self._leader: Channel | None = None
         """A connection to the leader, or to a member that has one, which is used next."""
         self._lot = trio.lowlevel.ParkingLot()
@@ -259,7 +260,8 @@ class Members:
             if self._is_replaced:
                 self._lot.unpark_all()
             self._log_stranger()
-            await self.clock.sleep(max(backoff.next_pause(), self._crowd.draw_pause(failed_for)))
+            head_start, self._has_lost_leader = self._crowd.head_start * self._has_lost_leader, False
+            await self.clock.sleep(max(backoff.next_pause(), head_start + self._crowd.draw_pause(failed_for)))
 
     def _log_stranger(self) -> None:
         """Tasks that retry for ever log only their first error, which was the outage before this."""
@@ -371,6 +373,7 @@ class Members:
             self.link, self._bound = None, link if link.binds else self._bound
             self._problems[name], self._left = _problem_of_link(link, reason), link.member
             self._stranger, self._has_logged_stranger = "", False
+            self._has_lost_leader = link.leader == link.member
             self._crowd.note(link.clients)
             link.end(reason)
             self._wake_calls()
