@@ -186,6 +186,10 @@ class Client(Generic[MachineT_co]):
         """
         return self._members.why_not_connected()
 
+    def _renews_early_by(self, due_in: float) -> float:
+        """For the store's leases: see ``crowd.py``."""
+        return self._members.renews_early_by(due_in)
+
     @contextmanager
     def _open_query(self, question: object) -> Iterator[OpenQuery | None]:
         """For the store's mirrors.  None if the present member cannot keep a query open."""

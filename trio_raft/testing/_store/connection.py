@@ -53,6 +53,9 @@ class Connection(Client[Any]):
     def why_not_connected(self) -> str:
         return self._server.why_no_leader
 
+    def _renews_early_by(self, due_in: float) -> float:  # noqa: ARG002
+        return 0.0  # Its clients are no crowd.
+
     @contextmanager
     def _on_restore(self, callback: Callable[[], None]) -> Iterator[None]:  # noqa: ARG002
         yield  # This store is never restored.
