@@ -282,6 +282,13 @@ class Rejected(RaftError):
                 cls.__post_init__ = post_init
 
 
+class PermissionDenied(Rejected):
+    """The client's certificate is limited to a namespace, or to reading there, and does not permit the call.
+
+    The member has refused it before the log, so nothing has changed.  Next step: use a certificate that permits it.
+    """
+
+
 def _thaw(kind: Any) -> None:
     """Let contextlib, Trio and ``add_note`` set what they set on any exception, even if its class is frozen."""
     guarded = kind.__setattr__

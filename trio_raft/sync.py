@@ -55,6 +55,7 @@ from trio_raft.store import (
     NoLeader,
     OutcomeUnknown,
     Page,
+    PermissionDenied,
     Push,
     Put,
     QueueInfo,
@@ -111,6 +112,7 @@ __all__ = [
     "NoLeader",
     "OutcomeUnknown",
     "Rejected",
+    "PermissionDenied",
 ]
 
 T = TypeVar("T")
@@ -542,6 +544,7 @@ def connect_store(
     timeouts: Timeouts | None = None,
     machine: type[OwnT] | None = None,
     fail_fast: bool = False,
+    namespace: str | None = None,
 ) -> Store[OwnT]:
     """A client of a store: see ``trio_raft.store.connect_store``."""
     return Store(
@@ -554,5 +557,6 @@ def connect_store(
             timeouts=timeouts,
             machine=machine,
             fail_fast=fail_fast,
+            namespace=namespace,
         )
     )

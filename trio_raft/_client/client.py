@@ -38,7 +38,10 @@ from trio_raft._runtime.threads import client_environment
 from trio_raft._settings.config import CLIENT_ADDRESS, TLS, Config, Timeouts, check_address
 from trio_raft._settings.mistakes import require
 from trio_raft._transport.default import own_transport
+from trio_raft._transport.identity import certificate_names, rights_in
+from trio_raft._transport.tls import TLSTransport
 from trio_raft._types.messages import CLIENT
+from trio_raft._types.rights import Rights
 from trio_raft.abc import StateMachine, Transport
 
 CommandT = TypeVar("CommandT")
@@ -57,6 +60,9 @@ Addresses = Mapping[str, str] | Sequence[str]
 
 class Client(Generic[MachineT_co]):
     """A connection to a cluster from a program outside it.  Created by ``open_client``.  Many tasks may use it."""
+
+    _rights: Rights | None = None
+    """Of its certificate, if that is limited."""
 
     def __init__(self, members: Members, codecs: CallCodecs) -> None:
         self._members, self._outage = members, members.outage
@@ -110,7 +116,7 @@ class Client(Generic[MachineT_co]):
           the text says that the command was applied, it was, and only its result cannot be shown.
         * HandshakeRefused: all members now belong to another cluster with the same id.  Open a new client.
         * ValueError: the key belongs to another cluster.
-        * Rejected: the state machine refused the command.
+        * Rejected: the state machine refused the command.  PermissionDenied: the certificate does not permit it.
 
         After these it may have been:
 
@@ -251,8 +257,8 @@ async def open_client(
     such as that of a load balancer.  One that answers is enough; it tells where the others are.  ``machine`` is the
     class of the state machine: it says the types of commands, results, queries and answers.
 
-    ``tls``: a certificate with the name ``client``.  Without it, only loopback addresses are used, unless ``insecure``
-    is set.  ``timeouts``, ``transport`` and ``environment``: as for a node.
+    ``tls``: a certificate with the name ``client``, or a limited one.  Without it, only loopback addresses are used,
+    unless ``insecure`` is set.  ``timeouts``, ``transport`` and ``environment``: as for a node.
 
     The block begins at once; there may be no connection yet, and the first call waits for it.
 
@@ -274,6 +280,8 @@ async def open_client(
     follows_restores = issubclass(kind, StoreHooks) and kind._clients_follow_restores  # noqa: SLF001
     connection = Members(config, transport, environment, codecs, follows_restores=follows_restores)
     client = Client[MachineT](connection, codecs)
+    if isinstance(transport, TLSTransport):
+        client._rights = rights_in(certificate_names(transport.credentials.current.certificate))  # noqa: SLF001
     async with _beside(connection.run):
         try:
             yield client

@@ -32,6 +32,19 @@ def check_id(key: str, value: str) -> None:
         raise ConfigurationError(key, f"must not contain the id {CLIENT_ID!r}, which all clients have")
 
 
+def is_namespace(text: str) -> bool:
+    """Without a slash, so that none contains another.  The store keeps keys of its own under ``trio_raft/``."""
+    return re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", text) is not None and text != "trio_raft"
+
+
+def check_namespace(key: str, value: str) -> None:
+    """Raise ConfigurationError with ``key`` if no namespace can have this name."""
+    require(key, value, str, "a string")
+    if not is_namespace(value):
+        form = "1 to 63 letters, digits, dots, dashes and underscores, beginning with a letter or digit"
+        raise must_be(key, f"a namespace: {form}, and not trio_raft", value)
+
+
 def check_cluster_id(key: str, value: str) -> None:
     """Raise ConfigurationError with ``key`` if no cluster can have this id."""
     require(key, value, str, "a string")

@@ -8,7 +8,7 @@ from trio_raft._settings.names import check_address
 
 if TYPE_CHECKING:
     from trio_raft._settings.config import TLS
-from trio_raft._settings.names import check_cluster_id
+from trio_raft._settings.names import check_cluster_id, check_namespace
 
 PREFIX = "TRIO_RAFT_"
 DEFAULT_ADDRESS = "127.0.0.1:7101"
@@ -45,6 +45,15 @@ def store_cluster_id() -> str:
     """Raises ConfigurationError."""
     check_cluster_id(variable_of("cluster_id"), cluster_id := read_variable("cluster_id") or DEFAULT_CLUSTER)
     return cluster_id
+
+
+def store_namespace(given: str | None, key: str = "namespace") -> str | None:
+    """The given one, or else the variable's.  Raises ConfigurationError, also for an empty one."""
+    if given is None:
+        given = os.environ.get(key := variable_of("namespace"))
+    if given is not None:
+        check_namespace(key, given)
+    return given
 
 
 def store_security(tls: "TLS | str | os.PathLike[str] | None", *, insecure: bool) -> "tuple[TLS | None, bool]":

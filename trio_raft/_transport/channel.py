@@ -33,6 +33,7 @@ from trio_raft._transport.frames import (
     encode_frame,
 )
 from trio_raft._transport.handshake import Handshake, without_details
+from trio_raft._transport.identity import rights_in
 from trio_raft._transport.reasons import (
     Cause,
     has_peer_expired,
@@ -52,6 +53,7 @@ from trio_raft._types.messages import (
     ServerId,
     Unsupported,
 )
+from trio_raft._types.rights import Rights
 from trio_raft.abc import Transport
 
 ReplyT = TypeVar("ReplyT", bound=Message)
@@ -171,6 +173,8 @@ class Channel:
         """Has the peer announced ``Feature.COMPACT_HEADERS``?"""
         self.peer_address = ""
         """Where the dialling side says that it can be reached; empty on the dialling side itself."""
+        self.peer_rights: Rights | None = None
+        """Of a client that has dialled with a limited certificate."""
         self.peer_clients = 0
         """How many other clients the member had when this one dialled it."""
         self.peer_is_established = False
@@ -663,7 +667,7 @@ async def accept(
             arriving=arriving,
             answers_unknown=True,
         )
-        channel.peer_address = hello.address
+        channel.peer_address, channel.peer_rights = hello.address, rights_in(names or ())
         channel.peer_vocabulary = None if hello.has_vocabulary else b""
         channel.peer_is_established = hello.bootstrap_done
         return channel

@@ -71,7 +71,7 @@ from trio_raft._errors import HandshakeRefused, ProtocolError, RefusedByPeer, ho
 from trio_raft._runtime.platform import open_file_limit
 from trio_raft._settings.config import Config
 from trio_raft._transport.frames import PROTOCOL_VERSION
-from trio_raft._transport.identity import why_not_proven
+from trio_raft._transport.identity import is_limited, why_not_proven
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import ENTRY_KINDS, LogIndex
 from trio_raft._types.lineage import Lineage
@@ -264,7 +264,7 @@ class Handshake:
         self, peer: ServerId, names: Collection[str] | None, *, address: str = ""
     ) -> tuple[str, str] | None:
         """Must this peer be refused because of its certificate?  See ``certificate_problem``."""
-        if self.config.tls is not None and not self.config.tls.required:
+        if self.config.tls is not None and not self.config.tls.required and not is_limited(names or ()):
             return None
         problem = self.certificate_problem(peer, names, address=address)
         return ("certificate", problem) if problem else None

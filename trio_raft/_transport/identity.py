@@ -12,6 +12,9 @@ A certificate with the URI ``trio-raft://member/ID`` proves that id alone.  Its 
 A certificate that has the id ``client`` is that of a client.  It proves nothing else, whatever other names it has: a
 client must not act as a member.
 
+A *limited* client has one name only, a URI such as ``trio-raft://namespace/shop?access=write``.  So an issuer that
+drops a field cannot turn it into another client.  Beside a name that resembles this URI, no other one counts.
+
 The configured address is the one in the committed configuration of the cluster, or else in the settings.  A new server
 that knows no members yet asks at each address in its setting ``join`` which member is there.  What a peer says about
 itself proves nothing, except where it cannot gain by it: a server that asks to join under a new id may name its host.
@@ -20,12 +23,14 @@ Neither wildcards nor the common name prove anything.
 House rule: this module decides, and does no I/O.  ``handshake.py`` asks it.
 """
 
+import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
 from trio_raft._errors import shown_id
-from trio_raft._settings.names import canonical_host
+from trio_raft._settings.names import canonical_host, is_namespace
 from trio_raft._types.messages import CLIENT, ServerId
+from trio_raft._types.rights import Rights
 
 ONLY_ID = "trio-raft://member/"
 
@@ -40,6 +45,8 @@ def why_not_proven(names: Collection[str], member: ServerId, addresses: Mapping[
 
     ``addresses``: the configured ``host:port`` of this member, if it has one, and of all others.
     """
+    if is_limited(names):
+        return _why_not_limited_client(names, member)
     ids = {id_ for name in names for id_ in _ids_in(name)}
     if CLIENT in ids and member != CLIENT:
         return f"its certificate is that of a client, not of {shown_id(member)}"
@@ -50,12 +57,41 @@ def why_not_proven(names: Collection[str], member: ServerId, addresses: Mapping[
     if others := sorted(ids & addresses.keys()):
         return f"its certificate is that of {', '.join(others)}, not of {shown_id(member)}"
     if only or member not in addresses or not names_host(names, addresses[member]):
-        shown = ", ".join(repr(name[:SHOWN_CHARACTERS]) for name in sorted(names)[:SHOWN_NAMES]) or "nobody"
-        return f"its certificate is not that of {shown_id(member)}, but names {shown}"
+        return f"its certificate is not that of {shown_id(member)}, but names {_shown(names)}"
     host = host_of(addresses[member])
     if sharing := sorted(each for each, address in addresses.items() if each != member and host_of(address) == host):
         return f"its certificate names only the host, which {member} shares with {', '.join(sharing)}. Add the id to it"
     return ""
+
+
+def is_limited(names: Collection[str]) -> bool:
+    """Is one of these names meant to limit a client?  It need not be readable."""
+    return any(re.match(r"trio-raft:(/*namespace|.*\?)", name, re.IGNORECASE | re.DOTALL) for name in names)
+
+
+def rights_in(names: Collection[str]) -> Rights | None:
+    """None if the certificate is not limited.  Raises ValueError if its rights cannot be read."""
+    if not is_limited(names):
+        return None
+    found = re.fullmatch(r"trio-raft://namespace/(.*)\?access=(read|write)", next(iter(names)))
+    if len(names) > 1 or found is None or not is_namespace(found[1]):
+        raise ValueError(
+            f"its certificate names {_shown(names)}, but a limited one has a single name: "
+            f"{Rights('NAME', may_write=True).uri}, or the same with access=read"
+        )
+    return Rights(found[1], found[2] == "write")
+
+
+def _why_not_limited_client(names: Collection[str], member: ServerId) -> str:
+    try:
+        rights_in(names)
+    except ValueError as error:
+        return str(error)
+    return "" if member == CLIENT else f"its certificate is that of a limited client, not of {shown_id(member)}"
+
+
+def _shown(names: Collection[str]) -> str:
+    return ", ".join(repr(name[:SHOWN_CHARACTERS]) for name in sorted(names)[:SHOWN_NAMES]) or "nobody"
 
 
 def names_host(names: Collection[str], address: str) -> bool:

@@ -40,6 +40,7 @@ from trio_raft.store import (
     NoLeader,
     OutcomeUnknown,
     Page,
+    PermissionDenied,
     Push,
     Put,
     QueueInfo,
@@ -96,6 +97,7 @@ __all__ = [
     "NoLeader",
     "OutcomeUnknown",
     "Rejected",
+    "PermissionDenied",
 ]
 
 show_public_names(__name__, globals())

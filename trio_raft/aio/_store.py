@@ -305,6 +305,7 @@ async def connect_store(
     timeouts: Timeouts | None = None,
     machine: type[OwnT] | None = None,
     fail_fast: bool = False,
+    namespace: str | None = None,
 ) -> AsyncIterator[Store[OwnT]]:
     """Use a store from outside its cluster during a block: see ``trio_raft.store.connect_store``."""
     opening = partial(
@@ -316,6 +317,7 @@ async def connect_store(
         timeouts=timeouts,
         machine=machine,
         fail_fast=fail_fast,
+        namespace=namespace,
     )
     async with in_own_thread(opening) as (portal, store):
         yield Store(portal, store)

@@ -14,7 +14,17 @@ have both functions for asyncio and for plain Python.
 
 import sys
 
-from trio_raft import TLS, Config, ConfigurationError, NoLeader, OutcomeUnknown, RaftError, Rejected, Timeouts
+from trio_raft import (
+    TLS,
+    Config,
+    ConfigurationError,
+    NoLeader,
+    OutcomeUnknown,
+    PermissionDenied,
+    RaftError,
+    Rejected,
+    Timeouts,
+)
 from trio_raft.store._background.mirror import Mirror
 from trio_raft.store._client.leases import Job, Lease, Lock
 from trio_raft.store._client.values import (
@@ -78,6 +88,7 @@ __all__ = [
     "NoLeader",
     "OutcomeUnknown",
     "Rejected",
+    "PermissionDenied",
 ]
 
 # Classes show as programs import them.  But Sphinx finds the docstrings of attributes only in ``__module__``.

@@ -33,7 +33,7 @@ from trio_raft.store._machine.state import NOT_A_STORE
 from trio_raft.store._machine.thresholds import with_store_thresholds
 from trio_raft.store._store import Store
 
-stand_ins: list[Callable[[Timeouts | None, Any, bool], AbstractAsyncContextManager[Store]]] = []
+stand_ins: list[Callable[[Timeouts | None, Any, bool, str | None], AbstractAsyncContextManager[Store]]] = []
 """While a test has a ``MemoryStore``: what ``connect_store`` opens in place of a client."""
 
 
@@ -83,6 +83,7 @@ async def connect_store(
     timeouts: Timeouts | None = None,
     machine: type[OwnT] | None = None,
     fail_fast: bool = False,
+    namespace: str | None = None,
 ) -> AsyncIterator[Store[OwnT]]:
     """Use a store from outside its cluster during a block.  Arguments and errors: as for ``open_client``.
 
@@ -92,13 +93,17 @@ async def connect_store(
     ``fail_fast``: once no member has served this client for ``timeouts.heartbeat_timeout``, its calls raise NoLeader
     at once.  A write that was sent before raises OutcomeUnknown.  Mirrors, singletons, workers and leases wait as ever.
 
+    ``namespace``: every key, lock, queue and schedule is inside it, under the prefix ``NAME/``.  It defaults to the
+    variable ``TRIO_RAFT_NAMESPACE``, and then to the namespace of a limited certificate, from which it may not differ.
+
     Without ``members``, what is not given comes from the shell's variables ``TRIO_RAFT_ADDRESS``,
     ``TRIO_RAFT_CLUSTER_ID``, ``TRIO_RAFT_TLS`` and ``TRIO_RAFT_INSECURE``.  Without those, this reaches
     ``trio-raft serve`` on this machine.
     """
     _require_trio("connect_store")
+    namespace = variables.store_namespace(namespace)
     if stand_ins:
-        async with stand_ins[-1](timeouts, machine, fail_fast) as store:
+        async with stand_ins[-1](timeouts, machine, fail_fast, namespace) as store:
             yield store
         return
     if members is None:
@@ -107,7 +112,10 @@ async def connect_store(
     cluster_id, tls = variables.DEFAULT_CLUSTER if cluster_id is None else cluster_id, variables.as_tls(tls)
     kind = StoreMachine if machine is None else class_for_clients(machine)
     opening = open_client(members, cluster_id, kind, tls=tls, insecure=insecure, timeouts=timeouts)
-    async with opening as client, use_store(client, timeouts=timeouts, fail_fast=fail_fast) as store:
+    async with (
+        opening as client,
+        use_store(client, timeouts=timeouts, fail_fast=fail_fast, namespace=namespace) as store,
+    ):
         yield store
 
 
@@ -117,19 +125,22 @@ async def use_store(
     *,
     timeouts: Timeouts | None = None,
     fail_fast: bool = False,
+    namespace: str | None = None,
 ) -> AsyncIterator[Store[OwnT]]:
     """The store on a node or client of a ``StoreMachine``, for example a simulated one.  Pass its ``timeouts``.
 
     The end of the block cancels the blocks and waits of other tasks, and waits for their releases while they make
     progress, also when cancelled.  It gives up after two seconds without any.
 
-    ``fail_fast``: as for ``connect_store``.  With a node, it raises ConfigurationError.
+    ``fail_fast``: as for ``connect_store``.  With a node, it raises ConfigurationError.  ``namespace``: likewise, but
+    also for a node, and without the variable.
     """
     if fail_fast and not isinstance(source, Client):
         raise ConfigurationError("fail_fast", "is for clients. On a member, look at why_not_connected before a call")
+    prefix = _prefix_of(source, namespace)
     body_error: BaseException | None = None
     async with _calls_to(source, timeouts or Timeouts()) as calls_in, trio.open_nursery() as nursery:
-        holding = Holding(calls_in(await _shielded_nursery(nursery)))
+        holding = Holding(calls_in(await _shielded_nursery(nursery), prefix=prefix))
         try:
             on_restore = source._on_restore(holding.lose_all) if isinstance(source, Client) else nullcontext()  # noqa: SLF001
             with on_restore, holding.body:
@@ -146,10 +157,22 @@ async def use_store(
         raise body_error
 
 
+def _prefix_of(source: "trio_raft.Node[Any] | Client[Any]", namespace: str | None) -> str:
+    """Raises ConfigurationError."""
+    rights = source._rights if isinstance(source, Client) else None  # noqa: SLF001
+    if namespace is None:
+        return "" if rights is None else f"{rights.namespace}/"
+    variables.store_namespace(namespace)
+    if rights is not None and namespace != rights.namespace:
+        problem = f"is {namespace!r}, but the certificate is limited to {rights.namespace!r}"
+        raise ConfigurationError("namespace", f"{problem}. Name no namespace, or use another certificate")
+    return f"{namespace}/"
+
+
 @asynccontextmanager
 async def _calls_to(
     source: "trio_raft.Node[StoreMachine] | Client[StoreMachine]", timeouts: Timeouts
-) -> AsyncIterator[Callable[[trio.Nursery], Calls]]:
+) -> AsyncIterator[Callable[..., Calls]]:
     patience, longest = timeouts.replication_stall_timeout, timeouts.outcome_timeout
     if isinstance(source, Client):
         sends = source.propose, partial(source.propose, urgent=True), source.query

@@ -6,7 +6,7 @@ change go through ``Packed``, ``take_changes`` or ``take_expect``.
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from itertools import islice, repeat
 from types import EllipsisType
@@ -16,7 +16,7 @@ from zoneinfo import ZoneInfo
 import trio
 
 import trio_raft
-from trio_raft import Client, StateMachine
+from trio_raft import Client, PermissionDenied, StateMachine
 from trio_raft._errors import note_in_doubt
 from trio_raft.store._background.call import as_foreign
 from trio_raft.store._background.job_type import annotated_value_type
@@ -78,7 +78,8 @@ class Store(Generic[OwnT_co]):
 
     Every call may raise TypeError and InvalidArgument for its arguments; NoLeader if no member could serve it for
     ``timeouts.replication_stall_timeout``, and then nothing was written; and the other errors of ``Client.propose``.
-    A write that makes the store larger may raise StoreFull.
+    A write that makes the store larger may raise StoreFull.  With a limited certificate, a call may raise
+    PermissionDenied.
 
     ``holding``: a lock, job or lease.  If it has ended, the write raises LeaseLost and changes nothing.
 
@@ -157,7 +158,7 @@ class Store(Generic[OwnT_co]):
                     note_in_doubt(error)
                     error.add_note(f"{deleted} keys were deleted before this error. Call delete_prefix again")
                 raise
-            deleted, start = deleted + count, following.decode()
+            deleted, start = deleted + count, following.decode().removeprefix(self._calls.prefix)
             if not start:
                 return int(deleted)
 
@@ -347,7 +348,8 @@ class Store(Generic[OwnT_co]):
         """
         question = v3.StoreJobV3(as_stamp("the id of a job", job_id))
         if (found := await self._calls.query(question)) and v3.STATES[found[1]] == "delayed":
-            await self._commit([], {}, None)  # Only an entry tells the store the time.
+            with suppress(PermissionDenied):
+                await self._commit([], {}, None)  # Only an entry tells the store the time.
             found = await self._calls.query(question)
         return job_status(job_id, found) if found else None
 
@@ -488,7 +490,7 @@ class Store(Generic[OwnT_co]):
     # ------------------------------------------------------------------------------------ the quota
 
     async def usage(self) -> Usage:
-        """Return the store's counts and its size."""
+        """Return the counts and the size of the whole store, also in a namespace.  A limited client may not."""
         return Usage(*await self._calls.query(v1.StoreUsageV1()))
 
     async def set_quota(self, size: int) -> None:

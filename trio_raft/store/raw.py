@@ -12,6 +12,7 @@
 
 import secrets
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import compress
 from typing import Any, NamedTuple
 
@@ -19,10 +20,12 @@ import attrs
 import msgpack
 import trio
 
+from trio_raft import PermissionDenied
 from trio_raft.store._client.values import typed
 from trio_raft.store._errors import HistoryGone
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.commands_v1 import STAMP, PutV1
+from trio_raft.store._format.namespaces import lease_id_in
 from trio_raft.store._format.operations import (
     AFTER_ALL_KEYS,
     Compare,
@@ -143,7 +146,7 @@ class RawStore:
                 [result] = await self._calls.propose(v2.StoreTransactV2(packed))
             case _:
                 [result] = await self._query(v2.StoreReadV2([packed]), stale=stale)
-        return await _Decoder().outcome(operation, msgpack.unpackb(result))
+        return await _Decoder(self._calls.prefix).outcome(operation, msgpack.unpackb(result))
 
     async def _put(self, key: str, value: bytes) -> Outcome:
         """As a commit, because commits that begin together share an entry."""
@@ -174,7 +177,8 @@ class RawStore:
         key, since = typed("the key", key, str), typed("since", since, int)
         end = key + "\0" if end is None else typed("the end", end, str)
         at_most = None if at_most is None else typed("at_most", at_most, int)
-        await self._calls.require_format_2()
+        with suppress(PermissionDenied):  # It may only read.
+            await self._calls.require_format_2()
         question = v2.StoreChangesV2(key, end, since, bool(previous), bool(wait), at_most)
         revision, following, is_gone, *parts = await self._calls.query(question)
         if is_gone:
@@ -194,7 +198,7 @@ class RawStore:
 
         Nothing renews it for you.  Raises Conflict if the id is in use, and StoreFull at 20,000 such leases.
         """
-        lease = typed("the lease", lease, int) or 1 + secrets.randbelow((1 << 63) - 1)
+        lease = typed("the lease", lease, int) or lease_id_in(self._calls.prefix, secrets.randbits(63))
         await self._calls.propose(v2.StoreNumberedLeaseV2(lease, typed("the ttl", ttl, int)))
         return lease
 
@@ -224,22 +228,24 @@ class RawStore:
 
     async def _query(self, question: v2.Query, *, stale: bool) -> Any:
         if stale and self._node is not None and self._node._server.standing.has_caught_up:  # noqa: SLF001
-            return await self._node.read(lambda machine: machine.query(question), consistency="stale")
+            inside = self._calls.inside(question)
+            return await self._node.read(lambda machine: machine.query(inside), consistency="stale")
         return await self._calls.query(question)
 
 
 class _Decoder:
     """Decodes one answer.  A large one lets other tasks run in between, because this may be a member's event loop."""
 
-    def __init__(self) -> None:
-        self._work = 0
+    def __init__(self, prefix: str = "") -> None:
+        self._work, self._prefix = 0, prefix
 
     async def outcome(self, operation: Operation, flat: Any) -> Outcome:
         revision, count, items = flat
         if isinstance(operation, Transaction):
             branch = zip(operation.success if count else operation.failure, items, strict=True)
             return Outcome(revision, succeeded=bool(count), outcomes=[await self.outcome(*each) for each in branch])
-        return Outcome(revision, count, await self.records(items[::2], items[1::2]))
+        keys = [key.removeprefix(self._prefix) for key in items[::2]] if self._prefix else items[::2]
+        return Outcome(revision, count, await self.records(keys, items[1::2]))
 
     async def records(self, keys: Sequence[str], records: Sequence[bytes]) -> list[Record]:
         decoded: list[Record] = []

@@ -7,13 +7,14 @@ block overtakes no write at all (``after_writes``).
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, Protocol, get_args
+from typing import Any, Protocol, TypeVar, get_args
 
 import attrs
 import trio
 
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft.store._client.batcher import Batcher
+from trio_raft.store._client.namespace import with_prefix, without_prefix
 from trio_raft.store._client.refusals import is_unknown_class, needs_format_2
 from trio_raft.store._client.writes import Writes
 from trio_raft.store._errors import LeaseLost, UpgradeNeeded
@@ -34,6 +35,7 @@ FORMAT_1_SECONDS = 2.0
 _OF_FORMAT_3 = frozenset(get_args(v3.NewCommand | v3.NewQuery))
 
 Send = Callable[[Any], Awaitable[Any]]
+CallT = TypeVar("CallT", bound=v3.Command | v3.Query)
 
 
 class OpenQuery(Protocol):
@@ -63,6 +65,8 @@ class Calls:
     open_query: Callable[[Any], AbstractContextManager[OpenQuery | None]] = lambda _: nullcontext()
     """Gives None if a query cannot stay open now."""
     _renews_early_by: Callable[[float], float] = lambda _: 0.0
+    prefix: str = ""
+    """Of the namespace.  Callers pass and get names without it, except inside packed parts of answers."""
     _is_upgrading: bool = attrs.field(default=False, init=False)
     """Has this store changed the cluster to format 2, or is it trying to?"""
     _has_format_2: bool = attrs.field(default=False, init=False)
@@ -95,7 +99,19 @@ class Calls:
             if lease in self._lost_leases:
                 raise LeaseLost("the lease is from before the cluster was restored")
             send = partial(self._until_restore, send)
+        if self.prefix:
+            command = self.inside(command)
         return send(command) if urgent else self.writes.run(send, command)
+
+    def inside(self, call: CallT) -> CallT:
+        """As the cluster must get it.  The prefix would hide that a name is empty, so this validates first."""
+        if not self.prefix:
+            return call
+        call.validate()
+        return with_prefix(self.prefix, call)
+
+    def outside(self, answer: list[Any]) -> list[Any]:
+        return without_prefix(self.prefix, answer) if self.prefix else answer
 
     def renewal_time(self, confirmed_at: float, ttl: float) -> float:
         """When to renew a lease.  A client of a crowd does so a little early, together with the others."""
@@ -148,11 +164,17 @@ class Calls:
         raise OutcomeUnknown("the cluster was restored")
 
     def query(self, query: v3.Query) -> Awaitable[Any]:
+        if self.prefix:
+            query = self.inside(query)
         if query.__class__ is v2.StoreGetV2:
             return self._gets.call(query)
         if query.__class__ is v2.StoreReadV2:
             return self._reads.call(query)
-        return self._send(self._query, query)
+        has_names = self.prefix and query.__class__ is not v2.StoreUrlsV2
+        return self._query_for_names(query) if has_names else self._send(self._query, query)
+
+    async def _query_for_names(self, query: v3.Query) -> Any:
+        return self.outside(await self._send(self._query, query))
 
     def propose_as_is(self, command: object) -> Awaitable[Any]:
         """For the program's own machine, whose calls have no format 1."""

@@ -48,7 +48,7 @@ class OwnCalls:
     def proposal(self, command: object, holding: str) -> Callable[[], Awaitable[Any]]:
         guest = self._guest
         guest.results.check_type()
-        taken = guest.take_command(OwnMachineCommand(command, holding))
+        taken = guest.take_command(OwnMachineCommand(command, holding and self._calls.prefix + holding))
 
         async def propose() -> Any:
             with _name_missing_machine():

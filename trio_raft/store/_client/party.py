@@ -16,7 +16,7 @@ from typing import Any
 
 import trio
 
-from trio_raft import NoLeader, RaftError
+from trio_raft import NoLeader, PermissionDenied, RaftError
 from trio_raft._errors import is_in_doubt
 from trio_raft.store._client.calls import REFUSAL_PAUSE, RETRY_SECONDS
 from trio_raft.store._client.deliveries import Delivery, Receiver, Takers
@@ -181,9 +181,9 @@ class Party:
         except trio.ClosedResourceError:
             raise
         except Exception as error:  # Also a result that is too large for a frame.
-            self._may_be_known = was_known or not isinstance(error, NoLeader)
+            self._may_be_known = was_known or not isinstance(error, NoLeader | PermissionDenied)
             self._receiver.note_trouble(error)
-            is_outage = isinstance(error, RaftError) and not isinstance(error, ValueError)
+            is_outage = isinstance(error, RaftError) and not isinstance(error, ValueError | PermissionDenied)
             self._not_before = trio.current_time() + (RETRY_SECONDS if is_outage else REFUSAL_PAUSE)
             self._has_news = True
         else:

@@ -2,12 +2,13 @@
 
 import secrets
 from collections.abc import AsyncGenerator
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import attrs
 import trio
 
-from trio_raft import NoLeader, RaftError, Rejected
+from trio_raft import NoLeader, PermissionDenied, RaftError, Rejected
 from trio_raft.store._client.calls import OUTAGE_PAUSE, Calls
 from trio_raft.store._client.renewal import error_bytes
 from trio_raft.store._client.values import unpack
@@ -69,11 +70,14 @@ class Listed(NamedTuple):
 
 async def list_schedules(calls: Calls, prefix: str = "") -> AsyncGenerator[list[Listed]]:
     """In pages, in the order of their names."""
-    await calls.propose(v2.StoreCommitV2([], {}, "", ""))  # Only an entry tells the store the time.
+    with suppress(PermissionDenied):
+        await calls.propose(v2.StoreCommitV2([], {}, "", ""))  # Only an entry tells the store the time.
     start = ""
     while True:
         _, start, *rows = await calls.query(v3.StoreSchedulesV3(prefix, start, v1.MOST_ITEMS))
         fields = [unpack(row) for row in rows]
+        for schedule, *_ in fields:
+            schedule[0] = schedule[0].removeprefix(calls.prefix)
         yield [Listed(schedule_in(each), held, unpack(value) if held else None, at) for each, held, value, at in fields]
         if not start:
             return

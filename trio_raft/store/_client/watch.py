@@ -76,10 +76,10 @@ class Watch(Generic[ValueT]):
 
     def _open(self) -> AbstractContextManager[OpenQuery | None]:
         """In place of polls that wait.  Pass each answer to ``_note``."""
-        return self._calls.open_query(v1.StoreWatchV1(self._prefix, self._after or b"", wait=True))
+        return self._calls.open_query(self._calls.inside(v1.StoreWatchV1(self._prefix, self._after or b"", wait=True)))
 
     def _note(self, answer: list[Any]) -> list[Batch]:
-        self._after, *parts = answer
+        self._after, *parts = self._calls.outside(answer)
         return _batches_in(parts)
 
     def _pop(self) -> Batch[ValueT]:
@@ -94,7 +94,7 @@ class Watch(Generic[ValueT]):
     async def _changes(self, after: bytes, *, wait: bool) -> tuple[bytes, list[Batch], bool]:
         revision, *parts = await self._calls.query(v1.StoreWatchV1(self._prefix, after, wait))
         batches = _batches_in(parts)
-        size = sum(map(len, parts[::3] + parts[1::3]))
+        size = sum(map(len, parts[::3] + parts[1::3])) + len(parts) // 3 * len(self._calls.prefix)
         return revision, batches, len(parts) < 3 * v1.MOST_ITEMS and size < v1.ANSWER_BYTES
 
     async def _present_items(self) -> tuple[bytes, list[Batch]]:

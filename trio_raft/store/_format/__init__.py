@@ -6,5 +6,5 @@ snapshots, whose layout is in ``_machine/state.py``.
 Reading order: ``commands_v1``, ``commands_v2`` and ``commands_v3`` (the commands and queries of each store format,
 and their limits), ``batches`` (many commits in one command), ``records`` (a key's value as it is kept), ``operations``
 (the transactions of ``raw``), ``schedules`` (what is kept of periodic work), ``own`` (the calls of the program's own
-machine).
+machine), ``namespaces`` (which calls a limited client may make).
 """

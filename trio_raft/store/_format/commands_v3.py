@@ -84,6 +84,24 @@ def lease_of(worker: str, delivery: int) -> str:
     return f"{worker}.{delivery}"
 
 
+def process_of(worker: str) -> str:
+    """The id of a worker's process.  Its namespace may have dashes, too."""
+    return worker.rpartition("-")[0] or worker
+
+
+@attrs.frozen
+class StoreRepairJobV3:
+    """As ``StoreRepairJobV2``, in the namespace with this prefix.  A job outside counts as absent."""
+
+    job: bytes
+    delete: bool
+    prefix: str
+
+    def validate(self) -> None:
+        v2.StoreRepairJobV2(self.job, self.delete).validate()
+        v1.check_name("prefix", self.prefix)
+
+
 @attrs.frozen
 class StoreClaimV3:
     """Say what a schedule is, and ask for its run: see ``_machine/schedules.py``.  The result is a packed ``Claim``."""
@@ -152,7 +170,7 @@ class StoreRepairScheduleV3:
         v1.check_name("name", self.name)
 
 
-NewCommand = StoreWorkV3 | StoreClaimV3 | StoreEndRunV3 | StoreRepairScheduleV3 | StoreRestoredV3
+NewCommand = StoreWorkV3 | StoreRepairJobV3 | StoreClaimV3 | StoreEndRunV3 | StoreRepairScheduleV3 | StoreRestoredV3
 Command = v2.Command | NewCommand
 
 # ---------------------------------------------------------------------------------------------- queries
@@ -166,6 +184,8 @@ class StoreJobV3:
     """
 
     job: bytes
+    prefix: str = ""
+    """Of the caller's namespace.  A job outside counts as absent."""
 
     def validate(self) -> None:
         v2.StoreRepairJobV2(self.job, delete=False).validate()

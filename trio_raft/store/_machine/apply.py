@@ -20,6 +20,7 @@ from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.batches import commits_in, pack_outcomes, refusal
 from trio_raft.store._format.commands_v1 import ABSENT, FAILED, MOST_ITEMS, STAMP, Answer, Result, as_text
 from trio_raft.store._format.commands_v3 import Command, Query
+from trio_raft.store._format.namespaces import is_queue, permits
 from trio_raft.store._format.operations import AFTER_ALL_KEYS, operation_in
 from trio_raft.store._format.records import DELETED, EXPIRED, PUT
 from trio_raft.store._machine.figures import figures_of
@@ -68,6 +69,9 @@ class PlainStore(StateMachine[Command, Result]):
                 self._state.upgrade()
             self._state.format, self._state.leases.has_format_3 = to, to > 2
             self._note_format()
+
+    def permits_client(self, namespace: str, call: object, /) -> bool:
+        return permits(namespace, call)
 
     # ------------------------------------------------------------------------------------ commands
 
@@ -331,6 +335,8 @@ class PlainStore(StateMachine[Command, Result]):
             return [msgpack.packb(schedules.claim(command, self._write))]
         if isinstance(command, v3.StoreRestoredV3):
             self._upgrade(3)
+        elif isinstance(command, v3.StoreRepairJobV3):
+            self._repair_job(command, self._state.leases.time, command.prefix)
         elif isinstance(command, v3.StoreEndRunV3):
             schedules.end_run(command, self._write)
         else:
@@ -343,10 +349,13 @@ class PlainStore(StateMachine[Command, Result]):
         else:
             self._repair_job(command, time)
 
-    def _repair_job(self, command: v2.StoreRepairJobV2, time: float) -> None:
+    def _repair_job(self, command: v2.StoreRepairJobV2 | v3.StoreRepairJobV3, time: float, prefix: str = "") -> None:
         leases, jobs = self._state.leases, self._state.jobs
-        if (job := jobs.get(command.job)) is None:
-            raise Conflict(f"there is no job {as_text(command.job)}. It may be finished or deleted")
+        if (job := jobs.get(command.job)) is None or not is_queue(prefix, job.queue):
+            place = f" in the namespace {prefix.strip('/')!r}" if prefix else ""
+            raise Conflict(f"there is no job {as_text(command.job)}{place}. It may be finished or deleted")
+        if prefix:
+            self._upgrade(3)
         if (taker := jobs.takers.get(job.id)) is None:
             jobs.remove(job.id)
         else:

@@ -174,7 +174,7 @@ class Leases:
         elif lease.kind == TAKE and lease.grant is not None:
             self.jobs.take(lease.grant[0], lease.id)
         if lease.worker not in ("", lease.id):
-            self._of_process.setdefault(_process_of(lease.worker), {})[lease.id] = lease
+            self._of_process.setdefault(v3.process_of(lease.worker), {})[lease.id] = lease
 
     def renew(self, lease: LeaseState) -> None:
         if lease.worker:
@@ -220,7 +220,7 @@ class Leases:
     # ------------------------------------------------------------------------------------ workers
 
     def deliveries_after(self, worker: str, number: int) -> list[LeaseState]:
-        newest_first = reversed(self._of_process.get(_process_of(worker), {}).values())
+        newest_first = reversed(self._of_process.get(v3.process_of(worker), {}).values())
         later = takewhile(lambda each: each.number > number, newest_first)
         return [each for each in later if each.worker == worker][::-1]
 
@@ -257,7 +257,7 @@ class Leases:
         self.set_room(worker, room - 1, takes_isolated=takes_isolated and not job.isolation)
 
     def _end_delivery(self, lease: LeaseState, *, is_lost: bool) -> None:
-        others = self._of_process[process := _process_of(lease.worker)]
+        others = self._of_process[process := v3.process_of(lease.worker)]
         del others[lease.id]
         if not others:
             del self._of_process[process]
@@ -371,7 +371,3 @@ class Leases:
     def serve_due_jobs(self) -> None:
         while self._by_due and self._by_due[0][0] <= self.time:
             self.serve(TAKE, self._by_due[0][1])
-
-
-def _process_of(worker: str) -> str:
-    return worker.partition("-")[0]

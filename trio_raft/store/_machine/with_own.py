@@ -38,6 +38,14 @@ class StoreWithOwn(PlainStore, Host):
         if isinstance(command, OwnMachineCommand):
             self.own.check(command.command)  # pyright: ignore[reportUnknownMemberType]
 
+    def permits_client(self, namespace: str, call: Any, /) -> bool:
+        if not super().permits_client(namespace, call):
+            return False
+        if isinstance(call, OwnMachineCommand | OwnMachineQuery):
+            inner = call.command if isinstance(call, OwnMachineCommand) else call.question  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
+            return self.own.permits_client(namespace, inner) is True
+        return True
+
     def apply(self, entry: Committed[Any]) -> Result:
         envelope = entry.command
         if envelope.__class__ is not OwnMachineCommand:

@@ -12,6 +12,7 @@ from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED, MOST_ITEMS, Answer, Result
+from trio_raft.store._format.namespaces import is_queue
 from trio_raft.store._machine.jobs import JobState, corrected
 from trio_raft.store._machine.leases import TAKE, LeaseState
 from trio_raft.store._machine.state import State
@@ -130,7 +131,7 @@ class Work:
 
 
 def job_status(state: State, question: v3.StoreJobV3) -> Answer:
-    if (job := state.jobs.get(question.job)) is None:
+    if (job := state.jobs.get(question.job)) is None or not is_queue(question.prefix, job.queue):
         return []
     lease = state.leases.by_id.get(state.jobs.takers.get(job.id, ""))
     holder, since, attempts = job.holder, 0.0, job.attempts

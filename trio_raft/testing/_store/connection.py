@@ -26,6 +26,7 @@ from trio_raft.store._background.process import Process
 from trio_raft.store._client.renewal import Holding
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._machine.machine import class_for_clients
 from trio_raft.testing._store.server import Server
 from trio_raft.testing._store.skipping import tell_former_holders
@@ -77,7 +78,7 @@ class Connection(Client[Any]):
             result = self._server.apply(command)
         except Exception as error:
             raise _sent_error(error) from error.__cause__
-        if isinstance(command, v2.StoreEndLockV2 | v2.StoreRepairJobV2):
+        if isinstance(command, v2.StoreEndLockV2 | v2.StoreRepairJobV2 | v3.StoreRepairJobV3):
             tell_former_holders(self._server)
         return _sent_result(result, self._codecs.results)
 

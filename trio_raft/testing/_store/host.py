@@ -54,12 +54,12 @@ class Host(Bridge):
 
     @asynccontextmanager
     async def connect(
-        self, timeouts: Timeouts | None, machine: type[Any] | None, fail_fast: bool
+        self, timeouts: Timeouts | None, machine: type[Any] | None, fail_fast: bool, namespace: str | None
     ) -> AsyncIterator[Store]:
         """In place of ``connect_store``."""
         connection, server = Connection(self.server, timeouts or Timeouts(), machine), self.server
         try:
-            async with use_store(connection, timeouts=timeouts, fail_fast=fail_fast) as store:
+            async with use_store(connection, timeouts=timeouts, fail_fast=fail_fast, namespace=namespace) as store:
                 connection.holding, connection.process = store._holding, store._process  # noqa: SLF001
                 connection.holding.listen_after = 0  # This clock stands still.
                 server.connections.append(connection)

@@ -173,9 +173,9 @@ class MemoryStore(sync.Store):
         return self._host
 
     def _connect(
-        self, timeouts: Timeouts | None, machine: type[Any] | None, fail_fast: bool
+        self, timeouts: Timeouts | None, machine: type[Any] | None, fail_fast: bool, namespace: str | None
     ) -> AbstractAsyncContextManager[on_trio.Store]:
-        open_one = partial((host := self._opened()).connect, timeouts, machine, fail_fast)
+        open_one = partial((host := self._opened()).connect, timeouts, machine, fail_fast, namespace)
         return open_one() if threading.current_thread() is host else from_trio.connect(host, open_one)
 
     def _call(self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:

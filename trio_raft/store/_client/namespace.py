@@ -1,0 +1,64 @@
+"""Putting the prefix of a namespace into calls, and taking it out of answers.
+
+House rule: everything above ``Calls`` sees names and ids without the prefix.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar, cast
+
+import attrs
+
+from trio_raft.store._errors import InvalidArgument
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import namespaces as rules
+from trio_raft.store._format.operations import operation_in, pack_operation
+
+T = TypeVar("T")
+
+
+def with_prefix(prefix: str, call: T) -> T:
+    """The call inside the namespace.  Raises InvalidArgument."""
+    if isinstance(call, v2.StoreRepairJobV2):
+        return cast("T", v3.StoreRepairJobV3(call.job, call.delete, prefix))
+    if type(call) in rules.OF_WHOLE_STORE:
+        return call
+    fields = {name: _PREFIXERS[test](prefix, getattr(call, name)) for name, test in rules.RULES[type(call)].items()}
+    return cast("T", attrs.evolve(cast("Any", call), **fields))
+
+
+def without_prefix(prefix: str, answer: Sequence[Any]) -> list[Any]:
+    """In an answer, only names are texts that may begin with a prefix.  Values are bytes."""
+    return [part.removeprefix(prefix) if part.__class__ is str else part for part in answer]
+
+
+def _names(prefix: str, names: list[str] | dict[str, bytes]) -> object:
+    if isinstance(names, dict):
+        return {prefix + name: value for name, value in names.items()}
+    return [prefix + name for name in names]
+
+
+def _queue(prefix: str, queue: str) -> str:
+    if not rules.is_queue(prefix, prefix + queue):
+        raise InvalidArgument(f"in a namespace, no queue may be named {queue!r}. Choose another name")
+    return prefix + queue
+
+
+def _operation(prefix: str, packed: bytes) -> bytes:
+    return pack_operation(with_prefix(prefix, operation_in(packed)))
+
+
+_PREFIXERS: dict[rules.Test, Callable[[str, Any], object]] = {
+    rules.is_name: str.__add__,
+    rules.is_worker: str.__add__,
+    rules.is_prefix: str.__add__,
+    rules.is_name_or_empty: lambda prefix, name: name and prefix + name,
+    rules.is_end: lambda prefix, end: None if end is None else prefix + end,
+    rules.is_numbered_lease: lambda _, lease: lease,
+    rules.is_queue: _queue,
+    rules.is_operation: _operation,
+    rules.are_names: _names,
+    rules.are_operations: lambda prefix, operations: [_operation(prefix, each) for each in operations],
+    rules.are_inside: lambda prefix, parts: [with_prefix(prefix, part) for part in parts],
+}
+"""A batch is made of commits that have their prefix."""
