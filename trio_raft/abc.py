@@ -143,6 +143,19 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         """
         raise TypeError(f"{type(self).__name__} defines no query")
 
+    def permits_client(self, namespace: str, call: Any, /) -> bool:  # noqa: ARG002
+        """May a client whose certificate is limited to this namespace send this command or query?  Optional.
+
+        Only True permits it; otherwise the client gets ``trio_raft.PermissionDenied``.  So a machine without this
+        method refuses limited clients.  It is not called for other clients, nor for the commands of a client that may
+        only read, which are always refused.
+
+        It runs where the client is connected, before a command is in the log, and must be fast.  Decide by the
+        arguments alone: the state may be behind, or in use by another thread.  If the decision needs the state, put the
+        namespace into the command, compare it here, and let ``apply`` rely on it.
+        """
+        return False
+
     def notify(self, topic: Hashable) -> None:
         """Call this in ``apply`` or ``expire`` when queries that raised ``NotYet(topic)`` may have an answer now.
 

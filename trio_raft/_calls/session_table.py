@@ -87,6 +87,8 @@ class _Session:
     """When its last command was applied."""
     acknowledged_through: int = 0
     _outcomes: dict[int, _Kept] = attrs.field(factory=dict[int, _Kept])
+    owner: str = ""
+    """The namespace of the limited client that opened it.  Applying never looks at this, as earlier releases do not."""
     # Nearly all outcomes are acknowledged before anybody looks at them.  So those of the newest series wait in two
     # lists, which are cheap to extend and to cut.
     _recent_commands: list[bytes | int] = attrs.field(factory=list[bytes | int])
@@ -153,6 +155,11 @@ def encode_lifetime(seconds: int) -> bytes:
     return seconds.to_bytes(4, "little")
 
 
+def with_owner(opening: bytes, namespace: str) -> bytes:
+    """The same, as a member submits it for a limited client."""
+    return opening[:4].ljust(4, b"\0") + namespace.encode()
+
+
 class Sessions:
     """The sessions after the last applied entry."""
 
@@ -180,10 +187,11 @@ class Sessions:
             self.open(position, data)
 
     def open(self, position: LogPosition, lifetime: bytes) -> None:
-        """The entry at this position opens a session with a lifetime from ``encode_lifetime``."""
+        """The entry at this position opens a session with a lifetime from ``encode_lifetime`` or ``with_owner``."""
         self._drop(position.index)  # From before the cluster was recovered, if there is one.
         duration = log_time(int.from_bytes(lifetime[:4], "little"))
         self._sessions[position.index] = session = _Session(position.term, duration, self.time)
+        session.owner = lifetime[4:100].decode(errors="replace")
         self.next_expiry = min(self.next_expiry, _expiry(session))
         if len(self._sessions) > MOST_SESSIONS:
             self._drop_unused()
@@ -230,6 +238,11 @@ class Sessions:
             and sequence > session.acknowledged_through
             and sequence not in session.outcomes
         )
+
+    def owner_of(self, command_id: CommandId) -> str:
+        """Empty if the session is not known, or is not that of a limited client."""
+        session = self._sessions.get(command_id.session_index)
+        return session.owner if session is not None and session.term == command_id.session_term else ""
 
     def was_applied(self, command_id: CommandId) -> bool:
         """Is the session known, and has it applied this command?  Then no server decodes another copy."""
@@ -360,22 +373,23 @@ class Sessions:
 
     def capture(self) -> "list[CapturedSession]":
         """The table as it is now, for a snapshot.  ``encode_sessions`` turns it into bytes, which takes longer."""
-        return [
-            (index, each.term, each.lifetime, each.used, each.acknowledged_through, each.outcomes.copy())
-            for index, each in self._sessions.items()
-        ]
+        captured: list[CapturedSession] = []
+        for index, each in self._sessions.items():
+            fields = index, each.term, each.lifetime, each.used, each.acknowledged_through, each.outcomes.copy()
+            captured.append((*fields, each.owner) if each.owner else fields)
+        return captured
 
     def add_captured(self, captured: "CapturedSession") -> None:
         """Add a session from a snapshot."""
-        index, term, lifetime, used, acknowledged_through, outcomes = captured
-        self._sessions[index] = session = _Session(term, lifetime, used, acknowledged_through, outcomes)
+        index, term, lifetime, used, acknowledged_through, outcomes, *owner = captured
+        self._sessions[index] = session = _Session(term, lifetime, used, acknowledged_through, outcomes, "".join(owner))
         self._outcomes += len(outcomes)
         self._outcome_bytes += _bytes_in(session)
         self.next_expiry = min(self.next_expiry, _expiry(session))
 
 
-CapturedSession = tuple[int, int, LogTime, LogTime, int, dict[int, _Kept]]
-"""Index, term, lifetime, last use, acknowledged_through, outcomes."""
+CapturedSession = tuple[int, int, LogTime, LogTime, int, dict[int, _Kept], *tuple[str, ...]]
+"""Index, term, lifetime, last use, acknowledged_through, outcomes; and the owner, if it has one."""
 
 
 def encode_sessions(captured: list[CapturedSession]) -> Iterator[bytes]:

@@ -20,6 +20,7 @@ from trio_raft._etcd.operations import Translation, is_in_key_order
 from trio_raft._etcd.pages import Pages
 from trio_raft._etcd.replies import FAILURES, Code, Refusal, Reply, Send, in_time, unsupported
 from trio_raft._etcd.requests import Fields, Message
+from trio_raft._etcd.rights import WITH_ALL_RIGHTS, Caller
 from trio_raft._etcd.watches import Watches
 from trio_raft.store import Conflict, InvalidArgument, LeaseLost, Store, StoreFull
 from trio_raft.store.raw import RawStore, Read
@@ -62,7 +63,7 @@ class Gateway:
         self._watches = Watches(self._raw, self._headers)
         # Stale reads have lines of their own, so that they do not stand behind requests that wait for a leader.
         self._lines = {(size, stale): trio.Semaphore(most) for size, most in AT_ONCE.items() for stale in (False, True)}
-        calls: dict[str, Callable[[bytes], Awaitable[Reply]]] = {
+        calls: dict[str, Callable[[bytes, Caller], Awaitable[Reply]]] = {
             "kv/range": partial(self._operate, "range", requests.RANGE),
             "kv/put": partial(self._operate, "put", requests.PUT),
             "kv/deleterange": partial(self._operate, "delete_range", requests.DELETE_RANGE),
@@ -83,7 +84,7 @@ class Gateway:
         }
         self._routes |= {"/version": ("GET", self._version), "/health": ("GET", self._health)}
 
-    async def respond(self, method: str, path: str, body: bytes) -> Reply:
+    async def respond(self, method: str, path: str, body: bytes, caller: Caller = WITH_ALL_RIGHTS) -> Reply:
         """Never raises for bad input or for an error of the store.  Cancelled: a write may still take effect."""
         # HAProxy's default check is OPTIONS.  Without CORS headers, a browser gains nothing from the answer.
         allowed, call = (method, self._health) if method == "OPTIONS" else self._routes.get(path, ("", None))
@@ -93,7 +94,8 @@ class Gateway:
             return Refusal(Code.UNIMPLEMENTED, f"Method Not Allowed: use {allowed}", 405).reply()
         try:
             with in_time():
-                return await call(body)
+                caller.require_call("health" if method == "OPTIONS" else path[1:].split("/", 1)[-1])
+                return await call(body, caller)
         except Refusal as refusal:
             return refusal.reply()
 
@@ -121,9 +123,10 @@ class Gateway:
 
     # ------------------------------------------------------------------------------------ keys
 
-    async def _operate(self, kind: str, layout: Message, body: bytes) -> Reply:
+    async def _operate(self, kind: str, layout: Message, body: bytes, caller: Caller) -> Reply:
         request = layout.parse(body)
         translation = Translation(kind, request)
+        caller.require_operation(translation.operation, writes=translation.writes)
         size, stale = translation.size, translation.is_stale
         if size == "large" and not translation.writes and not stale:
             # Outside of the line, so that all such reads share the wait.  Any later state is then current.
@@ -160,30 +163,33 @@ class Gateway:
         pages = Pages(self._raw, read, first, self._lines["large", True])
         return Reply(partial(pages.send, self._headers.at(first.revision)))
 
-    async def _watch(self, body: bytes) -> Reply:
+    async def _watch(self, body: bytes, caller: Caller) -> Reply:
         found = requests.WATCH.parse_stream(body, 2)
         if len(found) != 1 or not found[0]["create_request"]:
             raise unsupported("watch streams with anything but one create_request")
-        return self._watches.open(found[0]["create_request"], await self._revision(stale=False))
+        return self._watches.open(found[0]["create_request"], caller, await self._revision(stale=False))
 
     # ------------------------------------------------------------------------------------ leases
 
-    async def _grant(self, body: bytes) -> Reply:
+    async def _grant(self, body: bytes, caller: Caller) -> Reply:
         request = requests.GRANT.parse(body)
+        caller.require_lease(request["ID"], writes=True)
         if (ttl := max(request["TTL"], SHORTEST_TTL)) > LONGEST_TTL:
             raise Refusal(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
         try:
-            lease = await self._raw.grant(ttl, request["ID"])
+            lease = await self._raw.grant(ttl, request["ID"] or caller.new_lease_id())
         except Conflict:
             raise Refusal(Code.FAILED_PRECONDITION, "etcdserver: lease already exists") from None
         except StoreFull as error:
             raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: {error}") from None
         return Reply((await self._answer(number("ID", lease) + number("TTL", ttl))).encode())
 
-    async def _keep_alive(self, body: bytes) -> Reply:
+    async def _keep_alive(self, body: bytes, caller: Caller) -> Reply:
         leases = [request["ID"] for request in requests.LEASE.parse_stream(body, MOST_KEEPALIVES + 1)]
         if len(leases) > MOST_KEEPALIVES:
             raise Refusal(Code.INVALID_ARGUMENT, f"trio-raft: a request has at most {MOST_KEEPALIVES} keepalives")
+        for lease in leases:
+            caller.require_lease(lease, writes=True)
         first = await self._renew(leases[0]) if leases else b""
         return Reply(partial(self._renew_each, first, leases[1:]) if leases[1:] else first)
 
@@ -204,12 +210,14 @@ class Gateway:
             ttl = await self._raw.renew(lease)
         return f'{{"result":{await self._answer(number("ID", lease) + number("TTL", ttl))}}}\n'.encode()
 
-    async def _revoke(self, body: bytes) -> Reply:
-        await self._raw.revoke(requests.LEASE.parse(body)["ID"])
+    async def _revoke(self, body: bytes, caller: Caller) -> Reply:
+        caller.require_lease(lease := requests.LEASE.parse(body)["ID"], writes=True)
+        await self._raw.revoke(lease)
         return Reply((await self._answer("")).encode())
 
-    async def _time_to_live(self, body: bytes) -> Reply:
+    async def _time_to_live(self, body: bytes, caller: Caller) -> Reply:
         request = requests.TIME_TO_LIVE.parse(body)
+        caller.require_lease(request["ID"], writes=False)
         fields = number("TTL", -1)
         with suppress(LeaseLost):
             async with self._lines["large", False] if request["keys"] else nullcontext():
@@ -220,7 +228,7 @@ class Gateway:
 
     # ------------------------------------------------------------------------------------ the cluster
 
-    async def _members(self, body: bytes) -> Reply:
+    async def _members(self, body: bytes, _: Caller) -> Reply:
         requests.EMPTY.parse(body)
         urls = await self._raw.urls() | {self._node.node_id: self._url}  # Raises NoLeader if it has never caught up.
         members: list[str] = []
@@ -237,7 +245,7 @@ class Gateway:
             )
         return Reply(f"{{{self._headers.at(0)}{array('members', members)}}}".encode())
 
-    async def _status(self, body: bytes) -> Reply:
+    async def _status(self, body: bytes, _: Caller) -> Reply:
         requests.EMPTY.parse(body)
         revision, node = await self._revision(stale=True), self._node
         fields = (
@@ -250,14 +258,14 @@ class Gateway:
         )
         return Reply(f"{{{self._headers.at(revision)}{''.join(fields)}}}".encode())
 
-    async def _authenticate(self, body: bytes) -> Reply:
+    async def _authenticate(self, body: bytes, _: Caller) -> Reply:
         requests.EMPTY.parse(body)
         raise Refusal(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
 
-    async def _version(self, _: bytes) -> Reply:
+    async def _version(self, *_: object) -> Reply:
         return Reply(f'{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}"}}'.encode())
 
-    async def _health(self, _: bytes) -> Reply:
+    async def _health(self, *_: object) -> Reply:
         with suppress(*FAILURES), trio.move_on_after(HEALTH_SECONDS):
             await self._revision(stale=False)
             return Reply(b'{"health":"true"}')

@@ -40,13 +40,16 @@ _TOO_MANY = "etcdserver: too many requests"
 
 
 class Server:
-    """``admit`` sees each new connection, and ``check`` the headers of each request.  Both may raise Refusal."""
+    """``admit`` sees each new connection, and ``check`` the headers of each request.  Both may raise Refusal.
+
+    ``admit`` may return what responds on that connection in place of ``respond``.
+    """
 
     def __init__(
         self,
         respond: Respond,
         *,
-        admit: Callable[[Any], Awaitable[None]],
+        admit: Callable[[Any], Awaitable[Respond | None]],
         check: Callable[[Headers], None],
         descriptors: int,
     ) -> None:
@@ -112,7 +115,7 @@ class _Conversation:
     def __init__(self, server: Server, connection: Connection) -> None:
         self._server, self._connection = server, connection
         self._stream: Stream = connection.stream
-        self._requests = Requests(server.check)
+        self._requests, self._respond = Requests(server.check), server.respond
         self._is_sending, self._missing = False, 0
         """Is a send unfinished; and the bytes that the last message of a stream lacks."""
         self.body_bytes = 0
@@ -148,7 +151,7 @@ class _Conversation:
 
     async def _admit(self, peer: str) -> None:
         try:
-            await self._server.admit(self._stream)
+            self._respond = await self._server.admit(self._stream) or self._respond
         except trio.BrokenResourceError as error:
             # A health check only opens and closes the port.
             if (reason := getattr(error.__cause__, "reason", None)) and "EOF" not in reason:
@@ -206,7 +209,7 @@ class _Conversation:
         server = self._server
         try:
             await server.turns.wait(WORK_PER_REQUEST + len(request.body))
-            return await server.respond(
+            return await self._respond(
                 "GET" if request.method == "HEAD" else request.method, request.path, request.body
             )
         except Exception as error:

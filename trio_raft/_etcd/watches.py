@@ -13,8 +13,9 @@ from trio_raft._etcd.events import Events, Step, View
 from trio_raft._etcd.keys import NO_END, range_of
 from trio_raft._etcd.replies import FAILURES, Code, Refusal, Reply, Send, refusal_for
 from trio_raft._etcd.requests import Fields
+from trio_raft._etcd.rights import DENIED, Caller
 from trio_raft.store import HistoryGone
-from trio_raft.store.raw import RawStore
+from trio_raft.store.raw import RawStore, Read
 
 MOST_WATCHES = 1000
 PIECE_BYTES = 32 << 10
@@ -30,21 +31,28 @@ class Watches:
     def __init__(self, raw: RawStore, headers: Headers) -> None:
         self._events, self._headers, self._count = Events(raw), headers, 0
 
-    def open(self, request: Fields, revision: int) -> Reply:
+    def open(self, request: Fields, caller: Caller, revision: int) -> Reply:
         """``revision`` is the present one.  Raises Refusal."""
+        key, end = request["key"] or b"\0", request["range_end"]
+        if not caller.may_use(Read(*range_of(key, end))):
+            return Reply(
+                partial(self._refuse, request, revision, f"rpc error: code = PermissionDenied desc = {DENIED}")
+            )
         self._check_count()
+        if end not in (b"", NO_END) and key >= end:
+            return Reply(partial(self._refuse, request, revision, "mvcc: watcher range is empty"))
         return Reply(partial(self._stream, request, revision))
+
+    async def _refuse(self, request: Fields, revision: int, reason: str, send: Send) -> None:
+        watch = _Watch(self._events, self._headers, request | {"watch_id": -1}, send)
+        await watch.tell(revision, f',"created":true,"canceled":true,"cancel_reason":"{reason}"')
 
     def _check_count(self) -> None:
         if self._count >= MOST_WATCHES:
             raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: this member has {MOST_WATCHES} watches, its limit")
 
     async def _stream(self, request: Fields, revision: int, send: Send) -> None:
-        is_empty = request["range_end"] not in (b"", NO_END) and (request["key"] or b"\0") >= request["range_end"]
-        watch = _Watch(self._events, self._headers, request | {"watch_id": -1} if is_empty else request, send)
-        if is_empty:
-            await watch.tell(revision, ',"created":true,"canceled":true,"cancel_reason":"mvcc: watcher range is empty"')
-            return
+        watch = _Watch(self._events, self._headers, request, send)
         try:
             self._check_count()  # Others may have begun since ``open``.
             self._count += 1

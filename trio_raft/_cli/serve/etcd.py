@@ -17,12 +17,13 @@ from trio_raft._errors import ConfigurationError
 from trio_raft._etcd import browsers
 from trio_raft._etcd.gateway import Gateway
 from trio_raft._etcd.http import MOST_CONNECTIONS, Server
-from trio_raft._etcd.replies import Code, Refusal
+from trio_raft._etcd.replies import Code, Refusal, Respond
+from trio_raft._etcd.rights import Caller
 from trio_raft._etcd.watches import MOST_WATCHES
 from trio_raft._runtime.platform import open_file_limit
 from trio_raft._settings.names import is_wildcard
 from trio_raft._transport.credentials import CurrentCredentials
-from trio_raft._transport.identity import certificate_names, host_of, why_not_proven
+from trio_raft._transport.identity import certificate_names, host_of, is_limited, rights_in, why_not_proven
 from trio_raft._transport.tcp import TCPListener
 from trio_raft._transport.tls import TLSListener, TLSStream
 from trio_raft._types.messages import CLIENT
@@ -73,7 +74,7 @@ async def _serve(config: Config, hosts: set[str], url: str, sockets: list[socket
         node: Any = store.node
         credentials: CurrentCredentials = node._server.transport.credentials  # noqa: SLF001
         _warn_unless_certified(config, credentials, host)
-        server = make_server(admit=partial(_admit_clients, credentials), check=browsers.refuse_pages)
+        server = make_server(admit=partial(_admit_clients, gateway, credentials), check=browsers.refuse_pages)
         serve = partial(server.serve, [TLSListener(each, credentials) for each in plain])
     logger.info("etcd's JSON gateway is at %s", url)
     try:
@@ -90,7 +91,7 @@ async def _admit_all(_: object) -> None:
     pass
 
 
-async def _admit_clients(credentials: CurrentCredentials, stream: TLSStream) -> None:
+async def _admit_clients(gateway: Gateway, credentials: CurrentCredentials, stream: TLSStream) -> Respond:
     """Also with ``tls.required`` false, which is for the members' own change to TLS."""
     # gRPC offers only h2, and must get far enough to read its refusal.  Members offer nothing.
     credentials.current.accepting.set_alpn_protocols(["http/1.1", "h2"])
@@ -98,10 +99,10 @@ async def _admit_clients(credentials: CurrentCredentials, stream: TLSStream) -> 
     await stream.shake_hands()
     if stream.is_plain:
         raise Refusal(Code.PERMISSION_DENIED, "this port needs https:// and a client's certificate")
-    if why_not_proven(stream.names, CLIENT, {}):
-        raise Refusal(
-            Code.PERMISSION_DENIED, "this is no client's certificate; create one with trio-raft certificates DIR client"
-        )
+    if problem := why_not_proven(stream.names, CLIENT, {}):
+        usual = "this is no client's certificate; create one with trio-raft certificates DIR client"
+        raise Refusal(Code.PERMISSION_DENIED, problem if is_limited(stream.names) else usual)
+    return partial(gateway.respond, caller=Caller(rights_in(stream.names)))
 
 
 def _warn_unless_certified(config: Config, credentials: CurrentCredentials, host: str) -> None:

@@ -132,7 +132,7 @@ class MachineNotes:
     def _still_needed(self) -> list[object]:
         outcomes = self._outcomes | {
             (index, term, sequence): outcome
-            for index, term, _, _, _, kept in self._server.sessions.capture()
+            for index, term, _, _, _, kept, *_ in self._server.sessions.capture()
             for sequence, (_, outcome) in kept.items()
         }
         return [

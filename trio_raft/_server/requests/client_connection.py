@@ -17,6 +17,7 @@ from trio_raft._errors import (
 )
 from trio_raft._runtime.environment import sleep_until_due
 from trio_raft._server.core.server import Server
+from trio_raft._server.requests.client_guard import Guard
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.frames import BATCH_ITEM_BYTES, CLIENT_BATCH_BYTES, Frame, encode_frame
 from trio_raft._types.entry import LogIndex, Term
@@ -37,11 +38,12 @@ NOWHERE = LogIndex(0), Term(0)
 class Connection:
     """The connection of one client: its load, and the form of its replies."""
 
-    def __init__(self, server: Server, channel: Channel, nursery: trio.Nursery) -> None:
+    def __init__(self, server: Server, channel: Channel, nursery: trio.Nursery, machine: object) -> None:
         self._server = server
         self._channel, self._nursery = channel, nursery
         self._clock = server.environment.clock
         self.peer = channel.peer
+        self.guard = None if channel.peer_rights is None else Guard(server, machine, channel.peer_rights)
         self.reads_batches = bool(channel.peer_features & Feature.CLIENT_BATCHES)
         self.reads_exact = bool(channel.peer_features & Feature.EXACT_VALUES)
         self.longest = server.config.limits.max_frame_body

@@ -241,9 +241,15 @@ class Queries:
         """Raises what the machine raises."""
         connection, answers = self._connection, self._answers
         stays_open = query.stays_open and connection.reads_exact and connection.reads_batches
-        if stays_open and (more := self._shared.get(query.data)) is not None:
+        more = self._shared.get(query.data) if stays_open else None
+        if more is not None and connection.guard is None:
             return more
-        data = answers.encode(answer := machine.query(question := decode(query.data)))
+        question = decode(query.data)
+        if connection.guard is not None:
+            connection.guard.require(question)
+        if more is not None:
+            return more
+        data = answers.encode(answer := machine.query(question))
         data = data if connection.reads_exact else answers.for_old_client(data)
         if len(data) > connection.longest:
             return connection.failure(query.number, connection.too_large(answers.subject, data))

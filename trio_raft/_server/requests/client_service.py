@@ -14,8 +14,9 @@ A connection has a few tasks, however many calls it carries::
 
 One task for all connections tells idle clients that this member lives (``beats.py``).
 
-A client is trusted less than a member.  It can propose any command, but nothing that it sends ends the node, or enters
-the log without being a command of this state machine: that would stop every server.
+A client is trusted less than a member.  Unless it is limited (``client_guard.py``), it can propose any command.  But
+nothing that it sends ends the node, or enters the log without being a command of this state machine: that would stop
+every server.
 
 House rules: whatever goes wrong with a call is told to its client; only a client that breaks the protocol loses its
 connection.  A task makes more replies only when the connection has taken its last ones, so none collect here (A2).
@@ -73,7 +74,7 @@ class ClientService:
     async def serve(self, channel: Channel) -> None:
         """Serve one client until its connection ends."""
         async with trio.open_nursery() as nursery:
-            connection = Connection(self._server, channel, nursery)
+            connection = Connection(self._server, channel, nursery, self._codecs.machine)
             queries = Queries(self._server, self._codecs, connection, self._read, self._bounds, self._shared)
             make = partial(_Commands, self._server, self._codecs, connection, self._bounds, nursery)
             commands = usual, urgent = make(urgent=False), make(urgent=True)
@@ -134,7 +135,7 @@ class _Commands:
         self._server = server
         self._urgent = urgent
         self._codec, self._results = codecs.commands, codecs.results
-        self._connection = connection
+        self._connection, self._guard = connection, connection.guard
         self._bounds = bounds
         self._nursery = nursery
         self._submitted: deque[tuple[int, int, bool, Ticket[Any]]] = deque()
@@ -174,7 +175,9 @@ class _Commands:
         try:
             command_id, command = split_session_command(data)
             if command_id.sequence and not self._server.sessions.was_applied(command_id):
-                await self._bounds.decode_command(self._codec, self._fit(command))
+                decoded = await self._bounds.decode_command(self._codec, self._fit(command))
+                if self._guard is not None:
+                    self._guard.require(decoded)
         except Exception as error:
             return error
         return None
@@ -182,6 +185,11 @@ class _Commands:
     def _submit(self, number: int, data: bytes) -> None:
         size, has_result = len(data), False
         try:
+            if self._guard is not None:
+                if (own := self._guard.in_own_session(data)) is None:
+                    self._add(number, size, False, _done())
+                    return
+                data = own
             # What opens or closes a session has none.
             has_result, command = bool(sequence_of(data)), data[COMMAND_ID_BYTES:]
             if len(command) > self._server.config.limits.max_command_bytes:
@@ -189,11 +197,8 @@ class _Commands:
                 data = data[:COMMAND_ID_BYTES] + command
             if has_result and self._results.problem:
                 raise TypeError(self._results.problem)
-            if has_result and not self._codec.is_identity and size <= self._quick_bytes:
-                try:
-                    self._codec.decode(command)  # Raises ValueError for what ``apply`` could not handle.
-                except ValueError as error:
-                    self._refuse_undecodable(data, error)
+            if has_result and size <= self._quick_bytes and (self._guard is not None or not self._codec.is_identity):
+                self._check_small(data, command)
             proposals = self._server.proposals
             ticket = None if self._later else proposals.submit_if_possible(data, _KIND, False, self._urgent)
         except Exception as error:
@@ -204,11 +209,17 @@ class _Commands:
         else:
             self._add(number, size, has_result, ticket)
 
-    def _refuse_undecodable(self, data: bytes, error: ValueError) -> None:
-        """Raise unless it is a copy of an applied command, which no server decodes (C1)."""
-        server = self._server
-        if not server.sessions.was_applied(split_session_command(data)[0]):
-            raise ValueError(f"{server.node_id} cannot decode the command: {error}") from None
+    def _check_small(self, data: bytes, command: bytes) -> None:
+        """Raises for what ``apply`` could not handle, and for what the client may not do."""
+        try:
+            decoded = self._codec.decode(command)
+        except ValueError as error:
+            # No server decodes a copy of an applied command (C1).
+            if not self._server.sessions.was_applied(split_session_command(data)[0]):
+                raise ValueError(f"{self._server.node_id} cannot decode the command: {error}") from None
+        else:
+            if self._guard is not None:
+                self._guard.require(decoded)
 
     @trio.lowlevel.enable_ki_protection
     def _add(self, number: int, size: int, has_result: bool, ticket: Ticket[Any]) -> None:
@@ -274,6 +285,12 @@ class _Commands:
         """The connection has ended.  A command that its leader returns goes to no other one."""
         for _, _, _, ticket in self._submitted:
             ticket.is_abandoned = True
+
+
+def _done() -> Ticket[Any]:
+    ticket = Ticket[Any](*NOWHERE)
+    ticket.resolve(None)
+    return ticket
 
 
 def _failed(error: Exception) -> Ticket[Any]:

@@ -1,0 +1,51 @@
+"""What the gateway refuses a limited client (A7).  The store's own rules decide; keys keep their names.
+
+House rule: a call that is not in ``CHECKED`` is refused.  Add one only if it asks its ``Caller``, or has no data.
+"""
+
+import secrets
+
+from trio_raft._etcd.replies import Code, Refusal
+from trio_raft._types.rights import Rights
+from trio_raft.store._format import namespaces
+
+DENIED = "etcdserver: permission denied"
+
+CHECKED = frozenset(
+    [
+        *("kv/range", "kv/put", "kv/deleterange", "kv/txn", "watch"),
+        *("lease/grant", "lease/keepalive", "lease/revoke", "kv/lease/revoke"),
+        *("lease/timetolive", "kv/lease/timetolive"),
+        *("cluster/member/list", "maintenance/status", "auth/authenticate", "version", "health"),
+    ]
+)
+
+
+class Caller:
+    """The client of one connection.  Each ``require`` raises Refusal."""
+
+    def __init__(self, rights: Rights | None = None) -> None:
+        self._rights = rights
+        self._prefix = "" if rights is None else f"{rights.namespace}/"
+
+    def may_use(self, operation: object) -> bool:
+        return self._rights is None or namespaces.permits(self._rights.namespace, operation)
+
+    def require_call(self, name: str) -> None:
+        self._require(self._rights is None or name in CHECKED, writes=False)
+
+    def require_operation(self, operation: object, *, writes: bool) -> None:
+        self._require(self.may_use(operation), writes=writes)
+
+    def require_lease(self, lease: int, *, writes: bool) -> None:
+        self._require(self._rights is None or namespaces.is_numbered_lease(self._prefix, lease), writes=writes)
+
+    def new_lease_id(self) -> int:
+        return namespaces.lease_id_in(self._prefix, secrets.randbits(63))
+
+    def _require(self, is_inside: bool, *, writes: bool) -> None:
+        if not is_inside or (writes and self._rights is not None and not self._rights.may_write):
+            raise Refusal(Code.PERMISSION_DENIED, DENIED)
+
+
+WITH_ALL_RIGHTS = Caller()

@@ -1,0 +1,47 @@
+"""What a member refuses a limited client, before a call is logged, forwarded or answered (A7).
+
+The state machine decides about commands and queries.  This module adds what holds for every machine: a client that may
+only read sends no command, and a session belongs to the namespace that opened it.
+
+House rule: only the member that has the client's connection knows its certificate, so no other one checks again.
+"""
+
+from typing import Any
+
+from trio_raft._calls.session_table import with_owner
+from trio_raft._errors import NoLeader, SessionExpired
+from trio_raft._server.core.server import Server
+from trio_raft._types.entry import in_session, split_session_command
+from trio_raft._types.rights import Rights
+
+
+class Guard:
+    """Of one connection."""
+
+    def __init__(self, server: Server, machine: Any, rights: Rights) -> None:
+        self._server, self._machine, self._rights = server, machine, rights
+
+    def require(self, call: object) -> None:
+        """Raises PermissionDenied for this command or query, or what the machine raises."""
+        if self._machine.permits_client(self._rights.namespace, call) is not True:
+            raise self._rights.denial()
+
+    def in_own_session(self, data: bytes) -> bytes | None:
+        """What to submit for these bytes of a command.  None if they close a session that the client does not have.
+
+        Raises PermissionDenied, SessionExpired and NoLeader.
+        """
+        server, (namespace, may_write) = self._server, self._rights
+        if not may_write:
+            raise self._rights.denial()
+        command_id, rest = split_session_command(data)
+        if not command_id.session_index and not command_id.sequence:
+            return in_session(command_id, with_owner(rest, namespace))
+        if server.sessions.owner_of(command_id) == namespace:
+            return data
+        if command_id.session_index > server.state.last_applied:
+            raise NoLeader(0.0, f"{server.node_id} has not applied the beginning of this client's session yet")
+        # Another's session looks like one that has expired, after which an honest client opens the next.
+        if command_id.sequence:
+            raise SessionExpired(f"the namespace {namespace!r} has no such session: it may be closed or expired")
+        return None
