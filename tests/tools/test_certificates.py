@@ -193,6 +193,65 @@ def test_certificate_of_clients(tmp_path: Path, capsys: Captured) -> None:
     assert "members=" not in shown
 
 
+def test_limited_certificates_keep_their_rights(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Captured
+) -> None:
+    """The rights are the only name, also after a renewal of a renamed or damaged one (A7)."""
+    monkeypatch.setenv("TRIO_RAFT_NAMESPACE", "ignored")
+    tls, longest = tmp_path / "tls", "x" * 63
+    create(tls, "--namespace=shop", "--namespace=blog")
+    assert f"  connect_store(…, tls='{tls}/client@shop')\n" in capsys.readouterr().out
+    before = contents(tls)
+    create(tls, "n1=db", "--nam=store.test", f"--namespace={longest}", "--read-only")
+    assert before.items() < contents(tls).items()
+    (tls / "client@blog").rename(tls / "web")
+    uris = {"client@shop": "shop?access=write", "web": "blog?access=write"}
+    uris[f"reader@{longest}"] = f"{longest}?access=read"
+    for _ in range(2):
+        assert {path.name for path in tls.glob("*/")} == {"n1", *uris}
+        for name, uri in uris.items():
+            assert names_shown(tls / "n1", tls / name)[0] == {f"trio-raft://namespace/{uri}"}
+        (tls / "client@shop/certificate.pem").write_text("damaged")
+        create(tls)
+
+
+@pytest.mark.parametrize(
+    ("made", "moved_to", "arguments", "problem"),
+    [
+        ("reader@shop", "client@shop", ["--namespace=shop"], "has a certificate with other rights"),
+        ("reader@shop", "client@shop", [], "has a certificate with other rights"),
+        ("n1", "client@shop", ["--namespace=shop"], "has a certificate with other rights"),
+        ("reader@shop", "client", ["client"], "has a certificate with other rights"),
+        ("reader@shop", "n2", ["n2=host2"], "has a certificate with other rights"),
+        ("n1", "n1", ["--namespace=Shop", "--read-only"], "differs only in case from reader@shop"),
+        ("n1", "n1", ["reader@shop=host2"], "the id 'reader@shop' cannot be written into a certificate"),
+    ],
+)
+def test_key_gets_no_other_rights(made, moved_to, arguments, problem, tmp_path: Path, capsys: Captured) -> None:
+    """Whoever has the key could use the new certificate, which is no secret."""
+    create(tmp_path, "n1=host", "--namespace=shop", "--read-only")
+    (tmp_path / made).rename(tmp_path / moved_to)
+    before = contents(tmp_path)
+    create(tmp_path, *arguments, status=2)
+    assert problem in capsys.readouterr().err
+    assert contents(tmp_path) == before
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        *(f"--namespace={name}" for name in ("", "a/b", "..", "trio_raft", "x" * 64)),
+        "--read-only",
+        "client --namespace=shop --read-only",
+    ],
+)
+def test_wrong_rights(arguments: str, tmp_path: Path) -> None:
+    """They never mean all rights."""
+    with pytest.raises(SystemExit, match="2"):
+        create(tmp_path / "tls", *arguments.split())
+    assert not (tmp_path / "tls").exists()
+
+
 def test_authority_without_its_key(tmp_path: Path, capsys: Captured) -> None:
     """An authority whose key is elsewhere is never replaced."""
     create(tmp_path / "tls", "n1=host")

@@ -11,7 +11,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
 
+from trio_raft._errors import ConfigurationError
 from trio_raft._settings.mistakes import shown
+from trio_raft._settings.names import check_namespace
 from trio_raft._settings.units import ABOUT_M, as_seconds, as_seconds_leniently, is_ambiguous
 
 Command = Callable[[argparse.Namespace], int]
@@ -42,6 +44,14 @@ def duration(text: str, read: Callable[[str], float] = as_seconds) -> float:
 def lenient_duration(text: str) -> float:
     """Only for the flags that release 0.4.0 has: they take ``1M`` for a minute, with a warning."""
     return duration(text, as_seconds_leniently)
+
+
+def namespace_name(text: str) -> str:
+    try:
+        check_namespace("NAME", text)
+    except ConfigurationError as error:
+        raise argparse.ArgumentTypeError(error.problem) from None
+    return text
 
 
 def add_location(parser: argparse.ArgumentParser, directory: str, *, config: str = "the data directory") -> None:

@@ -5,7 +5,7 @@ import ipaddress
 import os
 from pathlib import Path
 
-from trio_raft._cli.arguments import Verbs, add_location, keep_cluster_id_abbreviation, lazily
+from trio_raft._cli.arguments import Verbs, add_location, keep_cluster_id_abbreviation, lazily, namespace_name
 from trio_raft._errors import ConfigurationError
 from trio_raft._recovery.loss import LOSS
 from trio_raft._settings.mistakes import shown
@@ -36,10 +36,10 @@ def _add_certificates(groups: Verbs) -> None:
         "certificates",
         "Create a certificate authority (CA) and TLS certificates.",
         "Each member gets a certificate. If DIR already has a CA, that CA signs the new certificates. "
-        "A member that has a certificate gets a new one for the same key. Without members, all certificates in DIR "
-        "are renewed. See docs/security.md.",
+        "A member that has a certificate gets a new one for the same key. Without members and --namespace, all "
+        "certificates in DIR are renewed, and keep their rights. See docs/security.md.",
     )
-    certificates.set_defaults(command=lazily("offline.commands", "certificates"))
+    certificates.set_defaults(command=lazily("offline.commands", "certificates"), check=_check_certificates)
     certificates.add_argument("directory", type=_path, metavar="DIR", help="the directory of the CA")
     certificates.add_argument(
         "members",
@@ -59,9 +59,30 @@ def _add_certificates(groups: Verbs) -> None:
         metavar="HOST",
         help="a further host for these members' certificates, such as that of a load balancer; may be repeated",
     )
+    # These meant --name before the command had --namespace.
+    certificates.add_argument("--n", "--na", "--nam", dest="names", type=_host, action="append", help=argparse.SUPPRESS)
+    certificates.add_argument(
+        "--namespace",
+        dest="namespaces",
+        type=namespace_name,
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="create DIR/client@NAME, for programs that may use only this namespace of the store; may be repeated",
+    )
+    certificates.add_argument(
+        "--read-only", action="store_true", help="with --namespace: create DIR/reader@NAME, which may not write"
+    )
     certificates.add_argument(
         "--days", type=_days, default=365, metavar="N", help="certificates are valid for N days (default: 365)"
     )
+
+
+def _check_certificates(options: argparse.Namespace) -> None:
+    if options.read_only and not options.namespaces:
+        raise argparse.ArgumentTypeError("--read-only needs --namespace: only a limited certificate can be read-only")
+    if options.read_only and (CLIENT_ID, "") in options.members:
+        raise argparse.ArgumentTypeError("--read-only does not apply to client, which has all rights; leave one out")
 
 
 def _add_init(groups: Verbs) -> None:

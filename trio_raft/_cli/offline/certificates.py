@@ -8,6 +8,9 @@ One directory belongs to the CA.  In it, each member has a directory with the th
 A certificate proves only the member's id.  So a member may move, and members on one host cannot act for each other.
 Its host names are for HTTPS clients; a URI tells the members to ignore them (``identity.py``).
 
+A limited client's directory is ``client@shop`` or ``reader@shop``.  No id can have this name, so releases up to 0.4
+refuse to renew it.  They would replace its rights by a member's id.
+
 A renewed certificate belongs to the same key.  So only one file changes, and a node may load it at any moment.  The key
 is not needed for that, so it may be on the member's machine alone.
 
@@ -32,10 +35,12 @@ from trio_raft._errors import ConfigurationError
 from trio_raft._recovery.atomic import is_empty, write_file
 from trio_raft._recovery.directories import is_there, names_in
 from trio_raft._runtime.environment import date_after
+from trio_raft._settings.names import is_namespace
 from trio_raft._settings.paths import plain_pem
 from trio_raft._storage.files import OfflineFiles, read_file, storage_errors
-from trio_raft._transport.identity import ONLY_ID
+from trio_raft._transport.identity import ONLY_ID, rights_in
 from trio_raft._types.client_id import CLIENT_ID
+from trio_raft._types.rights import Rights
 
 LoadedT = TypeVar("LoadedT")
 
@@ -52,6 +57,9 @@ CLOCKS_DIFFER_DAYS = 1
 
 MAX_FILE_BYTES = 1 << 20
 
+LONGEST_COMMON_NAME = 64
+"""RFC 5280.  The common name proves nothing, so it may be cut."""
+
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
@@ -67,6 +75,9 @@ class MemberCertificate:
     """Date and time in UTC."""
     renewed: bool
     """Did the member have a certificate before?"""
+    namespace: str | None
+    """Only a limited client has one."""
+    read_only: bool
 
 
 @attrs.frozen
@@ -81,9 +92,9 @@ class Certificates:
 
 
 def create_certificates(
-    directory: Path, members: Mapping[str, Sequence[str]], *, days: int, files: OfflineFiles
+    directory: Path, members: Mapping[str, Sequence[str]], clients: Sequence[Rights], *, days: int, files: OfflineFiles
 ) -> Certificates:
-    """Create the certificates of these members, or renew them.  Without members, renew all that are in the directory.
+    """Create or renew the certificates of these members and limited clients.  Without any, renew all in the directory.
 
     ``members``: id → its hosts.  A renewal without members keeps those that each certificate has.
 
@@ -93,10 +104,14 @@ def create_certificates(
         raise ConfigurationError("", f"{directory.parent} does not exist; create it first")
     found = names_in(files, directory) if is_there(files, directory) else []
     renewable = [name for name in sorted(found) if _has_certificate(files, directory / name)]
-    if not members and not renewable:
+    if not members and not clients and not renewable:
         raise ConfigurationError("", f"{directory} has no certificates to renew; name the members, as in n1=10.0.0.1")
-    for member in members or renewable:
-        _check_member(files, directory, member)
+    wanted: dict[str, Rights | None] = {**dict.fromkeys(members), **{_directory_of(each): each for each in clients}}
+    for member in members:
+        _check_id(member)
+    wanted = wanted or {name: _rights_to_renew(files, directory / name) for name in renewable}
+    for name, rights in wanted.items():
+        _check_place(files, directory / name, rights, {*found, *wanted})
     if AUTHORITY in found and AUTHORITY_KEY not in found:
         raise ConfigurationError(
             "",
@@ -110,7 +125,7 @@ def create_certificates(
         write_file(files, directory / ".gitignore", b"*\n")
     key = _load_or_create_key(files, directory / AUTHORITY_KEY)
     authority = _load_or_create_authority(files, directory / AUTHORITY, key)
-    wanted = members or {member: _hosts_in(files, directory / member / CERTIFICATE) for member in renewable}
+    hosts = members or {member: _hosts_in(files, directory / member / CERTIFICATE) for member in wanted}
     ids = {*wanted, *renewable}
     return Certificates(
         authority=directory / AUTHORITY,
@@ -120,13 +135,13 @@ def create_certificates(
             _certify(
                 files,
                 directory / member,
-                _names(member, hosts, ids),
+                rights or _names(member, hosts[member], ids),
                 authority,
                 key,
                 days=days,
                 renewed=member in renewable,
             )
-            for member, hosts in wanted.items()
+            for member, rights in wanted.items()
         ),
     )
 
@@ -138,18 +153,47 @@ def _has_certificate(files: OfflineFiles, path: Path) -> bool:
         return False
 
 
-def _check_member(files: OfflineFiles, directory: Path, member: str) -> None:
-    """Raises ConfigurationError if this id cannot have a certificate in this directory."""
+def _check_id(member: str) -> None:
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}", member) or member in (AUTHORITY, AUTHORITY_KEY):
         raise ConfigurationError(
             "",
             f"the id {member!r} cannot be written into a certificate; use up to 64 letters, digits, '-', '.' and '_'",
         )
-    path = directory / member
-    if is_there(files, path) and not is_empty(names := names_in(files, path)) and not {CERTIFICATE, KEY} & {*names}:
+
+
+def _check_place(files: OfflineFiles, path: Path, rights: Rights | None, neighbours: Collection[str]) -> None:
+    """Raises ConfigurationError unless the directory is free, or its key already has these rights."""
+    # Some disks ignore case, and two namespaces would then share a key.
+    if rights and (twins := [each for each in neighbours if each != path.name and each.lower() == path.name.lower()]):
+        raise ConfigurationError("", f"{path} differs only in case from {min(twins)}; choose another namespace")
+    if (names := _names_in(files, path / CERTIFICATE)) is not None and _rights_of(names, path) != rights:
         raise ConfigurationError(
-            "", f"{path} contains files that are not certificates; choose a directory other than {directory}"
+            "", f"{path} has a certificate with other rights, and its key must not get new ones; move it away first"
         )
+    if is_there(files, path) and not is_empty(found := names_in(files, path)) and not {CERTIFICATE, KEY} & {*found}:
+        raise ConfigurationError(
+            "", f"{path} contains files that are not certificates; choose a directory other than {path.parent}"
+        )
+
+
+def _directory_of(rights: Rights) -> str:
+    return f"{'client' if rights.may_write else 'reader'}@{rights.namespace}"
+
+
+def _rights_to_renew(files: OfflineFiles, place: Path) -> Rights | None:
+    """Those in the directory's name, or else in its certificate: somebody may have renamed the directory."""
+    kind, _, namespace = place.name.partition("@")
+    if kind in ("client", "reader") and is_namespace(namespace):
+        return Rights(namespace, may_write=kind == "client")
+    _check_id(place.name)
+    return _rights_of(_names_in(files, place / CERTIFICATE) or (), place)
+
+
+def _rights_of(names: Sequence[x509.GeneralName], place: Path) -> Rights | None:
+    try:
+        return rights_in([str(each.value) for each in names])
+    except ValueError as error:
+        raise ConfigurationError("", f"{place} cannot be renewed: {error}") from None
 
 
 def _load_or_create_authority(files: OfflineFiles, path: Path, key: Key) -> x509.Certificate:
@@ -175,14 +219,16 @@ def _load_or_create_authority(files: OfflineFiles, path: Path, key: Key) -> x509
 def _certify(
     files: OfflineFiles,
     place: Path,
-    names: Sequence[x509.GeneralName],
+    owner: Rights | list[x509.GeneralName],
     authority: x509.Certificate,
     authority_key: Key,
     *,
     days: int,
     renewed: bool,
 ) -> MemberCertificate:
-    """Create or renew the certificate of the member that this place belongs to.  Its name is the member's id."""
+    """Create or renew the certificate of the member or client that this place belongs to."""
+    rights = owner if isinstance(owner, Rights) else None
+    names = [x509.UniformResourceIdentifier(owner.uri)] if isinstance(owner, Rights) else owner
     with storage_errors(place, "creating", needed=0):
         files.make_directory(place)
     if is_there(files, place / CERTIFICATE) and not is_there(files, place / KEY):
@@ -195,7 +241,7 @@ def _certify(
     constraints = x509.BasicConstraints(ca=False, path_length=None)
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     unsigned = (
-        _unsigned(_name(place.name), authority.subject, public_key, authority_key, constraints)
+        _unsigned(_name(place.name[:LONGEST_COMMON_NAME]), authority.subject, public_key, authority_key, constraints)
         .not_valid_after(min(date_after(days=days), authority.not_valid_after_utc))
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
@@ -208,6 +254,8 @@ def _certify(
         authority=place / AUTHORITY,
         expires=_end(signed),
         renewed=renewed,
+        namespace=rights.namespace if rights else None,
+        read_only=rights is not None and not rights.may_write,
     )
 
 
@@ -235,12 +283,23 @@ def _host_name(host: str) -> x509.DNSName | x509.IPAddress:
 
 def _hosts_in(files: OfflineFiles, path: Path) -> list[str]:
     """The hosts that this command has written into a certificate."""
-    with suppress(ConfigurationError, x509.ExtensionNotFound):  # A renewal replaces a damaged certificate.
-        certificate = _load(files, path, x509.load_pem_x509_certificate)
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        if x509.UniformResourceIdentifier(ONLY_ID + path.parent.name) in names:
-            return [str(each.value) for each in names if isinstance(each, x509.DNSName | x509.IPAddress)]
+    names = _names_in(files, path) or []
+    if x509.UniformResourceIdentifier(ONLY_ID + path.parent.name) in names:
+        return [str(each.value) for each in names if isinstance(each, x509.DNSName | x509.IPAddress)]
     return []
+
+
+def _names_in(files: OfflineFiles, path: Path) -> list[x509.GeneralName] | None:
+    """None if the certificate is missing or damaged.  A renewal replaces it then."""
+    if not _has_certificate(files, path.parent):
+        return None
+    try:
+        certificate = _load(files, path, x509.load_pem_x509_certificate)
+        return list(certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+    except x509.ExtensionNotFound:
+        return []
+    except ConfigurationError:
+        return None
 
 
 def _end(certificate: x509.Certificate) -> str:

@@ -30,6 +30,7 @@ from trio_raft._settings.names import canonical_address
 from trio_raft._storage.files import ExportFiles, OsFiles
 from trio_raft._transport.identity import host_of
 from trio_raft._types.entry import Entry
+from trio_raft._types.rights import Rights
 from trio_raft.abc import LogPosition
 
 FILES = OsFiles()
@@ -86,7 +87,8 @@ def certificates(options: argparse.Namespace) -> int:
     if options.names and not any(addresses.values()):
         raise ConfigurationError("", "--name needs the members that get the name, as in n1=10.0.0.1")
     hosts = {member: [host_of(address), *options.names] for member, address in addresses.items()}
-    created = create_certificates(options.directory, hosts, days=options.days, files=ExportFiles())
+    clients = [Rights(namespace, may_write=not options.read_only) for namespace in options.namespaces]
+    created = create_certificates(options.directory, hosts, clients, days=options.days, files=ExportFiles())
     if options.json:
         say_json({"ok": True, "created": created, "addresses": addresses})
     else:

@@ -5,6 +5,7 @@ House rule: reports in, lines out.  The lines contain nothing that the report do
 
 import json
 import re
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -230,19 +231,26 @@ def certificate_lines(created: "Certificates", addresses: Mapping[str, str]) -> 
     for member in created.members:
         done = "renewed" if member.renewed else "created"
         yield f"  {member.certificate.parent}  {done}, valid until {member.expires}"
-    if not all(member.renewed for member in created.members):
+    if not all(member.renewed or member.namespace for member in created.members):
         yield "Copy each of these directories to the machine of its member."
     if any(member.renewed for member in created.members):
         yield "Of a renewed one, copy only certificate.pem: the key is the same."
+    for client in created.members:
+        if client.namespace and not client.renewed:
+            place, may = str(client.certificate.parent), "only read" if client.read_only else "read and write"
+            yield f"A program with {place} may {may} in the namespace {client.namespace}, and need not name it:"
+            yield f"  connect_store(…, tls={place!r})"
+            yield f"  {program()} list --tls {shlex.quote(place)}"
     if CLIENT in addresses:
         place = str(created.authority.parent / CLIENT)
         yield f"Programs outside the cluster use {place}, and do not become members. In Python:"
         yield f"  trio_raft.open_client(…, tls=trio_raft.TLS.from_directory({place!r}))"
     addresses = {member: address for member, address in addresses.items() if member != CLIENT}
+    if addresses or created.authority_created:
+        yield f"Keep {created.authority_key} secret: whoever has it can become any member."
     if not addresses:
         return
     first = next(each for each in created.members if each.member in addresses)
-    yield f"Keep {created.authority_key} secret: whoever has it can become any member."
     yield f"Start {first.member} with these settings, and each other member with its own directory. In Python:"
     # A server that joins later has other settings than the first members.
     if created.authority_created:
