@@ -176,12 +176,15 @@ class Gateway:
         caller.require_lease(request["ID"], writes=True)
         if (ttl := max(request["TTL"], SHORTEST_TTL)) > LONGEST_TTL:
             raise Refusal(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
-        try:
-            lease = await self._raw.grant(ttl, request["ID"] or caller.new_lease_id())
-        except Conflict:
-            raise Refusal(Code.FAILED_PRECONDITION, "etcdserver: lease already exists") from None
-        except StoreFull as error:
-            raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: {error}") from None
+        lease = 0
+        while not lease:  # An id in a namespace has so few random bits that it may be in use.
+            try:
+                lease = await self._raw.grant(ttl, request["ID"] or caller.new_lease_id())
+            except Conflict:
+                if request["ID"]:
+                    raise Refusal(Code.FAILED_PRECONDITION, "etcdserver: lease already exists") from None
+            except StoreFull as error:
+                raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: {error}") from None
         return Reply((await self._answer(number("ID", lease) + number("TTL", ttl))).encode())
 
     async def _keep_alive(self, body: bytes, caller: Caller) -> Reply:
@@ -222,7 +225,8 @@ class Gateway:
         with suppress(LeaseLost):
             async with self._lines["large", False] if request["keys"] else nullcontext():
                 info = await self._raw.lease_info(request["ID"], keys=request["keys"])
-                keys = await Writer().each(base64(key.encode()) for key in info.keys)
+                # A client with all rights may have attached a key from outside.
+                keys = await Writer().each(base64(key.encode()) for key in info.keys if caller.may_use(Read(key)))
             fields = number("TTL", info.remaining) + number("grantedTTL", info.ttl) + array("keys", keys)
         return Reply((await self._answer(number("ID", request["ID"]) + fields)).encode())
 
