@@ -146,6 +146,7 @@ class _Calls:
 
     def __init__(self, call: Callable[..., Awaitable[Any]], store: Store) -> None:
         self._call, self._inner = call, store._calls  # noqa: SLF001
+        self.prefix, self.inside = self._inner.prefix, self._inner.inside
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
         return lambda *arguments, **options: self._call(partial(getattr(self._inner, name), *arguments, **options))

@@ -17,6 +17,7 @@ from trio_raft import StateMachine, sync
 from trio_raft import store as on_trio
 from trio_raft._bridge import blocking, thread
 from trio_raft._bridge.thread import BridgedCall
+from trio_raft._settings.variables import store_namespace
 from trio_raft.store import Lease, Timeouts, _opening
 from trio_raft.store._client.blocks import Blocks
 from trio_raft.store._client.leases import ValueT
@@ -53,7 +54,7 @@ class MemoryStore(sync.Store):
     """
 
     def __init__(self, *, machine: StateMachine[Any, Any] | None = None) -> None:
-        self._machine = machine
+        self._machine, self._prefix = machine, ""
         super().__init__(partial(on_trio.connect_store))
         self._store.close()  # Without its block, it would reach a real store.
         self._host: Host | None = None
@@ -62,10 +63,14 @@ class MemoryStore(sync.Store):
     def __enter__(self) -> Self:
         if _opening.stand_ins:
             raise RuntimeError("another MemoryStore is open, and connect_store can reach only one. Use that one")
+        namespace = store_namespace(None)
+        self._prefix = "" if namespace is None else f"{namespace}/"
         server, own = Server(), self._machine
         if own is not None:
             server.add_machine(own)
-        super().__init__(partial(on_trio.connect_store, machine=None if own is None else type(own)))
+        super().__init__(
+            partial(on_trio.connect_store, machine=None if own is None else type(own), namespace=namespace)
+        )
         self._host = Host(server)
         _opening.stand_ins.append(self._connect)
         thread.stand_ins[on_trio.connect_store] = partial(Guest, self._host)
@@ -124,7 +129,8 @@ class MemoryStore(sync.Store):
         """End a lease as if it had expired, so that its holder gets LeaseLost.  Then wait as ``advance(0)`` does.
 
         ``what``: a lease, lock or job; the name of a lock or queue, for all that hold the lock or work on a job; or a
-        job's id.  Raises LookupError if there is no such lease.
+        job's id.  Raises LookupError if there is no such lease.  As in this object's other calls, a name needs the
+        prefix of its namespace, unless ``TRIO_RAFT_NAMESPACE`` named that when the block began.
         """
         if not isinstance(what, str | Lease):
             raise TypeError(f"pass a lease, the name of a lock or queue, or a job's id, not {type(what).__name__}")
@@ -154,9 +160,11 @@ class MemoryStore(sync.Store):
         server = self._opened().server
         held = [(lease, lease.grant[0]) for lease in server.leases.by_id.values() if lease.grant is not None]
         if isinstance(what, Lease):
-            found = [lease for lease, _ in held if lease.id == what.lease_id]
+            ids = {each.holding.calls.prefix + what.lease_id for each in server.connections}
+            found = [lease for lease, _ in held if lease.id in ids]
         else:
-            found = [lease for lease, stamp in held if lease.name and what in (lease.name, as_text(stamp))]
+            name = self._prefix + what
+            found = [lease for lease, stamp in held if lease.name and (name == lease.name or what == as_text(stamp))]
         if not found:
             raise LookupError(
                 "this lease has ended already"

@@ -45,13 +45,15 @@ async def skip(server: Server, clock: trio.testing.MockClock, until: float) -> N
 def _prolong_leases(server: Server, until: float) -> float:
     """By the time that ``skip`` skips.  Returns when the next other event is due."""
     by_id, parties = server.leases.by_id, _parties(server)
-    keepers = [keeper for keeper in _keepers(server) if keeper._lease.lease_id in by_id]
-    deliveries = [each for party in parties for each in party.held.values() if not each.scope.cancel_called]
+    keepers = [keeper for keeper in _keepers(server) if _stored(keeper, keeper._lease.lease_id) in by_id]
+    deliveries = [(party, each) for party in parties for each in party.held.values() if not each.scope.cancel_called]
     scopes = [scope for keeper in keepers for scope in (keeper._renewing, keeper._pause)]
-    scopes += [each.scope for each in deliveries] + [party._pause for party in parties]
+    scopes += [each.scope for _, each in deliveries] + [party._pause for party in parties]
     timers = {scope: scope.deadline for scope in scopes}
-    held = [*(keeper._lease for keeper in keepers), *(each.job for each in deliveries)]
-    ids = [each.lease_id for each in held] + [party._id for party in parties]
+    held = [*(keeper._lease for keeper in keepers), *(each.job for _, each in deliveries)]
+    ids = [_stored(keeper, keeper._lease.lease_id) for keeper in keepers]
+    ids += [_stored(party, each.job.lease_id) for party, each in deliveries]
+    ids += [_stored(party, party._id) for party in parties]
     leases = [(by_id[each], by_id[each].ends) for each in ids if each in by_id]
 
     def postpone(seconds: float) -> None:
@@ -95,20 +97,20 @@ def renew_all(server: Server) -> None:
 
 
 def tell_holder(server: Server, lease_id: str) -> None:
-    """The holder of this lease learns now that it has ended."""
+    """The holder of this lease, whose id has its prefix, learns now that it has ended."""
     for keeper in _keepers(server):
-        if keeper._lease.lease_id == lease_id:
+        if _stored(keeper, keeper._lease.lease_id) == lease_id:
             keeper.stop()
     for party in _parties(server):
         for delivery in party.held.values():
-            if delivery.job.lease_id == lease_id:
+            if _stored(party, delivery.job.lease_id) == lease_id:
                 delivery.lose()
 
 
 def tell_former_holders(server: Server) -> None:
     """A real holder learns within a second that somebody has ended its lease.  On this clock, it never would."""
     for keeper in _keepers(server):
-        if keeper._has_begun and keeper._lease.lease_id not in server.leases.by_id:
+        if keeper._has_begun and _stored(keeper, keeper._lease.lease_id) not in server.leases.by_id:
             keeper.stop()
 
 
@@ -117,6 +119,11 @@ def resume_workers(server: Server) -> None:
     for connection in server.connections:
         for shutdown in connection.process.shutdowns.values():
             shutdown.resume()
+
+
+def _stored(keeper: _Keeper | Party, lease_id: str) -> str:
+    """The id that the machine has: with the prefix of the holder's namespace."""
+    return keeper._calls.prefix + lease_id
 
 
 def _keepers(server: Server) -> list[_Keeper]:
