@@ -5,6 +5,7 @@ The texts cannot change at their source: sessions store them, so they are replic
 House rule: a pattern is anchored at an end of the text, so it never matches in a name that the text quotes.
 """
 
+import argparse
 import re
 
 from trio_raft._cli.runner import Failure
@@ -14,18 +15,26 @@ from trio_raft.store._errors import UpgradeNeeded
 _FOR_THE_SHELL = {
     r"or call set_quota\Z": "or raise the quota: trio-raft quota SIZE",
     r"Watch again without after, or after the read_revision of a new get\Z": (
-        "Watch again without --after, or after the revision that trio-raft list --json prints"
+        "Watch again without --after, or after the revision that {listing} prints"
     ),
     r"\A(after|expect) must be": r"--\1 must be",
 }
 
 
-def for_the_shell(refusal: Rejected) -> RaftError:
+def suggested(command: str, namespace: str | None) -> str:
+    """Without the flag, the user would look at other data."""
+    return f"trio-raft {command}" + (f" --namespace {namespace}" if namespace else "")
+
+
+def for_the_shell(refusal: Rejected, namespace: str | None, options: argparse.Namespace) -> RaftError:
     if isinstance(refusal, UpgradeNeeded):
         return too_old("0.3")
     text = str(refusal)
     for pattern, replacement in _FOR_THE_SHELL.items():
-        text = re.sub(pattern, replacement, text)
+        text = re.sub(pattern, replacement.format(listing=suggested("list --json", namespace)), text)
+    for argument in ("key", "name", "queue"):
+        if namespace and (name := getattr(options, argument, None)):
+            text = text.replace(repr(f"{namespace}/{name}"), f"{name!r} in the namespace {namespace}")
     return type(refusal)(text)
 
 

@@ -10,6 +10,7 @@ from trio_raft._cli.arguments import (
     keep_cluster_id_abbreviation,
     lazily,
     lenient_duration,
+    namespace_name,
 )
 from trio_raft._settings.units import as_seconds_leniently
 from trio_raft._settings.variables import DEFAULT_ADDRESS, DEFAULT_CLUSTER
@@ -84,6 +85,8 @@ def add_lock(verbs: Verbs) -> None:
     )
     waiting = parser.add_mutually_exclusive_group()
     waiting.add_argument("--no-wait", action="store_true", help="fail if the lock is not free")
+    # This meant --no-wait before the command had --namespace.
+    waiting.add_argument("--n", dest="no_wait", action="store_true", help=argparse.SUPPRESS)
     text = "fail if the lock is not granted within this time; 0 means --no-wait (default: one period, or no limit)"
     waiting.add_argument("--wait-timeout", type=_duration_or_zero, metavar="TIME", help=text)
     add_connection(parser)
@@ -189,6 +192,12 @@ def add_connection(parser: argparse.ArgumentParser) -> None:
     )
     group.add_argument("--cluster-id", metavar="ID", help=f"id of the cluster (default: {DEFAULT_CLUSTER})")
     group.add_argument("--tls", metavar="DIR", help="the directory of the client's certificate, for example tls/client")
+    group.add_argument(
+        "--namespace",
+        type=namespace_name,
+        metavar="NAME",
+        help="all names are inside this namespace (default: that of a limited certificate, or none)",
+    )
     group.add_argument("--insecure", action="store_true", help="allow addresses other than loopback without TLS")
     group.add_argument(
         "--timeout",

@@ -22,6 +22,7 @@ from trio_raft._settings.variables import (
     read_variable,
     store_addresses,
     store_cluster_id,
+    store_namespace,
     store_security,
     variable_of,
 )
@@ -47,6 +48,10 @@ class Connection:
     def __init__(self, store: Store, timeout: float) -> None:
         self.store = store
         self.timeout = timeout
+        self.namespace = self.calls.prefix.removesuffix("/") or None
+        """From the flag, the variable or the certificate."""
+        self.where = f" in the namespace {self.namespace}" if self.namespace else ""
+        """Follows a name in a sentence."""
 
     @property
     def calls(self) -> Calls:
@@ -98,14 +103,14 @@ async def connect(options: argparse.Namespace, *, limit_writes: bool = False) ->
         try:
             # A read first, so that a call that may wait reports an absent store within the timeout too.
             with connection.reading():
-                await store.usage()
+                await store.holders("any")  # Cheap, and open to every certificate.
             yield connection
         except NoLeader as error:
             raise Unavailable(error.waited, _as_flag(error.why)) from None
         except OutcomeUnknown as error:
             raise OutcomeUnknown(_as_flag(error.reason)) from None
         except Rejected as error:
-            raise for_the_shell(error) from None
+            raise for_the_shell(error, connection.namespace, options) from None
 
 
 @asynccontextmanager
@@ -134,7 +139,7 @@ def connection_arguments(options: argparse.Namespace) -> tuple[dict[str, Any], f
         raise ConfigurationError(variable_of("timeout"), str(error)) from None
     timeouts = Timeouts(replication_stall_timeout=max(timeout, Timeouts().replication_stall_timeout))
     arguments = {"members": addresses, "cluster_id": cluster_id, "tls": tls, "insecure": insecure, "timeouts": timeouts}
-    return arguments, timeout
+    return arguments | {"namespace": store_namespace(options.namespace)}, timeout
 
 
 def _as_flag(reason: str) -> str:

@@ -26,8 +26,8 @@ MOST_COUNTED_PAGES = 10
 class NotFound(RaftError):
     """There is no such key."""
 
-    def __init__(self, key: str) -> None:
-        super().__init__(f"the key {key!r} does not exist")
+    def __init__(self, key: str, where: str) -> None:
+        super().__init__(f"the key {key!r} does not exist{where}")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -42,7 +42,7 @@ async def _get(connection: Connection, options: argparse.Namespace) -> None:
     with connection.reading():
         item = await connection.store.get(options.key)
     if item is None:
-        raise NotFound(options.key)
+        raise NotFound(options.key, connection.where)
     value: object = item.value
     if options.json:
         write_json(_plain(item))
@@ -61,7 +61,7 @@ async def _get(connection: Connection, options: argparse.Namespace) -> None:
 async def _delete(connection: Connection, options: argparse.Namespace) -> None:
     existed = await connection.store.delete(options.key, expect=... if options.expect is None else options.expect)
     if not existed:
-        raise NotFound(options.key)
+        raise NotFound(options.key, connection.where)
     if options.json:
         write_json({"key": options.key})
 
@@ -93,7 +93,7 @@ async def _confirm_prefix(connection: Connection, options: argparse.Namespace) -
     if not count and not start and can_ask():
         return False
     keys = f"{'at least ' if start else ''}{counted(count, 'key')}"
-    await confirm(options, f"delete {keys} with the prefix {cell(options.key)}")
+    await confirm(options, f"delete {keys} with the prefix {cell(options.key)}{connection.where}")
     return True
 
 

@@ -18,11 +18,13 @@ import trio
 
 from trio_raft._cli.console import prepare_signals, say
 from trio_raft._cli.runner import Failure, report
+from trio_raft._cli.store.advice import suggested
 from trio_raft._cli.store.connection import Connection, Unavailable, connect
 from trio_raft._cli.store.locks import named
 from trio_raft._cli.store.period import Period
 from trio_raft._cli.store.process_group import open_group, signal_group
 from trio_raft._errors import ConfigurationError, RaftError
+from trio_raft._settings.variables import variable_of
 from trio_raft.store import Conflict, LeaseLost, Lock
 from trio_raft.store._background.process import this_process
 from trio_raft.store._format.commands_v1 import StoreLockV1
@@ -161,7 +163,8 @@ class _Run:
             return
         if outcome == UNUSED:
             problem = f"the period of {self._options.name!r} may count as used, although the command did not start"
-            say(f"warning: {problem}. To ask for a run: trio-raft schedule start", stream=sys.stderr)
+            advice = f"To ask for a run: {suggested('schedule start', connection.namespace)}"
+            say(f"warning: {problem}. {advice}", stream=sys.stderr)
 
     async def _wait_and_run(self, connection: Connection) -> int:
         options = self._options
@@ -198,9 +201,12 @@ class _Run:
         words: list[str] = self._options.words
         # The holder gives up 0.1 * ttl + 0.5 s before the store does.  The other half is left for errors of clocks.
         grace = min((0.1 * lock.ttl + 0.5) / 2, LONGEST_GRACE)
+        variables = {**os.environ, "TRIO_RAFT_TOKEN": lock.token}
+        if self._options.namespace:  # The command must not use other data than the lock protects.
+            variables[variable_of("namespace")] = self._options.namespace
         self._started = trio.Event()
         try:
-            async with open_group(words, {**os.environ, "TRIO_RAFT_TOKEN": lock.token}, grace=grace) as process:
+            async with open_group(words, variables, grace=grace) as process:
                 self._process = process
                 self._started.set()
                 while (status := process.returncode) is None:

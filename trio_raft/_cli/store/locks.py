@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any, cast
 
 from trio_raft._cli.runner import Failure
+from trio_raft._cli.store.advice import suggested
 from trio_raft._cli.store.connection import Connection, run_connected
 from trio_raft._cli.store.destroying import confirm, in_steps
 from trio_raft._cli.store.output import cell, counted, value_cell, write_items, write_result, write_table
@@ -42,10 +43,11 @@ async def _unlock(connection: Connection, options: argparse.Namespace) -> None:
         await store.end_lock(name, options.token)
         ended = [next((each for each in holders if each.token == options.token), Holder(options.token, None))]
     elif holders:
-        await confirm(options, f"take the lock {cell(name)} from {named(holders)}")
+        await confirm(options, f"take the lock {cell(name)}{connection.where} from {named(holders)}")
         ended = await _end_all(connection, name, holders)
     else:
-        raise Failure("NotFound", f"nobody holds the lock {name!r}. To see those that are held: trio-raft locks")
+        advice = f"To see those that are held: {suggested('locks', connection.namespace)}"
+        raise Failure("NotFound", f"nobody holds the lock {name!r}{connection.where}. {advice}")
     fields = {"name": name, "ended": [*map(_plain_holder, ended)]}
     write_result(options, fields, f"took the lock {cell(name)} from {named(ended)}")
 

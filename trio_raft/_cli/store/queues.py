@@ -7,7 +7,7 @@ import attrs
 import trio
 
 from trio_raft._cli.runner import Failure
-from trio_raft._cli.store.advice import too_old
+from trio_raft._cli.store.advice import suggested, too_old
 from trio_raft._cli.store.connection import Connection, run_connected
 from trio_raft._cli.store.destroying import can_ask, confirm, in_steps
 from trio_raft._cli.store.locks import who
@@ -27,7 +27,7 @@ def run(options: argparse.Namespace) -> int:
     if options.verb == "push":
         options.value = read_value(options.value, options.type)
     elif options.verb == "show":
-        _check_id(options.id, "To see a queue's ids: trio-raft queue jobs QUEUE")
+        _check_id(options.id, f"To see a queue's ids: {suggested('queue jobs QUEUE', options.namespace)}")
     elif options.verb in ("requeue", "delete"):
         _check_targets(options)
     return run_connected(_VERBS[options.verb], options)
@@ -78,7 +78,8 @@ async def _show(connection: Connection, options: argparse.Namespace) -> None:
     except UpgradeNeeded:
         raise too_old("0.4") from None
     if job is None:
-        raise Failure("NotFound", f"the job {options.id} is gone: it was finished or deleted, or never existed")
+        why = f"it was finished or deleted, or never existed{connection.where}"
+        raise Failure("NotFound", f"the job {options.id} is gone: {why}")
     texts = {
         "queue": cell(job.queue),
         "state": job.state,
@@ -106,7 +107,7 @@ async def _delete(connection: Connection, options: argparse.Namespace) -> None:
             write_result(options, {"deleted": 0}, "deleted 0 jobs")
             return
         jobs = f"{queue.waiting:,} waiting, {queue.taken:,} taken"
-        await confirm(options, f"delete all jobs of the queue {cell(name)} ({jobs})")
+        await confirm(options, f"delete all jobs of the queue {cell(name)}{connection.where} ({jobs})")
     await _repair(connection, options, connection.store.delete_job, "deleted")
 
 
@@ -119,11 +120,15 @@ async def _repair(
         ids = [job.id async for page in connection.pages(connection.store.list_jobs, ids[0]) for job in page.items]
     repair = _Repair(call)
     with in_steps(lambda _: f"{verb} at least {counted(repair.done, 'job')}" if repair.done else ""):
-        await repair.run([*dict.fromkeys(ids)])
+        try:
+            await repair.run([*dict.fromkeys(ids)])
+        except UpgradeNeeded:
+            raise too_old("0.4" if connection.namespace else "0.3") from None
     result = f"{verb} {counted(repair.done, 'job')}"
     if repair.missing and not options.all:
         more = f" nor {len(repair.missing) - 1:,} more" if len(repair.missing) > 1 else ""
-        raise Failure("NotFound", f"{result}, but did not find {repair.missing[0]}{more}: finished or deleted")
+        missing = f"{repair.missing[0]}{more}{connection.where}"
+        raise Failure("NotFound", f"{result}, but did not find {missing}: finished or deleted")
     write_result(options, {verb: repair.done}, result)
 
 

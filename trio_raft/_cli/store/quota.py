@@ -3,15 +3,17 @@
 import argparse
 import re
 import sys
+from contextlib import suppress
 
 import attrs
 
 from trio_raft._cli.console import say
-from trio_raft._cli.store.advice import too_old
+from trio_raft._cli.store.advice import suggested, too_old
 from trio_raft._cli.store.connection import Connection, run_connected
 from trio_raft._cli.store.destroying import confirm
-from trio_raft._cli.store.output import write_result
+from trio_raft._cli.store.output import cell, write_result
 from trio_raft._cli.store.shares import read_shares, table_of
+from trio_raft._errors import PermissionDenied
 from trio_raft._settings.units import as_bytes
 from trio_raft._types.figure import size_text
 from trio_raft.store import InvalidArgument, Usage
@@ -28,20 +30,30 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _usage(connection: Connection, options: argparse.Namespace) -> None:
-    with connection.reading():
+    fields: dict[str, object] = {}
+    lines: list[str] = []
+    namespace, total = connection.namespace, None
+    with suppress(PermissionDenied), connection.reading():  # A limited client sees only its own shares.
         usage = await connection.store.usage()
-    counts = f"keys    {usage.keys:,}", f"jobs    {usage.jobs:,}", f"leases  {usage.leases:,}"
-    fields, lines = attrs.asdict(usage), [*_sizes(usage), *counts]
+        counts = f"keys    {usage.keys:,}", f"jobs    {usage.jobs:,}", f"leases  {usage.leases:,}"
+        fields, lines, total = attrs.asdict(usage), [*_sizes(usage), *counts], None if namespace else usage.size
+    if namespace:
+        fields["namespace"] = namespace
     try:
-        shares = await read_shares(connection, options.prefix, usage.size)
+        shares = await read_shares(connection, options.prefix, total)
     except UpgradeNeeded:
         if options.prefix:
             raise too_old("0.4") from None
         problem = "a member runs trio_raft 0.4 or older, which cannot say what fills the store"
-        say(f"warning: {problem}. Use trio-raft list --sizes and trio-raft queue list", stream=sys.stderr)
+        advice = f"Use {suggested('list --sizes', namespace)} and {suggested('queue list', namespace)}"
+        say(f"warning: {problem}. {advice}", stream=sys.stderr)
     else:
         fields["shares"] = [share._asdict() for share in shares]
-        lines += table_of(shares, usage.size)
+        if total is None:
+            total = sum(share.size for share in shares)
+            under = f" under {cell(options.prefix)}" if options.prefix else ""
+            lines.append(f"{'of these, ' if lines else ''}{_exact(total)}{under}{connection.where}")
+        lines += table_of(shares, total)
     write_result(options, fields, *lines)
 
 
@@ -50,7 +62,8 @@ async def _quota(connection: Connection, options: argparse.Namespace) -> None:
         usage = await connection.store.usage()
     if options.size is not None:
         if options.size < max(usage.size, 1):  # 0 does not mean "no limit".
-            action = f"set the quota to {_exact(options.size)} while the store holds {_exact(usage.size)}"
+            quota = "the quota, which all namespaces share," if connection.namespace else "the quota"
+            action = f"set {quota} to {_exact(options.size)} while the store holds {_exact(usage.size)}"
             await confirm(options, f"{action}, so that it refuses new keys and jobs")
         await connection.store.set_quota(options.size)
         usage = attrs.evolve(usage, quota=options.size)

@@ -8,7 +8,7 @@ from typing import Any
 
 from trio_raft._cli.console import say
 from trio_raft._cli.runner import Failure
-from trio_raft._cli.store.advice import too_old
+from trio_raft._cli.store.advice import suggested, too_old
 from trio_raft._cli.store.connection import Connection, run_connected
 from trio_raft._cli.store.destroying import confirm
 from trio_raft._cli.store.locks import who
@@ -47,7 +47,7 @@ async def _list(connection: Connection, options: argparse.Namespace) -> None:
         if options.json:
             await write_items(pages, _plain)
         elif not await write_table(pages, _HEADING, _rows):
-            say(f"no schedules found. {_NONE_BEFORE_UPGRADE}", stream=sys.stderr)
+            say(f"no schedules found{connection.where}. {_NONE_BEFORE_UPGRADE}", stream=sys.stderr)
 
 
 async def _start(connection: Connection, options: argparse.Namespace) -> None:
@@ -56,7 +56,7 @@ async def _start(connection: Connection, options: argparse.Namespace) -> None:
     await connection.calls.propose(StoreRepairScheduleV3(name, remove=False))
     is_running = listed.schedule.last.outcome == RUNNING
     if listed.schedule.lead:  # Only lock --every has one.
-        when = "The next cron line with trio-raft lock --every runs it"
+        when = f"The next cron line with {suggested('lock --every', connection.namespace)} runs it"
         when += ", after the present run has ended" if is_running else ""
     elif not listed.is_held:
         when = "No process holds the schedule, so the run starts when one does"
@@ -72,7 +72,7 @@ async def _remove(connection: Connection, options: argparse.Namespace) -> None:
     listed = await _find(connection, name := options.name)
     if listed.is_held:  # The store would refuse too, but only after the question.
         raise Conflict(f"{who(listed.holder)} holds the schedule {name!r}, and would create it again. Stop that first")
-    await confirm(options, f"remove the schedule {cell(name)}, and forget its last start")
+    await confirm(options, f"remove the schedule {cell(name)}{connection.where}, and forget its last start")
     await connection.calls.propose(StoreRepairScheduleV3(name, remove=True))
     write_result(options, {"name": name}, f"removed the schedule {cell(name)}")
 
@@ -91,7 +91,8 @@ async def _find(connection: Connection, name: str) -> Listed:
     async with aclosing(_pages(connection, name)) as pages:
         items = (await anext(pages)).items
     if not items or items[0].schedule.name != name:
-        raise Failure("NotFound", f"there is no schedule {name!r}; see trio-raft schedule list. {_NONE_BEFORE_UPGRADE}")
+        advice = f"see {suggested('schedule list', connection.namespace)}. {_NONE_BEFORE_UPGRADE}"
+        raise Failure("NotFound", f"there is no schedule {name!r}{connection.where}; {advice}")
     return items[0]
 
 

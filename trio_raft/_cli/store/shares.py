@@ -21,8 +21,8 @@ class Share(NamedTuple):
     size: int
 
 
-async def read_shares(connection: Connection, prefix: str, total: int) -> list[Share]:
-    """The largest first, and then the sums of the others.  Without a prefix, they add up to ``total``."""
+async def read_shares(connection: Connection, prefix: str, total: int | None) -> list[Share]:
+    """The largest first, and then the sums of the others.  Without a prefix, they add up to ``total``, if given."""
     largest: list[Share] = []
     others = {kind: Share(kind, None, 0, 0) for kind in ("other-key", "other-job")}
     for of_jobs in (False, True):
@@ -33,7 +33,7 @@ async def read_shares(connection: Connection, prefix: str, total: int) -> list[S
                 others[kind] = Share(kind, None, items + share.items, size + share.size)
             del largest[MOST_ROWS:]
     shares = largest + [share for share in others.values() if share.items]
-    if not prefix and (change := total - sum(share.size for share in shares)):
+    if not prefix and total is not None and (change := total - sum(share.size for share in shares)):
         shares.append(Share("changed", None, 0, change))  # The pages are not from one state of the store.
     return shares
 

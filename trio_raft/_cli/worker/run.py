@@ -16,9 +16,12 @@ from trio_raft._cli.store.connection import connection_arguments
 from trio_raft._cli.worker.function import load_function
 from trio_raft._cli.worker.stop import Stop, logger
 from trio_raft._cli.worker.styles import STYLES, Work
+from trio_raft._client.client import settings_of
 from trio_raft._errors import ConfigurationError
 from trio_raft._settings.mistakes import must_be
 from trio_raft._settings.variables import read_variable, variable_of
+from trio_raft._transport.credentials import load_credentials
+from trio_raft._transport.identity import certificate_names, rights_in
 from trio_raft.store import InvalidArgument
 from trio_raft.store._background.worker import at_bound
 from trio_raft.store._format import commands_v1 as v1
@@ -33,7 +36,9 @@ def run(options: argparse.Namespace) -> int:
         stop = Stop()
         _start_output(options)
         connection, _ = connection_arguments(options)
-        if connection["tls"]:  # The module may change the directory.
+        if connection["tls"]:
+            connection["namespace"] = _permitted_namespace(connection)
+            # The module may change the directory.
             connection["tls"] = os.path.abspath(options.tls or read_variable("tls"))
         _export(connection)
         function = load_function(options.function, style=options.run_in, value_type=options.value_type)
@@ -41,8 +46,9 @@ def run(options: argparse.Namespace) -> int:
     except KeyboardInterrupt:
         return 0
     at_bound.append(partial(stop.request, 1, "too many of its calls never ended"))
-    text = "%s is working on the queue %r at %s (%s, concurrency %d)"
-    facts = options.function, options.queue, ",".join(connection["members"]), function.style, options.concurrency
+    text = "%s is working on the queue %r%s at %s (%s, concurrency %d)"
+    where = f" in the namespace {connection['namespace']}" if connection["namespace"] else ""
+    facts = options.function, options.queue, where, ",".join(connection["members"]), function.style, options.concurrency
     arguments = {name: getattr(options, name) for name in _OPTIONS} | {"value_type": function.value_type}
     try:
         STYLES[function.style](Work(connection, function.call, arguments, stop, partial(logger.info, text, *facts)))
@@ -68,6 +74,18 @@ def _check_limits(options: argparse.Namespace) -> None:
         v1.check_seconds("value of --time-limit", options.time_limit, 0.001)
 
 
+def _permitted_namespace(connection: dict[str, Any]) -> str | None:
+    """A worker outlasts every refusal, so with a certificate for reading it would run for ever, and do nothing."""
+    members, cluster_id, tls, timeouts = (connection[name] for name in ("members", "cluster_id", "tls", "timeouts"))
+    config = settings_of(members, cluster_id, tls, timeouts, insecure=connection["insecure"])
+    rights = rights_in(certificate_names(load_credentials(config, tls).certificate))
+    if rights is not None and not rights.may_write:
+        problem = f"is limited to reading in the namespace {rights.namespace!r}, but a worker writes"
+        raise ConfigurationError("tls", f"{problem}. Use another certificate")
+    named: str | None = connection["namespace"]
+    return named or (rights.namespace if rights else None)
+
+
 def _start_output(options: argparse.Namespace) -> None:
     log_format, level = _choice(options, "log_format", LOG_FORMATS), _choice(options, "log_level", LOG_LEVELS)
     start_logging(log_format, level, None, longest=LONGEST_LINE)  # A traceback names its error at its end.
@@ -84,11 +102,12 @@ def _choice(options: argparse.Namespace, name: str, choices: Sequence[str]) -> s
 
 
 def _export(connection: dict[str, Any]) -> None:
-    """So that ``connect_store()`` in the user's module, and in its child processes, reaches the same cluster."""
+    """So that ``connect_store()`` in the user's module, and in its child processes, reaches the same data."""
     texts = {
         "address": ",".join(connection["members"]),
         "cluster_id": connection["cluster_id"],
         "tls": connection["tls"],
+        "namespace": connection["namespace"],
     }
     for name, text in (texts | {"insecure": "true" if connection["insecure"] else ""}).items():
         if text:
