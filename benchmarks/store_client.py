@@ -3,6 +3,7 @@
 import argparse
 import itertools
 import time
+from functools import partial
 from typing import Any
 
 import attrs
@@ -195,8 +196,8 @@ async def watch(store: Store, request: Request) -> Answer:
     return summary(latencies, time.perf_counter() - began)
 
 
-def _connect(address: str, cluster_id: str, _machine: object) -> Any:
-    return connect_store([address], cluster_id)
+def _connect(tls: str | None, address: str, cluster_id: str, _machine: object) -> Any:
+    return connect_store([address], cluster_id, tls=tls)
 
 
 def main() -> None:
@@ -204,11 +205,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="A client of the store, controlled over standard input and output.")
     parser.add_argument("address", metavar="HOST:PORT", help="a member of the store")
     parser.add_argument("--loop", choices=("trio",))
-    table = Table()
+    parser.add_argument("--tls", metavar="DIRECTORY", help="a client's certificate; the quota then stays as it is")
+    arguments, table = parser.parse_args(), Table()
     workload = Workload(
         cluster_id="store",
         machine=StoreMachine,
-        greet=lambda store: store.set_quota(1 << 62),
+        greet=lambda store: store.commit([]) if arguments.tls else store.set_quota(1 << 62),
         calls={
             "put": table.put,
             "get": table.get,
@@ -229,7 +231,7 @@ def main() -> None:
             "mix": Mix().run,
         },
     )
-    driver = Driver(workload, attrs.evolve(TRIO, open_client=_connect), parser.parse_args().address)
+    driver = Driver(workload, attrs.evolve(TRIO, open_client=partial(_connect, arguments.tls)), arguments.address)
     tune_garbage_collector()
     trio.run(driver.serve)
 

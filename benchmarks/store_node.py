@@ -41,6 +41,7 @@ def main() -> None:
     parser.add_argument("node_id")
     parser.add_argument("members", nargs="+", metavar="ID=HOST:PORT", help="all members, including this one")
     parser.add_argument("--directory", type=Path, required=True, help="the data directory of this member")
+    parser.add_argument("--certificates", type=Path, help="what trio-raft certificates has created, for TLS")
     arguments = parser.parse_args()
     config = trio_raft.Config(
         node_id=arguments.node_id,
@@ -50,6 +51,7 @@ def main() -> None:
         timeouts=trio_raft.Timeouts(**given_settings("timeouts")),
         limits=trio_raft.Limits(**given_settings("limits")),
         max_clients=1024,
+        tls=arguments.certificates and trio_raft.TLS.from_directory(arguments.certificates / arguments.node_id),
     )
     tune_garbage_collector()
     trio.run(serve, config)

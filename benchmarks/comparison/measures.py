@@ -6,6 +6,7 @@ from functools import partial
 import attrs
 
 from . import (
+    certificates,
     clients,
     failover,
     fleet,
@@ -96,6 +97,17 @@ MEASURES = {
         takes_baseline=True,
         rounds=3,
         seconds=1.0,
+    ),
+    "certificates": Measure(
+        summary="the store over TLS, with a full and with a limited certificate, with goals",
+        measure=certificates.measure,
+        summarise=certificates.summarise,
+        columns=certificates.COLUMNS,
+        systems=(SUBJECT,),
+        callers=(1, 64),
+        takes_baseline=True,
+        rounds=21,
+        seconds=0.4,
     ),
     "gateway": Measure(
         summary="puts and ranges by HTTP and JSON at a leader and a follower, beside etcd's own gateway, with goals",

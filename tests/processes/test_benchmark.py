@@ -55,7 +55,7 @@ def small_and_patient(monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(BENCHMARKS.parent))
     monkeypatch.setenv("PYTHONWARNINGS", "error")
     monkeypatch.setattr(clients, "WAITING", 100)
-    for name, value in {"MIRRORS": 3, "FEW": 2, "MANY": 4, "STARTS": 1}.items():
+    for name, value in {"MIRRORS": 3, "FEW": 2, "MANY": 4, "PROCESSES": 2, "STARTS": 1}.items():
         monkeypatch.setattr(fleet, name, value)
     monkeypatch.setattr(gateway, "KEYS", 128)
     monkeypatch.setattr(gateway_watchers, "LARGE_BYTES", 100_000)
@@ -120,8 +120,15 @@ def script(path, commands):
 def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
-        *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet"),
+        *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates"),
     }
+
+
+@pytest.mark.usefixtures("warm_starts")
+async def test_certificates(table):
+    rows = await table("certificates", "--callers=1")
+    assert [row["load"] for row in rows] == ["puts/s, 1 caller, limited", "gets/s, 1 caller, limited"]
+    assert all(row["figure"] > 0 and row["beside"] == "full" for row in rows)
 
 
 @pytest.mark.usefixtures("warm_starts")
