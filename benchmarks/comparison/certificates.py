@@ -20,7 +20,7 @@ from .tables import Row, at_least, by_round, side_by_side
 COLUMNS = {name: form for name, form in store.COLUMNS.items() if "cpu" not in name}
 
 NAMESPACE = "shop"
-DIRECTORIES = {"full": "client", "limited": f"client-{NAMESPACE}"}
+DIRECTORIES = {"full": "client", "limited": f"client@{NAMESPACE}"}
 GOALS = {"full": 0.97, "limited": 0.9}
 """Relative to the baseline, or else to the full certificate."""
 
