@@ -42,7 +42,8 @@ async def measure(plan: Plan, results: Results) -> None:
 
 async def _start_all(plan: Plan, results: Results, running: AsyncExitStack) -> list[tuple[str, Outside]]:
     tls, clients = plan.directory / "tls", list[tuple[str, Outside]]()
-    create = [sys.executable, "-m", "trio_raft", "certificates", str(tls), "n1", "n2", "n3", "client"]
+    members = [f"n{number}=127.0.0.1:{number}" for number in (1, 2, 3)]  # The ports are not in the certificates.
+    create = [sys.executable, "-m", "trio_raft", "certificates", str(tls), *members, "client"]
     await output_of([*create, f"--namespace={NAMESPACE}"], within=START_SECONDS)
     for system in plan.systems:
         (directory := plan.directory / system.name).mkdir()
