@@ -170,10 +170,11 @@ def slots_of(kind: type) -> set[str]:
 def cached_names(kind: type) -> frozenset[str]:
     """The attributes that an instance computes when they are missing, also by the cached properties of libraries."""
     names = set(_caches(kind))
-    for base in kind.__mro__:
+    for base in kind.__mro__[:-1]:
         for name, each in base.__dict__.items():
-            if any(maker.__name__ == "cached_property" for maker in type_of(each).__mro__):
-                names.add(name)
+            for maker in type_of(each).__mro__:
+                if maker.__name__ == "cached_property":
+                    names.add(name)
         # attrs replaces those of a class with slots, and keeps them in a default argument.
         getter: Any = base.__dict__.get("__getattr__")
         if hasattr(getter, "__code__") and "cached_properties" in getter.__code__.co_varnames and attrs.has(base):

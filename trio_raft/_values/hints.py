@@ -61,7 +61,9 @@ class Hint(NamedTuple):
     @property
     def origin(self) -> Any:
         """The type without its arguments."""
-        return get_origin(self.kind) or self.kind
+        kind = self.kind
+        # Most are plain classes, for which ``get_origin`` is slowest.
+        return kind if type_of(kind) is type else get_origin(kind) or kind
 
     @property
     def arguments(self) -> "list[Hint]":
@@ -84,10 +86,9 @@ class Hint(NamedTuple):
 
     def field(self, name: str, kind: Any) -> "Hint":
         """The annotation of a field of this class, placed in the base class that declares it."""
-        declaring = [base for base in self.bases() if name in annotations_of(base.origin)]
-        if issubclass(self.origin, dict):
-            declaring.reverse()  # A TypedDict repeats the annotations of its bases.
-        hint = (declaring[0] if declaring else self).inside(kind)
+        # A TypedDict repeats the annotations of its bases.
+        bases = reversed([*self.bases()]) if issubclass(self.origin, dict) else self.bases()
+        hint = next((base for base in bases if name in annotations_of(base.origin)), self).inside(kind)
         # Only where it is used: otherwise the hints of a recursive generic class would grow without end.
         uses_self = re.search(r"\bSelf\b", str(kind))
         return hint._replace(variables=(*hint.variables, (typing.Self, self))) if uses_self else hint
