@@ -77,7 +77,6 @@ from trio_raft import _startup
 from trio_raft._version import VERSION as _VERSION
 
 if TYPE_CHECKING or not _startup.is_deferred:
-    from trio_raft import events as events
     from trio_raft._calls.command_key import CommandKey
     from trio_raft._calls.session import Session
     from trio_raft._calls.tickets import Ticket
@@ -122,6 +121,14 @@ if TYPE_CHECKING or not _startup.is_deferred:
     from trio_raft._settings.config import TLS, Config, Limits, Snapshots, Timeouts
     from trio_raft._transport.identity import certificate_names
     from trio_raft._transport.tcp import TCPTransport
+    from trio_raft._types.event import (
+        CertificateExpires,
+        CertificateNotLoaded,
+        CertificateRenewed,
+        Event,
+        LoopBlocked,
+        ProblemsOmitted,
+    )
     from trio_raft._types.figure import Figure
     from trio_raft._types.messages import LogIndex, Problem, ServerId, Term
     from trio_raft.abc import (
@@ -133,61 +140,6 @@ if TYPE_CHECKING or not _startup.is_deferred:
         StateMachine,
         StoredSnapshot,
         Transport,
-    )
-    from trio_raft.events import (
-        AddressesMissing,
-        BadInput,
-        BootstrapDone,
-        BootstrapWaiting,
-        CannotReturn,
-        CatchingUp,
-        CertificateExpires,
-        CertificateNotLoaded,
-        CertificateRenewed,
-        ConfigurationChanged,
-        ContactLost,
-        ContactResumed,
-        DataLost,
-        DataRegained,
-        DirectoryReplaced,
-        DiskFull,
-        DiskHasRoom,
-        DiskRecovered,
-        DiskSlow,
-        DiskStalled,
-        Event,
-        JobNotEnded,
-        LeaderChanged,
-        LeaderGone,
-        LogShortened,
-        LogWayChosen,
-        LoopBlocked,
-        MemberAwaited,
-        MemberContradicts,
-        MembersDiffer,
-        NodeStopped,
-        NoMajority,
-        OnlyLoopback,
-        OwnNameUnknown,
-        PeerLostData,
-        PeerRefused,
-        ProblemsOmitted,
-        ReplicationRestarted,
-        ReplicationResumed,
-        ReplicationStalled,
-        RoleChanged,
-        SnapshotFailed,
-        SnapshotIgnored,
-        SnapshotInstalled,
-        SnapshotReceiving,
-        SnapshotSending,
-        SnapshotTaken,
-        StateRestored,
-        TLSNotUsed,
-        TLSUsed,
-        TornTailCut,
-        TransferAbandoned,
-        WaitsForAdmission,
     )
 
     show_public_names(__name__, globals())
@@ -329,6 +281,7 @@ __all__ = [
 
 if TYPE_CHECKING:
     from trio_raft import aio as aio
+    from trio_raft import events as events
     from trio_raft import store as store
     from trio_raft import sync as sync
     from trio_raft._node_names import (
@@ -350,31 +303,85 @@ if TYPE_CHECKING:
         open_node,
         serve_node,
     )
+    from trio_raft.events import (
+        AddressesMissing,
+        BadInput,
+        BootstrapDone,
+        BootstrapWaiting,
+        CannotReturn,
+        CatchingUp,
+        ConfigurationChanged,
+        ContactLost,
+        ContactResumed,
+        DataLost,
+        DataRegained,
+        DirectoryReplaced,
+        DiskFull,
+        DiskHasRoom,
+        DiskRecovered,
+        DiskSlow,
+        DiskStalled,
+        JobNotEnded,
+        LeaderChanged,
+        LeaderGone,
+        LogShortened,
+        LogWayChosen,
+        MemberAwaited,
+        MemberContradicts,
+        MembersDiffer,
+        NodeStopped,
+        NoMajority,
+        OnlyLoopback,
+        OwnNameUnknown,
+        PeerLostData,
+        PeerRefused,
+        ReplicationRestarted,
+        ReplicationResumed,
+        ReplicationStalled,
+        RoleChanged,
+        SnapshotFailed,
+        SnapshotIgnored,
+        SnapshotInstalled,
+        SnapshotReceiving,
+        SnapshotSending,
+        SnapshotTaken,
+        StateRestored,
+        TLSNotUsed,
+        TLSUsed,
+        TornTailCut,
+        TransferAbandoned,
+        WaitsForAdmission,
+    )
 else:
 
     def __getattr__(name: str) -> object:
-        """The node's names, ``trio_raft.store`` and its kin are imported at their first use: see ``_startup``."""
-        if name in ("aio", "store", "sync") or (_startup.is_deferred and name in ("abc", "events")):
+        """Events, the node's names, ``trio_raft.store`` and its kin load at their first use: see ``_startup``."""
+        if name in ("aio", "store", "sync") or (_startup.is_deferred and name == "abc"):
             return importlib.import_module(f"{__name__}.{name}")
+        if name == "events":
+            return _load("events")
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         # For a program that has loaded the command's entry point, or has run it in its own process.
         _startup.load_package()
-        if name not in globals():
-            _load_node()
+        for module in "events", "_node_names":
+            if name not in globals():
+                _load(module)
         return globals()[name]
 
     def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__})
+        return sorted({*globals(), *__all__, "events"})
 
-    def _load_node() -> None:
+    def _load(module: str) -> object:
+        """Import a module, and give the package those of its names that are public here."""
         from trio_raft._runtime.forks import without_fork  # noqa: PLC0415
 
         # A child would wait for ever for a module that another thread was importing at the fork.
         with without_fork():
-            import trio_raft._node_names as node_names  # noqa: PLC0415
-        for name in node_names.__all__:
-            globals().setdefault(name, getattr(node_names, name))
+            loaded = importlib.import_module(f"{__name__}.{module}")
+        for name in set(loaded.__all__).intersection(__all__):
+            globals().setdefault(name, getattr(loaded, name))
+        return loaded
 
 
 del TYPE_CHECKING

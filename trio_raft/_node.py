@@ -29,9 +29,9 @@ from trio_raft._calls.leader_calls import (
     LeaderCall,
     RemoveMember,
     ReplaceMember,
-    Result,
     TransferLeadership,
 )
+from trio_raft._calls.leader_outcomes import Result
 from trio_raft._calls.machine_types import (
     Answers,
     CallCodecs,

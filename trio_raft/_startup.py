@@ -1,8 +1,8 @@
 """Lets the command ``trio-raft`` read its arguments before the package imports Trio, which takes half a second.
 
 For every other program, ``import trio_raft`` loads all that a client needs.  The first use of a name in ``_node_names``
-loads all that a node needs.  There are no smaller steps: an import during a call would block an event loop, and after a
-deploy it would find the files of another version.
+loads all that a node needs, and that of a node's event loads ``events``.  There are no smaller steps: an import during
+a call would block an event loop, and after a deploy it would find the files of another version.
 """
 
 import importlib

@@ -7,12 +7,19 @@ An event reports one change; it is not repeated while the state lasts.  For exam
 """
 
 import logging
-from typing import ClassVar
 
 import attrs
 
 from trio_raft._errors import RaftError, wrong_incarnation
 from trio_raft._log_text import log_text
+from trio_raft._types.event import (
+    CertificateExpires,
+    CertificateNotLoaded,
+    CertificateRenewed,
+    Event,
+    LoopBlocked,
+    ProblemsOmitted,
+)
 from trio_raft._types.messages import Incarnation, LogIndex, ServerId, Term
 
 __all__ = [
@@ -75,23 +82,6 @@ __all__ = [
     "TransferAbandoned",
     "WaitsForAdmission",
 ]
-
-
-class Event:
-    """Base class of all events."""
-
-    __slots__ = ()
-
-    logger: ClassVar[str]
-    """The name of the logger that writes the event."""
-    level: ClassVar[int]
-    """The level of the log line."""
-
-    def __init_subclass__(cls, *, subsystem: str = "", level: int = logging.INFO) -> None:
-        # attrs makes each class a second time, with slots and without these arguments; that one has the attributes.
-        if subsystem:
-            cls.logger = f"trio_raft.{subsystem}"
-            cls.level = level
 
 
 # ---------------------------------------------------------------------------------------------- elections
@@ -339,20 +329,6 @@ class MemberContradicts(Event, subsystem="transport", level=logging.ERROR):
 
 
 @attrs.frozen
-class ProblemsOmitted(Event, subsystem="transport", level=logging.WARNING):
-    """A peer caused so many problems of one kind within a minute that only the first ones were published."""
-
-    host: str
-    """The host of the connections, or the member's id."""
-    kind: str
-    """The type of the events that were omitted, with the code of a refusal."""
-    count: int
-
-    def __str__(self) -> str:
-        return f"omitted {self.count} more events of the last minute about {self.host or 'unknown hosts'}: {self.kind}"
-
-
-@attrs.frozen
 class TLSNotUsed(Event, subsystem="transport", level=logging.WARNING):
     """A connection with a member exists only because ``tls.required`` is false.
 
@@ -374,48 +350,6 @@ class TLSUsed(Event, subsystem="transport"):
 
     def __str__(self) -> str:
         return f"connects with {self.peer} over TLS, and knows it by its certificate"
-
-
-@attrs.frozen
-class CertificateExpires(Event, subsystem="transport", level=logging.WARNING):
-    """The certificate of this server, or that of a CA in its chain, expires soon, or has expired.
-
-    Published when a quarter of its lifetime is left, or 20 days if that is less; again at a tenth, or 3 days if that is
-    less; and when it has expired.
-    """
-
-    expires: str
-    """Date and time in UTC."""
-    expired: bool
-    authority: str = ""
-    """The subject and the file of the CA's certificate that expires; empty if it is this server's own."""
-
-    def __str__(self) -> str:
-        which = f"the certificate of its CA {self.authority}" if self.authority else "its certificate"
-        if self.expired:
-            return f"{which} has expired ({self.expires}): no member can connect until the file is renewed"
-        return f"{which} expires at {self.expires}: renew the file before then. The node loads it without a restart"
-
-
-@attrs.frozen
-class CertificateRenewed(Event, subsystem="transport"):
-    """The files of ``Config.tls`` have changed, and were loaded."""
-
-    expires: str
-    """When the new certificate expires: date and time in UTC."""
-
-    def __str__(self) -> str:
-        return f"has loaded its changed certificates; its own one is valid until {self.expires}"
-
-
-@attrs.frozen
-class CertificateNotLoaded(Event, subsystem="transport", level=logging.ERROR):
-    """The files of ``Config.tls`` have changed, but cannot be used.  The old ones stay in use."""
-
-    problem: str
-
-    def __str__(self) -> str:
-        return f"keeps its old certificates, because the changed files cannot be used: {self.problem}"
 
 
 @attrs.frozen
@@ -815,25 +749,6 @@ class ClockSkew(Event, subsystem="node", level=logging.WARNING):
         return (
             f"log time is {abs(self.seconds):.0f} s {'behind' if self.seconds < 0 else 'ahead of'} the wall clocks of "
             f"a majority; check those clocks. The difference shrinks by 3 s a minute{faster}"
-        )
-
-
-@attrs.frozen
-class LoopBlocked(Event, subsystem="node", level=logging.WARNING):
-    """One call blocked the event loop, and with it the heartbeats, for longer than ``loop_blocked_threshold``.
-
-    A call shorter than ``heartbeat_timeout`` causes no election.  Split the call, or raise this timeout.
-    """
-
-    call: str
-    """The state machine's ``apply`` or ``snapshot``, a query, a read function or a log handler; or what else took
-    the time: a garbage collection, or a pause of the whole process."""
-    seconds: float
-
-    def __str__(self) -> str:
-        return (
-            f"{self.call} blocked the event loop for {self.seconds:.3f} s; if a call takes longer than "
-            f"timeouts.heartbeat_timeout, the others elect a new leader"
         )
 
 

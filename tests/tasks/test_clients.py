@@ -17,7 +17,7 @@ from tests.support.ports import held_ports
 from tests.support.tls import Authority
 from tests.tasks.connecting import ADDRESSES, N1, N2, make_handshake
 from trio_raft import Committed, Config, ConfigurationError, HandshakeRefused, NoLeader, NotYet, Rejected
-from trio_raft._calls.leader_calls import decode_outcome
+from trio_raft._calls.leader_outcomes import decode_outcome
 from trio_raft._calls.machine_types import MOST_CLIENT_CALLS, MOST_WAITING_QUERIES
 from trio_raft._calls.session_table import encode_lifetime
 from trio_raft._client.client import settings_of

@@ -26,7 +26,7 @@ from tests.support.generated_types import Colour, Rights, Tree, draw_record
 from trio_raft import Rejected, StateMachine, Timeouts
 from trio_raft._calls.command_codec import EXACT, CommandCodec, basic_form
 from trio_raft._calls.command_encoder import CommandEncoder
-from trio_raft._calls.leader_calls import decode_outcome, encode_error
+from trio_raft._calls.leader_outcomes import decode_outcome, encode_error
 from trio_raft._calls.machine_types import declared_command_type, query_types, result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft.testing import ClusterSettings, run, running_cluster

@@ -28,16 +28,13 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.leader_calls import (
     AddMember,
     ChangeMembers,
-    Failure,
     LeaderCall,
     RemoveMember,
     ReplaceMember,
     TransferLeadership,
-    decode_outcome,
     encode_call,
-    encode_error,
-    encode_result,
 )
+from trio_raft._calls.leader_outcomes import Failure, decode_outcome, encode_error, encode_result
 from trio_raft._calls.tickets import EndedCalls, Ticket
 from trio_raft._errors import (
     ConfigurationError,

@@ -114,7 +114,8 @@ async def test_a_client_does_not_import_the_server(tmp_path, held_address):
     with trio.fail_after(60):
         async with trio_raft.store.open_store(config):
             imported = set((await trio.run_process(python(CLIENT, held_address), capture_stdout=True)).stdout.split())
-    server = {f"trio_raft.{name}".encode() for name in ("_node", "_server.core", "_rules", "_storage", "_control")}
+    unneeded = "_node", "_server.core", "_rules", "_storage", "_control", "events", "_calls.leader_calls"
+    server = {f"trio_raft.{name}".encode() for name in unneeded}
     assert b"trio_raft._client" in imported
     assert imported & {*server, b"asyncio"} == set()
 
@@ -131,6 +132,22 @@ assert typing.get_origin(typing.get_args(source)[0]) is trio_raft.Node and trio_
 assert trio_raft.Node[int, int] == trio_raft.Node[trio_raft.StateMachine[int, int]]
 from trio_raft import *
 assert Node.__module__ == FileLogStore.__module__ == Statistics.__module__ == "trio_raft"
+"""
+    subprocess.run(python(program), timeout=60, check=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("use", ["trio_raft.events", "trio_raft.RoleChanged"])
+def test_events_load_at_their_first_use_without_the_server(use):
+    program = f"""
+import sys, trio_raft
+assert "events" in dir(trio_raft) and trio_raft.CertificateExpires.__module__ == "trio_raft.events"
+assert "trio_raft.events" not in sys.modules
+{use}
+events = sys.modules["trio_raft.events"]
+assert {{getattr(events, name).__module__ for name in events.__all__}} == {{"trio_raft.events"}}
+assert all(getattr(trio_raft, name) is getattr(events, name) for name in set(events.__all__) & set(trio_raft.__all__))
+assert not hasattr(trio_raft, "ClockSkew") and "trio_raft._node" not in sys.modules
 """
     subprocess.run(python(program), timeout=60, check=True)
 

@@ -21,7 +21,7 @@ from typing import Any
 import attrs
 import trio
 
-from trio_raft._calls.leader_calls import decode_outcome
+from trio_raft._calls.leader_outcomes import decode_outcome
 from trio_raft._calls.machine_types import MOST_CLIENT_CALLS, PROBE_INTERVAL
 from trio_raft._calls.tickets import Ticket
 from trio_raft._client.crowd import FEW

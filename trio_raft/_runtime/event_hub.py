@@ -16,14 +16,17 @@ import traceback
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar, cast
+from typing import TYPE_CHECKING, TypeVar, cast
 
 import trio
 
 from trio_raft._errors import one_line
 from trio_raft._runtime.environment import Clock
+from trio_raft._types.event import Event, LoopBlocked, ProblemsOmitted
 from trio_raft._types.messages import ServerId
-from trio_raft.events import Event, LoopBlocked, PeerRefused, ProblemsOmitted, TLSNotUsed, TLSUsed
+
+if TYPE_CHECKING:
+    from trio_raft.events import PeerRefused, TLSNotUsed, TLSUsed
 
 EventT = TypeVar("EventT", bound=Event)
 
@@ -124,7 +127,7 @@ class EventHub:
                 if seen > PROBLEMS_A_MINUTE:
                     self.publish(ProblemsOmitted(host, kind, seen - PROBLEMS_A_MINUTE))
 
-    def publish_refusal(self, refusal: PeerRefused, *, host: str = "") -> None:
+    def publish_refusal(self, refusal: "PeerRefused", *, host: str = "") -> None:
         """Publish a refused connection once an hour, not at every attempt to connect.  ``host``: where it came from.
 
         Both directions are remembered, because the two sides describe the same disagreement in different words.
@@ -138,7 +141,7 @@ class EventHub:
             self.publish_problem(refusal, host=host or refusal.peer, kind=refusal.code, is_stranger=bool(host))
         self._refused_at[refusal] = now
 
-    def recent_refusals(self, *, within: float) -> list[PeerRefused]:
+    def recent_refusals(self, *, within: float) -> "list[PeerRefused]":
         """Those that have happened in the last seconds."""
         since = self._stopwatch() - within
         return [refusal for refusal, at in self._refused_at.items() if at >= since]
@@ -155,7 +158,7 @@ class EventHub:
                 return cast("EventT", event) if each is kind and at >= self._stopwatch() - within else None
         return None
 
-    def publish_change(self, event: TLSUsed | TLSNotUsed, *, member: ServerId, dialled: bool) -> None:
+    def publish_change(self, event: "TLSUsed | TLSNotUsed", *, member: ServerId, dialled: bool) -> None:
         """Publish whether a member uses TLS, unless that is as before.  The two directions are told apart."""
         if self._tls.get((member, dialled)) != event:
             self._tls[member, dialled] = event

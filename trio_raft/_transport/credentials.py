@@ -30,7 +30,7 @@ from trio_raft._settings.paths import plain_pem
 from trio_raft._transport.chain import CURVE, WARNINGS, Validity, chain_of, shake_hands
 from trio_raft._transport.identity import certificate_names, why_not_proven
 from trio_raft._transport.reasons import reason
-from trio_raft.events import CertificateExpires, CertificateNotLoaded, CertificateRenewed
+from trio_raft._types.event import CertificateExpires, CertificateNotLoaded, CertificateRenewed
 
 LOOK_SECONDS = 5.0
 """Seconds between two looks at the files.  A renewed certificate is in use after two to three of them."""

@@ -577,7 +577,7 @@ class ClientReply:
     """Of the command in the log; 0 if it was not appended, or for another call."""
     term: Term = Term(0)
     failed: bool = False
-    """Is ``data`` an error, as in ``_calls/leader_calls.py``?"""
+    """Is ``data`` an error, as in ``_calls/leader_outcomes.py``?"""
     members: dict[ServerId, str] = attrs.field(factory=dict[ServerId, str])
     """The addresses of the voters."""
     data: bytes = b""

@@ -27,7 +27,8 @@ from typing import Any, cast
 import attrs
 import trio
 
-from trio_raft._calls.leader_calls import LeaderCall, ReadIndex, Result, decode_outcome, encode_call
+from trio_raft._calls.leader_calls import LeaderCall, ReadIndex, encode_call
+from trio_raft._calls.leader_outcomes import Result, decode_outcome
 from trio_raft._calls.tickets import ADMITTED_AT_ONCE, EndedCalls, Ticket, WaitingCommands, wait_for_room
 from trio_raft._errors import LeadershipLost, NotLeader, OutcomeUnknown, ProtocolError
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c

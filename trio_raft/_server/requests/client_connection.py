@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import trio
 
-from trio_raft._calls.leader_calls import encode_error
+from trio_raft._calls.leader_outcomes import encode_error
 from trio_raft._calls.machine_types import MOST_CLIENT_CALLS
 from trio_raft._errors import (
     IncarnationRefused,

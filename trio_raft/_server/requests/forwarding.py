@@ -26,11 +26,11 @@ from trio_raft._calls.leader_calls import (
     LeaderCall,
     MarkForDigest,
     ReadIndex,
-    Result,
     TellCommits,
     TransferLeadership,
     in_doubt,
 )
+from trio_raft._calls.leader_outcomes import Result
 from trio_raft._calls.tickets import Ticket
 from trio_raft._errors import (
     MembershipRefused,

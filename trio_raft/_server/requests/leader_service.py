@@ -19,7 +19,6 @@ import trio
 
 from trio_raft._calls.command_encoder import QUICK_BYTES
 from trio_raft._calls.leader_calls import (
-    TRANSFERABLE,
     AddMember,
     ChangeMembers,
     LeaderCall,
@@ -27,13 +26,11 @@ from trio_raft._calls.leader_calls import (
     ReadIndex,
     RemoveMember,
     ReplaceMember,
-    Result,
     TellCommits,
     TransferLeadership,
     decode_call,
-    encode_error,
-    encode_result,
 )
+from trio_raft._calls.leader_outcomes import TRANSFERABLE, Result, encode_error, encode_result
 from trio_raft._calls.tickets import Ticket, WaitingCommand
 from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError, Rejected, StorageFull
 from trio_raft._server.core.digests import MARK

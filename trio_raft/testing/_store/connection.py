@@ -14,7 +14,7 @@ import trio
 from trio_raft import Client, Limits, NoLeader, NotYet, Rejected, Timeouts
 from trio_raft._calls.arguments import Encoded
 from trio_raft._calls.command_encoder import CommandEncoder
-from trio_raft._calls.leader_calls import decode_outcome, encode_error
+from trio_raft._calls.leader_outcomes import decode_outcome, encode_error
 from trio_raft._calls.machine_types import codecs_of_store
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._client.client import LARGEST_COMMAND

@@ -1,0 +1,134 @@
+"""The results and errors of a leader, as bytes for a caller on another server or for a client.
+
+House rule: what is encoded here crosses versions.  A name is never reused, and a new field has a default.
+"""
+
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TypeAlias
+
+import attrs
+
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.outcome_codec import OutcomeCodec
+from trio_raft._errors import (
+    ConfigurationChangeInProgress,
+    ConfigurationError,
+    LeadershipLost,
+    MembershipRefused,
+    NoLeader,
+    OutcomeUnknown,
+    Rejected,
+    SessionExpired,
+    StateMachineError,
+    StorageFull,
+    TransferFailed,
+    error_text,
+    fields_of,
+    made_from,
+    one_line,
+    text_of,
+)
+
+Result: TypeAlias = int | str | None
+
+
+@attrs.frozen
+class Failure:
+    """An error of the leader, for the caller on another server."""
+
+    error: str
+    """The name of its class."""
+    text: str
+    fields: dict[str, str | int | float | None] = attrs.field(factory=dict[str, str | int | float | None])
+    rejection: bytes = b""
+    """For ``Rejected``: the outcome, as sessions keep it."""
+
+
+_RESULTS = CommandCodec[Result | Failure](Result | Failure)
+_REJECTIONS = OutcomeCodec[None](None)
+
+TRANSFERABLE: tuple[type[Exception], ...] = (
+    *(ConfigurationChangeInProgress, MembershipRefused, NoLeader, SessionExpired, StorageFull, TransferFailed),
+    # The leader may not connect to the address of a new member.
+    ConfigurationError,
+    # A command that is too large for the leader.
+    ValueError,
+)
+"""The errors that a caller on another server gets as they are."""
+
+_ERRORS: Mapping[str, type[Exception]] = {
+    error.__name__: error
+    # Clients get some more.  A member finds these out by itself.
+    for error in (*TRANSFERABLE, OutcomeUnknown, LeadershipLost, StateMachineError, TypeError)
+}
+
+
+def encode_result(result: Result) -> bytes:
+    """The bytes of a result."""
+    return _RESULTS.encode(result)
+
+
+def encode_error(error: Exception, *, longest: float = math.inf) -> bytes:
+    """The bytes of an error: one of those above, or whatever the state machine's ``check`` raises.
+
+    If these are more than ``longest``, or if its text cannot be encoded, those of the same error with a part of the
+    text.  It must stay the same: after a ValueError, the caller may propose the command again.
+    """
+    if isinstance(error, Rejected):
+        rejection = _REJECTIONS.encode_rejection(error, longest=longest - 100)  # Leaves room for the Failure.
+        return _RESULTS.encode(Failure("Rejected", "", rejection=rejection))
+    with suppress(Exception):
+        encoded = _encode_whole_error(error, str)
+        if len(encoded) <= longest:
+            return encoded
+    return _encode_whole_error(error, _short)
+
+
+def _encode_whole_error(error: Exception, shown: Callable[[object], str]) -> bytes:
+    if type(error) not in _ERRORS.values():
+        return _RESULTS.encode(Failure("ValueError", shown(f"the leader refused the command: {error_text(error)}")))
+    fields = {name: value if _is_number(value) else shown(value) for name, value in fields_of(error).items()}
+    return _RESULTS.encode(Failure(type(error).__name__, shown(error), fields))
+
+
+def decode_outcome(data: bytes) -> Result | Exception:
+    """The result of these bytes, or the error, to be raised.  Raises ValueError."""
+    outcome = _RESULTS.decode(data)
+    if not isinstance(outcome, Failure):
+        return outcome
+    try:
+        return _error_of(outcome)
+    except (AttributeError, KeyError, TypeError) as error:
+        raise ValueError(f"an error with wrong fields: {error_text(error)}") from error
+
+
+def _error_of(outcome: Failure) -> Exception:
+    if outcome.rejection:
+        try:
+            _REJECTIONS.decode(outcome.rejection)
+        except Rejected as error:
+            return error
+        raise TypeError("it is no rejection")
+    if outcome.error not in _ERRORS:
+        # A later version has others.  Its caller must know, and the other calls on the connection go on.
+        return ValueError(f"the unknown error {outcome.error}: {outcome.text}")
+    kind = _ERRORS[outcome.error]
+    fields: dict[str, Any] = dict(outcome.fields)
+    try:
+        if kind is StorageFull:
+            fields["path"] = Path(fields["path"])
+        return made_from(kind, [outcome.text], fields)
+    except (KeyError, TypeError) as error:
+        raise ValueError(f"{outcome.error} has wrong fields: {error!r}") from error
+
+
+def _is_number(value: object) -> bool:
+    return value is None or type(value) is float or (type(value) is int and abs(value) < 1 << 63)
+
+
+def _short(value: object) -> str:
+    """A text that every message has room for."""
+    return one_line(text_of(value))
