@@ -5,6 +5,9 @@ import logging
 import sys
 from pathlib import Path
 
+# First, so that classes keep their own ``__module__``: autodoc finds the docstrings of attributes only there.
+import sphinx.ext.autodoc  # noqa: F401
+
 import trio_raft
 
 sys.path.insert(0, str(Path(__file__).parent / "_ext"))

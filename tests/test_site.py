@@ -79,7 +79,7 @@ if x:
 ```{eval-rst}
 .. reference:: trio_raft
 
-   RaftError NoLeader
+   RaftError NoLeader TLS
 
 .. reference:: trio_raft.store.raw
    :module:
@@ -107,6 +107,8 @@ def test_a_page_is_built(tmp_path):
     assert not re.search(r'title="trio_raft\.testing[\w.]*\.Operation"', html)
     assert re.findall(r'class="column-label">([^<]+)', html) == ["default: ", "meaning: "]
     assert re.findall(r"--indent:(\d+)ch", prose) == ["0", "4"]
+    # The docstring of an attribute, in a class from a private module.
+    assert "The private key of the certificate" in html
     missing = re.findall(r"(\S+) is on no page", ended.stderr)
     assert "trio_raft.Rejected" in missing
     assert "trio_raft.NoLeader" not in missing
