@@ -4,12 +4,15 @@ import base64
 import json
 import math
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 import trio
 
 from tests.store.driving import SETTINGS
+from trio_raft._etcd import rights
 from trio_raft._etcd.gateway import Gateway
 from trio_raft._etcd.replies import Refusal
+from trio_raft._types.rights import Rights
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store.raw import Erase, RawStore
 
@@ -29,11 +32,16 @@ def keys_of(records):
 
 
 class Caller:
-    def __init__(self, cluster, store, nursery, gateway=None):
+    def __init__(self, cluster, store, nursery, gateway=None, limit=None):
         self.cluster, self.store, self.nursery, self.gateway = cluster, store, nursery, gateway or Gateway(store, URL)
+        self.respond = partial(self.gateway.respond, caller=rights.Caller(limit))
+
+    def limited(self, namespace, *, may_write=True):
+        """A client of the same gateway."""
+        return Caller(self.cluster, self.store, self.nursery, self.gateway, Rights(namespace, may_write))
 
     async def post(self, path, request=b""):
-        reply = await self.gateway.respond("POST", "/v3/" + path, body_of(request))
+        reply = await self.respond("POST", "/v3/" + path, body_of(request))
         if isinstance(reply.body, bytes):
             return reply.status, json.loads(reply.body)
         pieces = []
@@ -62,7 +70,7 @@ class Caller:
 
     async def stream(self, path, request, *, buffer=math.inf):
         """A channel of its messages, which ends with the stream."""
-        reply = await self.gateway.respond("POST", "/v3/" + path, body_of(request))
+        reply = await self.respond("POST", "/v3/" + path, body_of(request))
         assert reply.status == 200, reply.body
         sending, receiving = trio.open_memory_channel(buffer)
 

@@ -86,9 +86,9 @@ class Node:
                 env=plain_environment() | {"HOME": str(self.directory)},
             )
 
-    def replace_etcd3(self, etcd3: dict[str, Any]) -> None:
-        """Only in the file of settings."""
-        self.settings.write_text(yaml.safe_dump(yaml.safe_load(self.settings.read_text()) | {"etcd3": etcd3}))
+    def replace_settings(self, **sections: object) -> None:
+        """Only in the file."""
+        self.settings.write_text(yaml.safe_dump(yaml.safe_load(self.settings.read_text()) | sections))
 
     def restart_patroni(self) -> None:
         """As a service manager does it.  Unless Patroni is paused, it shuts PostgreSQL down."""

@@ -108,6 +108,10 @@ class Server:
 
         wait_for(is_ready, f"{self.name}, whose log is {self.log_file}")
 
+    def with_context(self, context):
+        """This server, as another client reaches it."""
+        return Server(self.name, (), self.port, self.log_file.parent, address=self.address, context=context)
+
     def connect(self):
         """A new connection of ``http.client``, which the caller closes."""
         if self.context:
@@ -140,6 +144,13 @@ class Cluster:
             return status == 200 and answer.get("leader") == answer["header"]["member_id"]
 
         return wait_for(lambda: next((each for each in self.members if each.is_running and leads(each)), None))
+
+    def limited_to(self, namespace, *, read_only=False):
+        """This cluster, as a client with a new limited certificate reaches it.  It cannot start or stop members."""
+        tls = self.client_files.parent
+        run_tool("certificates", tls, f"--namespace={namespace}", *["--read-only"] * read_only)
+        files = tls / f"{'reader' if read_only else 'client'}@{namespace}"
+        return Cluster([each.with_context(client_context(files)) for each in self.members], files)
 
     def follower(self):
         leader = self.leader()

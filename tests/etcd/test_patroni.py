@@ -200,7 +200,7 @@ def move_as_the_manual_says(primary, replica, store, orders):
     for node in nodes:
         wait_for_log(node, "PAUSE", meanwhile=write)
     for node in nodes:
-        node.replace_etcd3(etcd3_section(store))
+        node.replace_settings(etcd3=etcd3_section(store))
     for node in nodes:
         node.restart_patroni()
         wait_for_log(node, "PAUSE: no action", meanwhile=write)

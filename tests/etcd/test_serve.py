@@ -148,20 +148,16 @@ def test_a_low_soft_limit_of_descriptors_is_raised(lone):
 # ---------------------------------------------------------------------------------------------- TLS
 
 
-def with_context(member, context):
-    return Server(member.name, (), member.port, member.log_file.parent, context=context)
-
-
 def test_only_a_client_certificate_of_the_cluster_is_accepted(secure, tmp_path):
     tls = secure.log_file.parent / "tls"
-    status, answer = with_context(secure, client_context(tls / "n1")).post("/v3/kv/range", KEY)
+    status, answer = secure.with_context(client_context(tls / "n1")).post("/v3/kv/range", KEY)
     assert (status, "trio-raft certificates DIR client" in answer["message"]) == (403, True)
     without, foreign = (ssl.create_default_context(cafile=tls / "authority.pem") for _ in range(2))
     stranger = Authority(tmp_path).issue("client")
     foreign.load_cert_chain(stranger.certificate, stranger.key)
     for context in (without, foreign, None):
         with pytest.raises((OSError, http.client.HTTPException)):
-            with_context(secure, context).post("/v3/kv/put", {"key": "bm8="})
+            secure.with_context(context).post("/v3/kv/put", {"key": "bm8="})
     assert "kvs" not in secure.post("/v3/kv/range", {"key": "bm8="})[1]
     wait_for(lambda: "the TLS handshake of" in secure.log)
 
@@ -176,7 +172,7 @@ def test_renewal_adds_the_missing_name_without_a_restart_and_tls_is_always_requi
     )
     member = lone(*flags, context=client_context(tls / "client"))
     assert "trio-raft certificates DIR n1=store.test" in member.log
-    assert with_context(member, None).post("/v3/kv/range", KEY)[0] == 403
+    assert member.with_context(None).post("/v3/kv/range", KEY)[0] == 403
     run_tool("certificates", tls, "n1=127.0.0.1", "--name=store.test")
 
     def is_certified():

@@ -1,0 +1,109 @@
+"""Limited certificates at the gateway of a real member (A7).  ``test_rights.py`` has every request."""
+
+import json
+import ssl
+from contextlib import closing
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from tests.etcd.calling import body_of, keys_of
+from tests.etcd.programs import eventually, need_modules
+from tests.etcd.servers import our_cluster, wait_for
+from tests.etcd.test_tooz_outage import tooz_user
+from tests.support.tls import Authority
+
+pytestmark = pytest.mark.xdist_group("etcd_limited_clients")
+
+OWN, FOREIGN = body_of({"key": b"shop/k"}), body_of({"key": b"shop2/k"})
+WRITER = "trio-raft://namespace/shop?access=write"
+UNREADABLE = [
+    [WRITER, "client"],
+    [WRITER, "n1"],
+    [WRITER, "127.0.0.1"],
+    [WRITER, "trio-raft://namespace/shop?access=read"],
+    [WRITER, "trio-raft://namespace/shop2?access=write"],
+    ["trio-raft://namespace/shop"],
+    ["trio-raft://namespace/client"],
+    ["trio-raft://namespace/?access=write"],
+    ["trio-raft://namespace/shop/?access=write"],
+    ["trio-raft://namespace/shop%2F..?access=write"],
+    ["trio-raft://namespace/shop?access=all"],
+    ["trio-raft://namespace/shop?access=read&access=write"],
+    ["TRIO-RAFT://namespace/shop?access=write", "client"],
+]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with our_cluster(tmp_path_factory.mktemp("limited"), 1, tls=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def client_named(cluster, tmp_path):
+    """Reaches the member with a certificate of its CA that has these names, and the common name ``client``."""
+    tls, authority = cluster.client_files.parent, Authority(tmp_path)
+    authority.name = x509.load_pem_x509_certificate((tls / "authority.pem").read_bytes()).subject
+    authority.key = load_pem_private_key((tls / "authority.key").read_bytes(), None)
+
+    def client(*names):
+        issued, context = authority.issue("client", *names), ssl.create_default_context(cafile=tls / "authority.pem")
+        context.load_cert_chain(issued.certificate, issued.key)
+        return cluster.members[0].with_context(context)
+
+    return client
+
+
+def ask(connection, path, body=None, method="POST"):
+    connection.request(method, path, body)
+    response = connection.getresponse()
+    return response.status, json.loads(response.read() or "{}")
+
+
+def test_each_connection_has_its_own_rights_and_goes_on_after_refusals_that_are_not_logged(cluster):
+    [member], [writer] = cluster.members, cluster.limited_to("shop").members
+    [reader] = cluster.limited_to("shop", read_only=True).members
+    with closing(writer.connect()) as writing, closing(reader.connect()) as reading, closing(member.connect()) as full:
+        log, sockets = member.log, set()
+        for _ in range(20):
+            statuses = [
+                ask(each, path, body)[0]
+                for each in (full, writing, reading)
+                for path in ("/v3/kv/put", "/v3beta/kv/range")
+                for body in (OWN, FOREIGN)
+            ]
+            assert statuses == [*(200, 200, 200, 200), *(200, 403, 200, 403), *(403, 403, 200, 403)]
+            status, answer = ask(reading, "/v3/watch", b'{"create_request": %s}' % FOREIGN)
+            assert (status, answer["result"]["canceled"]) == (200, True)
+            sockets |= {writing.sock, reading.sock}
+        assert len(sockets) == 2
+
+        paths = {"/version": 200, "/health": 200, "/v3/kv/range": 405, "/v3beta/watch": 405}
+        assert {path: ask(reading, path, FOREIGN, "HEAD")[0] for path in paths} == paths
+        assert ask(reading, "/v3/kv/range", FOREIGN, "OPTIONS") == (200, {"health": "true"})
+        assert "refused" not in member.log.removeprefix(log)
+        assert len(member.log.removeprefix(log).splitlines()) < 5  # A busy machine may cause a warning.
+
+
+def test_unreadable_or_several_rights_are_refused_with_one_line_in_the_log(cluster, client_named):
+    [member], put = cluster.members, body_of({"key": b"shop/unreadable"})
+    for names in UNREADABLE:
+        status, answer = client_named(*names).post("/v3/kv/put", put)
+        assert (status, answer["code"], "a limited one has a single name" in answer["message"]) == (403, 7, True), names
+    assert "kvs" not in member.post("/v3/kv/range", put)[1]
+    wait_for(lambda: "a limited one has a single name" in member.log)
+    assert member.log.count("refused") == 1
+    assert [client_named(WRITER).post("/v3/kv/put", each)[0] for each in (put, FOREIGN)] == [200, 403]
+
+
+def test_tooz_needs_the_namespace_tooz(cluster):
+    need_modules("tooz", "etcd3gw")
+    limited = cluster.limited_to("tooz")
+    with tooz_user("ann", limited, limited.members[0]) as ann, tooz_user("bob", cluster, cluster.members[0]) as bob:
+        assert [ann.ask("join"), ann.ask("lock job"), bob.ask("join"), bob.ask("lock job")] == [True, True, True, False]
+        assert ann.ask("members") == ["ann", "bob"]
+        eventually("a renewal", lambda: ann.ask("renewals"))
+        listed = cluster.members[0].post("/v3/kv/range", body_of({"key": b"\0", "range_end": b"\0"}))[1]["kvs"]
+        assert {b"/tooz/locksjob", b"tooz/groups/workers/ann"} <= set(keys_of(listed))
