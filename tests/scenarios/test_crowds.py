@@ -125,3 +125,17 @@ async def test_clients_that_time_out_together_come_back_apart(autojump_clock, di
             assert most_at_once(dials) <= CLIENTS // 3
             cluster.network.resume("n1")
             await all_served(clients)
+
+
+async def test_crowd_at_a_member_that_is_cut_off_takes_only_one_turn(autojump_clock, dials, monkeypatch):
+    """The member refuses their calls while they wait.  A second turn from then on would cost leases of 10 s."""
+    monkeypatch.setattr(crowd.Crowd, "spread", crowd.LONGEST_SPREAD)
+    monkeypatch.setattr(crowd.Crowd, "draw_pause", lambda *_: 0.9 * crowd.LONGEST_SPREAD)
+    async with running_stores(max_clients=CLIENTS) as cluster:
+        leader = await cluster.elected()
+        async with crowd_of(cluster, leader.node_id) as clients:
+            await trio.sleep(1)
+            cluster.partition([leader.node_id], cluster.others(leader))
+            with trio.fail_after(5.1):
+                await all_served(clients)
+            cluster.heal()

@@ -378,8 +378,7 @@ class Link:
                     raise outcome if isinstance(outcome, Exception) else ValueError("the member sent no error")
                 call.resolve(self._decoders[asks](data) if data else None)
             except NoLeader as error:
-                # Each other call under way gets its own reply.  Without it, its outcome would be unknown (X1).
-                self.retire(error.why or "it finds no leader")
+                self._note_refusal(error)
                 call.fail(error)
                 return
             except OutcomeUnknown as error:
@@ -393,6 +392,12 @@ class Link:
                 # Also Rejected, and a result that has no form for the wire.
                 call.fail(error)
         self.binds, self._served_at[asks] = True, now
+
+    def _note_refusal(self, error: NoLeader) -> None:
+        # A crowd that already looks for another member would have to wait for its turns once more.
+        if not self.no_leader or self.clients <= FEW:
+            # Each other call under way gets its own reply.  Without it, its outcome would be unknown (X1).
+            self.retire(error.why or "it finds no leader")
 
     def _note_more(self, call: PendingCall, data: bytes) -> None:
         if not isinstance(call, OpenQuery):
