@@ -173,6 +173,8 @@ class _Commands:
 
     async def _refusal_of_large(self, data: bytes) -> Exception | None:
         try:
+            if self._guard is not None:
+                self._guard.in_own_session(data)  # First, or the refusal would tell what another's session has applied.
             command_id, command = split_session_command(data)
             if command_id.sequence and not self._server.sessions.was_applied(command_id):
                 decoded = await self._bounds.decode_command(self._codec, self._fit(command))
