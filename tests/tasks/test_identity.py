@@ -2,8 +2,11 @@
 
 import pytest
 
-from trio_raft._transport.identity import certificate_names, why_not_proven
-from trio_raft._types.messages import ServerId
+from trio_raft import TLS, Config
+from trio_raft._client.members import handshake_of
+from trio_raft._transport.identity import certificate_names, rights_in, why_not_proven
+from trio_raft._types.messages import CLIENT, ServerId
+from trio_raft._types.rights import Rights
 
 ADDRESSES = {
     ServerId("n1"): "raft1.example.org:7000",
@@ -80,3 +83,53 @@ def test_names_in_a_certificate() -> None:
         "10.0.0.1",
     }
     assert certificate_names(None) == frozenset()
+
+
+SHOP = "trio-raft://namespace/shop?access=write"
+
+
+def accepted_as(names: list[str], *, required: bool) -> list[str]:
+    tls = TLS(certificate="unused", key="unused", authority="unused", required=required)
+    members = {each: address for each, address in ADDRESSES.items() if each != "n6"}
+    config = Config(node_id="n1", cluster_id="demo", members=members, data_directory="unused", tls=tls)
+    handshake = handshake_of(config, boot_id="")
+    return [each for each in [*members, CLIENT, "shop", ""] if not handshake.certificate_objection(each, names)]
+
+
+@pytest.mark.parametrize("required", [True, False])
+@pytest.mark.parametrize("may_write", [True, False])
+@pytest.mark.parametrize("namespace", ["shop", "Shop", "n2", "client", "raft1.example.org", "a-b_c", "x" * 63])
+def test_limited_certificate_proves_only_a_client(namespace: str, may_write: bool, required: bool) -> None:
+    rights = Rights(namespace, may_write)
+    assert (rights_in([rights.uri]), accepted_as([rights.uri], required=required)) == (rights, [CLIENT])
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        *([SHOP, other] for other in ("client", "n2", "10.0.0.2", "trio-raft://member/n2", "example.org")),
+        [SHOP, SHOP.replace("write", "read")],
+        [SHOP, SHOP.replace("shop", "vault")],
+        *([SHOP.replace("shop", name)] for name in ("", "shop/", "/shop", "a/b", "a%2Fb", "%73hop", "..", "*", "a b")),
+        *([SHOP.replace("shop", name)] for name in ("shop\n", "shop\0", "sh\u00f6p", "x" * 64, "trio_raft")),
+        *([SHOP.replace("write", access)] for access in ("", "all", "WRITE", "read,write", "read&access=write")),
+        *([SHOP + end] for end in ("/", "\n", "#", "&", "/client", "?access=write")),
+        *([SHOP.replace(part, part.upper())] for part in ("trio-raft", "namespace", "access")),
+        *([SHOP.replace("://namespace", part)] for part in (":namespace", ":///namespace", "://namespaces", "://ns")),
+        # An issuer has dropped the query.
+        *([f"trio-raft://namespace/{name}"] for name in ("shop", "client", "n2")),
+        ["trio-raft://namespace/shop", "client"],
+        ["trio-raft://ns/shop?access=read", "client"],
+    ],
+    ids=ascii,
+)
+def test_unreadable_rights_prove_nothing(names: list[str]) -> None:
+    """Not even where any other certificate would do (A7)."""
+    with pytest.raises(ValueError, match="a limited one has a single name"):
+        rights_in(names)
+    assert accepted_as(names, required=True) == accepted_as(names, required=False) == []
+
+
+@pytest.mark.parametrize("names", [["client"], ["client", "example.org"], ["spiffe://example.org/namespace/client"]])
+def test_other_clients_keep_all_rights(names: list[str]) -> None:
+    assert (rights_in(names), accepted_as(names, required=True)) == (None, [CLIENT])

@@ -1,0 +1,62 @@
+"""A real certificate tells both the member and the program its namespace (A7)."""
+
+import pytest
+import trio
+
+from tests.support.patience import TIMEOUTS
+from tests.support.ports import held_ports
+from tests.support.scenario import limits_with
+from tests.support.tls import Authority
+from trio_raft import Config, Timeouts, open_client
+from trio_raft._types.rights import Rights
+from trio_raft.store import ConfigurationError, PermissionDenied, StoreMachine, connect_store, open_store
+from trio_raft.store._format.commands_v1 import StoreGetV1
+
+SHOP = Rights("shop", may_write=True).uri
+
+
+@pytest.mark.parametrize("required", [True, False])
+async def test_certificate_names_the_namespace(tmp_path, monkeypatch, required):
+    authority, timeouts = Authority(tmp_path / "tls"), Timeouts(**TIMEOUTS)
+    shop, reader = authority.issue("shop", SHOP), authority.issue("reader", Rights("shop", may_write=False).uri)
+    with held_ports(1) as [port], trio.fail_after(60):
+        members = {"n1": f"127.0.0.1:{port}"}
+        config = Config(
+            node_id="n1",
+            cluster_id="store",
+            members=members,
+            data_directory=tmp_path / "n1",
+            tls=authority.issue("n1", required=required),
+            max_clients=10,
+            timeouts=timeouts,
+            limits=limits_with(),
+        )
+        async with open_store(config) as operator:
+            for namespace in None, "shop":
+                async with connect_store(members, tls=shop, namespace=namespace, timeouts=timeouts) as store:
+                    await store.add("visits")
+                    with pytest.raises(PermissionDenied, match="limited to the namespace 'shop'"):
+                        await store.usage()
+            async with connect_store(members, tls=reader, timeouts=timeouts) as store:
+                with pytest.raises(PermissionDenied, match="limited to reading"):
+                    await store.add("visits")
+                assert (await store.get("visits")).value == 2
+            assert [item.key for item in (await operator.list()).items] == ["shop/visits"]
+            async with open_client(members, "store", StoreMachine, tls=shop, timeouts=timeouts) as client:
+                with pytest.raises(PermissionDenied):
+                    await client.query(StoreGetV1("visits"))
+
+            monkeypatch.setenv("TRIO_RAFT_NAMESPACE", "vault")
+            for namespace in None, "shop2":
+                with pytest.raises(ConfigurationError, match="but the certificate is limited to 'shop'"):
+                    async with connect_store(members, tls=shop, namespace=namespace):
+                        pass
+
+
+@pytest.mark.parametrize("names", [(SHOP, "client"), ("trio-raft://namespace/client",), (SHOP + "/",)])
+async def test_program_is_told_that_its_rights_are_unreadable(tmp_path, names):
+    with held_ports(1) as [port]:
+        tls = Authority(tmp_path).issue("shop", *names)
+        with pytest.raises(ConfigurationError, match="a limited one has a single name"):
+            async with connect_store([f"127.0.0.1:{port}"], tls=tls):
+                pass
