@@ -41,8 +41,8 @@ def check_namespace(key: str, value: str) -> None:
     """Raise ConfigurationError with ``key`` if no namespace can have this name."""
     require(key, value, str, "a string")
     if not is_namespace(value):
-        form = "1 to 63 letters, digits, dots, dashes and underscores, beginning with a letter or digit"
-        raise must_be(key, f"a namespace: {form}, and not trio_raft", value)
+        form = "1 to 63 ASCII letters, digits, dots, dashes and underscores, beginning with a letter or digit"
+        raise must_be(key, f"a namespace other than trio_raft: {form}", value)
 
 
 def check_cluster_id(key: str, value: str) -> None:
