@@ -77,8 +77,9 @@ def _extensions(spec, key, signer):
         yield x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), False
     if purposes := [PURPOSES[each] for each in usages if each in PURPOSES]:
         yield x509.ExtendedKeyUsage(purposes), False
-    if "dnsNames" in spec:
-        yield x509.SubjectAlternativeName(list(map(x509.DNSName, spec["dnsNames"]))), "commonName" not in spec
+    names = [*map(x509.DNSName, spec.get("dnsNames", ())), *map(x509.UniformResourceIdentifier, spec.get("uris", ()))]
+    if names:
+        yield x509.SubjectAlternativeName(names), "commonName" not in spec
 
 
 def project(directory, files, mode=0o644):

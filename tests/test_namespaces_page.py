@@ -1,0 +1,71 @@
+"""The programs, commands and manifest of docs/namespaces.md work as printed."""
+
+import shutil
+
+import pytest
+import trio
+import yaml
+
+from tests.processes.kubernetes import CertManager, project
+from tests.support.manual import blocks, section
+from tests.support.patience import TIMEOUTS
+from tests.support.ports import held_ports
+from tests.support.scenario import limits_with
+from trio_raft import TLS, Config, PermissionDenied, Timeouts, open_client, open_node
+
+
+def test_names_are_stored_with_the_prefix(raft_store):
+    [program] = blocks("namespaces", "Use a namespace")
+    exec(program, {})
+    assert [item.key for item in raft_store.list().items] == ["shop/greeting"]
+    assert [queue.name for queue in raft_store.list_queues().items] == ["shop/mails"]
+
+
+def mounted(directory, issuer, secret):
+    project(directory, issuer.secrets[secret])
+    return TLS(certificate=directory / "tls.crt", key=directory / "tls.key", authority=directory / "ca.crt")
+
+
+async def from_cert_manager(directory, issuer):
+    [manifest] = blocks("namespaces", "Limit a certificate", "yaml")
+    issuer.issue(spec := yaml.safe_load(manifest)["spec"])
+    return mounted(directory, issuer, spec["secretName"])
+
+
+async def from_openssl(directory, issuer):
+    if shutil.which("openssl") is None:
+        pytest.skip("needs the command openssl")
+    authority = issuer.secrets["store-authority"]
+    project(directory, {"authority.pem": authority["tls.crt"], "authority.key": authority["tls.key"]})
+    commands = section("namespaces", "Limit a certificate").partition("**openssl**")[2].split("\n\n")[1]
+    await trio.run_process(["sh", "-ec", commands], cwd=directory)
+    return TLS.from_directory(directory)
+
+
+@pytest.mark.parametrize("issue", [from_openssl, from_cert_manager])
+async def test_shown_certificate_is_limited_by_the_shown_machine(tmp_path, issue):
+    [program] = blocks("namespaces", "Your own machine")
+    exec(program, names := {"__name__": "program"})
+    count, counters, issuer, timeouts = names["Count"], names["Counters"], CertManager(), Timeouts(**TIMEOUTS)
+    tls = await issue(tmp_path / "shop", issuer)
+    with held_ports(1) as [port], trio.fail_after(60):
+        members = {"store-0": f"127.0.0.1:{port}"}
+        config = Config(
+            node_id="store-0",
+            cluster_id="counters",
+            members=members,
+            data_directory=tmp_path / "data",
+            tls=mounted(tmp_path / "member", issuer, "store-0-tls"),
+            max_clients=10,
+            timeouts=timeouts,
+            limits=limits_with(),
+        )
+        async with (
+            open_node(config, counters()),
+            open_client(members, "counters", counters, tls=tls, timeouts=timeouts) as client,
+        ):
+            assert (await client.propose(count("shop/ann")), await client.query("shop/ann")) == (1, 1)
+            with pytest.raises(PermissionDenied, match="limited to the namespace 'shop'"):
+                await client.propose(count("shop2/ann"))
+            with pytest.raises(PermissionDenied):
+                await client.query("shop2/ann")
