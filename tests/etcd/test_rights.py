@@ -20,6 +20,7 @@ from trio_raft._etcd.replies import Reply
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store._format.namespaces import lease_id_in
 from trio_raft.store._machine import transactions
+from trio_raft.store.raw import RawStore
 
 TEXT = "etcdserver: permission denied"
 DENIED = 403, [{"error": TEXT, "message": TEXT, "code": 7}]
@@ -379,13 +380,15 @@ async def test_a_lease_does_not_show_a_key_that_a_full_client_has_attached_from_
         assert [*map(base64.b64decode, shown)] == [b"/shop/k", b"shop/k"]
 
 
-async def test_the_gateway_draws_again_if_the_id_of_a_new_lease_is_in_use(raft_cluster, monkeypatch):
+async def test_a_random_id_of_a_lease_is_drawn_again_if_it_is_in_use(raft_cluster, monkeypatch):
     async with gateway(raft_cluster) as full:
         await fill(full)
-        shop, drawn = full.limited("shop"), iter([1, 1, 2])
+        shop, drawn = full.limited("shop"), iter([1, 1, 2, 2, 3])
         monkeypatch.setattr(secrets, "randbits", lambda _: next(drawn))
         assert (await shop.ok("lease/grant", {"TTL": 60}))["ID"] == str(OWN + 1)
         assert (await shop.error("lease/grant", {"ID": OWN, "TTL": 60}))[2] == "etcdserver: lease already exists"
+        async with use_store(full.store.node, namespace="shop") as store:
+            assert await RawStore(store).grant(60) == OWN + 2
 
 
 # ---------------------------------------------------------------------------------------------- random requests

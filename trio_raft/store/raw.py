@@ -22,7 +22,7 @@ import trio
 
 from trio_raft import PermissionDenied
 from trio_raft.store._client.values import typed
-from trio_raft.store._errors import HistoryGone
+from trio_raft.store._errors import Conflict, HistoryGone
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.commands_v1 import STAMP, PutV1
 from trio_raft.store._format.namespaces import lease_id_in
@@ -198,9 +198,12 @@ class RawStore:
 
         Nothing renews it for you.  Raises Conflict if the id is in use, and StoreFull at 20,000 such leases.
         """
-        lease = typed("the lease", lease, int) or lease_id_in(self._calls.prefix, secrets.randbits(63))
-        await self._calls.propose(v2.StoreNumberedLeaseV2(lease, typed("the ttl", ttl, int)))
-        return lease
+        if typed("the lease", lease, int):
+            await self._calls.propose(v2.StoreNumberedLeaseV2(lease, typed("the ttl", ttl, int)))
+            return lease
+        while True:
+            with suppress(Conflict):  # An id in a namespace has so few random bits that it may be in use.
+                return await self.grant(ttl, lease_id_in(self._calls.prefix, secrets.randbits(63)))
 
     async def renew(self, lease: int) -> int:
         """Let a lease last for its ttl from now, and return that, in seconds.  Raises LeaseLost."""
