@@ -407,7 +407,8 @@ def placed(request, pick, home):
         if request[name] == b"\0" and name == "range_end":
             changed[name] = pick([all_under(home)["range_end"]] * 8 + [b"\0", b"shop3"])
         elif request[name]:
-            changed[name] = pick([home] * 60 + [*NEIGHBOURS, *INSIDE, b""]) + request[name][:1000]
+            inside = 12 if "target" in request else 60  # A comparison reveals so little that more must try.
+            changed[name] = pick([home] * inside + [*NEIGHBOURS, *INSIDE, b""]) + request[name][:1000]
     for name in sorted(request.keys() & {"ID", "lease"}):
         if request[name]:
             changed[name] = pick([OWN + LEASES.index(request[name])] * 10 + [*FOREIGN_LEASES])
