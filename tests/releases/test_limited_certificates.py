@@ -26,6 +26,7 @@ from trio_raft._transport.default import own_transport
 from trio_raft._types.messages import CLIENT, Purpose
 from trio_raft._types.rights import Rights
 from trio_raft.store import StoreMachine, use_store
+from trio_raft.store._format.commands_v1 import AddV1, StoreCommitV1
 
 LATEST = "8f1b4dd2"
 SHOP = Rights("shop", may_write=True).uri
@@ -86,7 +87,7 @@ def status_at_gateway(server, tls):
 
 
 def test_rolling_upgrade(tmp_path, python_of):
-    """An old member cannot read a snapshot with a limited client's session.  It stops, and works after its upgrade."""
+    """An old member applies the commands of a limited client's session, also from a snapshot that has its owner."""
     authority = Authority(tmp_path / "tls")
     shop, full = authority.issue("shop", SHOP), authority.issue(CLIENT)
 
@@ -101,15 +102,20 @@ def test_rolling_upgrade(tmp_path, python_of):
         return run_tool(*words, "--data-directory", tmp_path / name).stdout
 
     async def visit():
-        """Leaves a session behind."""
         async with (
             open_client(addresses, "store", StoreMachine, tls=shop, timeouts=Timeouts(**TIMEOUTS)) as client,
             use_store(client) as store,
         ):
-            await client.new_key()
             with pytest.raises(PermissionDenied):
                 await store.set_quota(1)
             return await store.add("visits")
+
+    async def add_with(key):
+        """In a session that outlives its client.  Returns the key."""
+        async with open_client(addresses, "store", StoreMachine, tls=shop, timeouts=Timeouts(**TIMEOUTS)) as client:
+            key = key or await client.new_key()
+            await client.propose(StoreCommitV1([AddV1("shop/keyed", 1)], {}, "", ""), key=key)
+            return key
 
     with held_ports(6) as ports, ExitStack() as stack:
         addresses, servers = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports[:3], 1)}, {}
@@ -133,13 +139,16 @@ def test_rolling_upgrade(tmp_path, python_of):
         servers["n2"].kill()
         tool("n1", "transfer", "n3")
         assert trio.run(visit) == 2
+        key = trio.run(add_with, None)
         tool("n3", "backup", tmp_path / "backup")
         # First it is sent the snapshot, and then it starts with it.
         for _ in range(2):
-            servers["n2"].log_file.unlink()
             start("n2", LATEST)
-            assert servers["n2"].process.wait(60) == 1
-            assert "the table of sessions cannot be read" in servers["n2"].log
+            wait_for(lambda: status_at_gateway(servers["n2"], full) == 200)
+            trio.run(add_with, key := key.next())
+            tool("n3", "verify")
+            servers["n2"].kill()
+        assert "installed" in servers["n2"].log
         start("n2", None)
         wait_for(lambda: status_at_gateway(servers["n2"], shop) == 200)
         tool("n3", "transfer", "n2")

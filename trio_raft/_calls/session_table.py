@@ -396,10 +396,16 @@ def encode_sessions(captured: list[CapturedSession]) -> Iterator[bytes]:
     """The bytes of a captured table, in pieces.  Equal tables have equal bytes.
 
     Each session is a piece, because msgpack lets no other thread run meanwhile (K1).
+
+    An owner is an item before its session, with the same index and the namespace in place of the term.  So earlier
+    releases can read the table: they let the session replace that item.
     """
     packer = msgpack.Packer()
-    yield packer.pack_array_header(len(captured))
-    yield from map(packer.pack, captured)
+    yield packer.pack_array_header(len(captured) + sum(len(each) > 6 for each in captured))
+    for index, term, lifetime, used, through, outcomes, *owners in captured:
+        for owner in owners:
+            yield packer.pack((index, owner, lifetime, used, 0, {}))
+        yield packer.pack((index, term, lifetime, used, through, outcomes))
 
 
 def take_sessions(pieces: Iterator[bytes]) -> tuple[Sessions, Iterator[bytes]]:
@@ -409,14 +415,19 @@ def take_sessions(pieces: Iterator[bytes]) -> tuple[Sessions, Iterator[bytes]]:
     """
     sessions, unpacker = Sessions(), msgpack.Unpacker(use_list=False, strict_map_key=False, max_buffer_size=0)
     left: int | None = None
-    size = 0
+    size, owner = 0, tuple[str, ...]()
     for piece in pieces:
         unpacker.feed(piece)
         size += len(piece)
         try:
             left = unpacker.read_array_header() if left is None else left
             while left:
-                sessions.add_captured(cast("CapturedSession", unpacker.unpack()))
+                item = cast("tuple[object, ...]", unpacker.unpack())
+                if isinstance(item[1], str):
+                    owner = (item[1],)
+                else:
+                    sessions.add_captured(cast("CapturedSession", item + owner))
+                    owner = ()
                 left -= 1
         except msgpack.OutOfData:
             continue
