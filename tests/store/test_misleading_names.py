@@ -1,5 +1,6 @@
 """An error may quote a name that a user chose.  No name changes what a call does with the error."""
 
+import argparse
 import json
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -77,7 +78,7 @@ async def test_a_keys_name_does_not_blame_the_cluster_for_a_wrong_argument(tmp_p
         with pytest.raises(InvalidArgument, match="is no counter") as caught:
             await store.add(UPGRADE)
     assert refusal_for(caught.value).code is Code.INVALID_ARGUMENT
-    assert type(for_the_shell(caught.value)) is InvalidArgument
+    assert type(for_the_shell(caught.value, None, argparse.Namespace())) is InvalidArgument
 
 
 def test_a_name_does_not_turn_a_held_lock_or_an_empty_queue_into_another_limit(tmp_path):

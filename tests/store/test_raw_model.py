@@ -26,6 +26,8 @@ OPERATORS = {"==": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operat
 class Direct:
     """In place of a cluster: one machine that is restored now and then, and one that never is."""
 
+    prefix = ""
+
     def __init__(self):
         self.restored, self.replayed = self.both = Driver(), Driver()
 
