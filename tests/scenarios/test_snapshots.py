@@ -144,6 +144,27 @@ async def test_slow_transfer_delays_nothing(autojump_clock: object) -> None:
         assert (leader.role, leader.term) == ("leader", term)
 
 
+@pytest.mark.parametrize("stall_timeout", [0.6, 1.0, 10.0])
+async def test_slow_transfer_that_the_quorum_needs(autojump_clock: object, stall_timeout: float) -> None:
+    """The pace of a transfer is no stall (R14).  Otherwise each new leader would begin again, and none would finish."""
+    timeouts = trio_raft.Timeouts(
+        heartbeat_timeout=0.3, disk_stall_timeout=0.3, request_timeout=0.6, replication_stall_timeout=stall_timeout
+    )
+    async with running_scenario(snapshots=attrs.evolve(SMALL, bytes_per_second=60), timeouts=timeouts) as cluster:
+        leader = await cluster.elected()
+        lagging, other = cluster.others(leader)
+        await cluster.kill(lagging)
+        await trio.sleep(AWAY)
+        await write(cluster, leader, 1, 200)
+        await cluster.start(lagging)
+        await cluster.until(lambda: cluster.seen(lagging, SnapshotReceiving))
+        await cluster.kill(other)
+        began, term = trio.current_time(), leader.term
+        await write(cluster, leader, 201, 201)
+        assert trio.current_time() - began > 10
+        assert (leader.role, leader.term) == ("leader", term)
+
+
 async def test_slow_restore_delays_nothing(autojump_clock: object) -> None:
     """A follower whose state machine takes a minute to restore still acknowledges entries (K1, R14)."""
     async with running_scenario(snapshots=SMALL) as cluster:

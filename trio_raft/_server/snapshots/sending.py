@@ -30,7 +30,6 @@ from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.peers import connected
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_state import SnapshotTransfer
-from trio_raft._settings.config import Snapshots
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._types.messages import InstallSnapshot, InstallSnapshotReply, Purpose, SnapshotStatus
 from trio_raft.abc import SnapshotReader
@@ -43,10 +42,13 @@ A large chunk blocks the event loops of both servers for milliseconds, and write
 1 MiB made the p99 of writes 50 % longer than chunks of 128 KiB."""
 
 SMALLEST_CHUNK = 64 << 10
-"""Bytes.  Chunks are smaller only if the rate is so low that ``FEWEST_CHUNKS_PER_SECOND`` demands it."""
+"""Bytes.  Chunks are smaller only if the rate is so low that the next two demand it."""
 
 FEWEST_CHUNKS_PER_SECOND = 4
 """At any rate, so many chunks are sent in a second.  Their replies count as contact with the follower (R14)."""
+
+FEWEST_CHUNKS_PER_STALL = 4 * CHUNKS_IN_FLIGHT
+"""And so many in a ``replication_stall_timeout``, because a reply is read only after the next chunks were sent."""
 
 
 async def send_snapshot(server: Server, leadership: Leadership, follower: Follower) -> None:
@@ -215,13 +217,25 @@ class _SnapshotSender:
         most = CHUNKS_IN_FLIGHT * min(settings.chunk_bytes, channel.max_frame_body)
         if settings.bytes_per_second:
             # Replies are read only when there is no room.  So at a low rate, stop for them often enough (R14).
-            most = min(most, settings.bytes_per_second // FEWEST_CHUNKS_PER_SECOND)
+            most = min(most, self._paced_bytes())
         most = min(most, self._follower.snapshot_window.size)
         return self._offset - self._in_flight[0].start < most
 
+    def _paced_bytes(self) -> int:
+        """What ``bytes_per_second`` allows between two replies."""
+        chunks = max(FEWEST_CHUNKS_PER_SECOND, FEWEST_CHUNKS_PER_STALL / self._timeouts.replication_stall_timeout)
+        return max(int(self._server.snapshots.settings.bytes_per_second / chunks), 1)
+
+    def _largest_chunk(self) -> int:
+        settings = self._server.snapshots.settings
+        if not settings.bytes_per_second:
+            return settings.chunk_bytes
+        smallest = min(SMALLEST_CHUNK, self._paced_bytes())
+        return min(settings.chunk_bytes, max(settings.bytes_per_second // MOST_CHUNKS_PER_SECOND, smallest))
+
     async def _send_chunk(self, channel: Channel) -> None:
         settings = self._server.snapshots.settings
-        largest = min(chunk_size(settings), channel.max_frame_body)
+        largest = min(self._largest_chunk(), channel.max_frame_body)
         size = min(self._follower.snapshot_window.request_bytes(largest), self._snapshot.size - self._offset)
         io = self._server.snapshots.io
         data = await io.run(Worker.TRANSFER, self._reader.read, self._offset, size)
@@ -344,15 +358,6 @@ class _SnapshotSender:
             self._server.events.publish(
                 SnapshotSending(self._follower.id, transfer.index, transfer.done, transfer.total, rate, left)
             )
-
-
-def chunk_size(settings: Snapshots) -> int:
-    """Bytes of the largest chunk to send."""
-    rate = settings.bytes_per_second
-    if not rate:
-        return settings.chunk_bytes
-    alive = max(rate // FEWEST_CHUNKS_PER_SECOND, 1)
-    return min(settings.chunk_bytes, max(rate // MOST_CHUNKS_PER_SECOND, min(SMALLEST_CHUNK, alive)))
 
 
 def _verify(reader: SnapshotReader) -> None:
