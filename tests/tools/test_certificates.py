@@ -6,6 +6,7 @@ import ssl
 import stat
 import subprocess
 import sys
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -213,6 +214,20 @@ def test_limited_certificates_keep_their_rights(
             assert names_shown(tls / "n1", tls / name)[0] == {f"trio-raft://namespace/{uri}"}
         (tls / "client@shop/certificate.pem").write_text("damaged")
         create(tls)
+
+
+def test_limited_certificate_keeps_its_lifetime(tmp_path: Path, capsys: Captured) -> None:
+    def days_after(*arguments):
+        create(tmp_path / "tls", *arguments, "--json")
+        made = json.loads(capsys.readouterr().out)["created"]["members"]
+        left = {each["member"]: datetime.fromisoformat(each["expires"]) - datetime.now(UTC) for each in made}
+        return {member: round(each / timedelta(days=1)) for member, each in left.items()}
+
+    assert days_after("n1=db", "--namespace=shop", "--days=7") == {"n1": 7, "client@shop": 7}
+    assert days_after("--namespace=blog") == {"client@blog": 365}
+    assert days_after() == {"n1": 365, "client@shop": 7, "client@blog": 365}
+    assert days_after("--namespace=shop") == {"client@shop": 7}
+    assert days_after("--namespace=shop", "--days=30") == {"client@shop": 30}
 
 
 @pytest.mark.parametrize(

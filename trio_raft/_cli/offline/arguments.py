@@ -74,7 +74,10 @@ def _add_certificates(groups: Verbs) -> None:
         "--read-only", action="store_true", help="with --namespace: create DIR/reader@NAME, which may not write"
     )
     certificates.add_argument(
-        "--days", type=_days, default=365, metavar="N", help="certificates are valid for N days (default: 365)"
+        "--days",
+        type=_days,
+        metavar="N",
+        help="certificates are valid for N days (default: 365, but a renewed limited certificate keeps its lifetime)",
     )
 
 
@@ -262,8 +265,9 @@ def _member(text: str) -> tuple[str, str]:
         check_address("HOST", address)
     except ConfigurationError as error:
         cause = f" ({error})" if host else ""
+        clients = "for a limited client, use --namespace NAME" if "@" in text else "for clients, write only: client"
         raise argparse.ArgumentTypeError(
-            f"a member is ID=HOST, for example n1=10.0.0.1, not {shown(text)}{cause}; for clients, write only: client"
+            f"a member is ID=HOST, for example n1=10.0.0.1, not {shown(text)}{cause}; {clients}"
         ) from None
     return member, address
 

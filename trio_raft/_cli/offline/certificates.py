@@ -21,6 +21,7 @@ import ipaddress
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from pathlib import Path
 from typing import TypeVar
 
@@ -48,6 +49,8 @@ Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 CERTIFICATE, KEY = "certificate.pem", "key.pem"
 AUTHORITY, AUTHORITY_KEY = "authority.pem", "authority.key"
+
+DAYS = 365
 
 AUTHORITY_DAYS = 7300
 """Twenty years.  No certificate is valid for longer than its CA's."""
@@ -92,7 +95,12 @@ class Certificates:
 
 
 def create_certificates(
-    directory: Path, members: Mapping[str, Sequence[str]], clients: Sequence[Rights], *, days: int, files: OfflineFiles
+    directory: Path,
+    members: Mapping[str, Sequence[str]],
+    clients: Sequence[Rights],
+    *,
+    days: int | None,
+    files: OfflineFiles,
 ) -> Certificates:
     """Create or renew the certificates of these members and limited clients.  Without any, renew all in the directory.
 
@@ -138,7 +146,7 @@ def create_certificates(
                 rights or _names(member, hosts[member], ids),
                 authority,
                 key,
-                days=days,
+                days=days or (_days_of(files, directory / member) if rights else DAYS),
                 renewed=member in renewable,
             )
             for member, rights in wanted.items()
@@ -300,6 +308,15 @@ def _names_in(files: OfflineFiles, path: Path) -> list[x509.GeneralName] | None:
         return []
     except ConfigurationError:
         return None
+
+
+def _days_of(files: OfflineFiles, place: Path) -> int:
+    """For a limited certificate.  None can be revoked, so a renewal must not make a short lifetime long."""
+    if _names_in(files, place / CERTIFICATE) is None:
+        return DAYS
+    found = _load(files, place / CERTIFICATE, x509.load_pem_x509_certificate)
+    days = round((found.not_valid_after_utc - found.not_valid_before_utc) / timedelta(days=1))
+    return max(days - CLOCKS_DIFFER_DAYS, 1)
 
 
 def _end(certificate: x509.Certificate) -> str:
