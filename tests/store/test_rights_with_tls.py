@@ -41,6 +41,9 @@ async def test_certificate_names_the_namespace(tmp_path, monkeypatch, required):
                 with pytest.raises(PermissionDenied, match="limited to reading"):
                     await store.add("visits")
                 assert (await store.get("visits")).value == 2
+                for background in store.worker, store.singleton:
+                    with pytest.raises(PermissionDenied, match="limited to reading"):
+                        background("mails", trio.sleep)
             assert [item.key for item in (await operator.list()).items] == ["shop/visits"]
             async with open_client(members, "store", StoreMachine, tls=shop, timeouts=timeouts) as client:
                 with pytest.raises(PermissionDenied):

@@ -99,6 +99,7 @@ class Store(Generic[OwnT_co]):
         fail_fast: bool = False,
     ) -> None:
         self._until_outage: Guard = source._outage.failing_fast if isinstance(source, Client) else no_guard  # noqa: SLF001
+        self._rights = source._rights if isinstance(source, Client) else None  # noqa: SLF001
         self._guard = self._until_outage if fail_fast else no_guard
         self._patient: Store[OwnT_co] = Store(holding, source) if fail_fast else self
         """For mirrors and singletons."""
@@ -415,7 +416,7 @@ class Store(Generic[OwnT_co]):
         ``grace`` for its end.  If it ends by itself, another process takes over, or this one starts it again after a
         pause that grows from 1 to 60 s.
         """
-        check_function(function)
+        self._check_background(function)
         name, seconds, grace = typed("the name", name, str), as_seconds(ttl), _bounded("grace", grace, 0)
         v1.StoreLockV1("any", seconds, name, 1, b"", wait=True).validate()
         v1.check_size("name", v1.check_name("name", name), v1.KEY_BYTES - len(v3.STARTED))
@@ -458,7 +459,7 @@ class Store(Generic[OwnT_co]):
         Leaving the block lets running jobs finish for ``grace``, also when cancelled.  Then it cancels them and gives
         them back, which uses no attempt.  Nested blocks share that time, and take no job during it.
         """
-        check_function(function)
+        self._check_background(function)
         (request := _take_request(queue, ttl, True, attempts, backoff, "any")).validate()
         check_value_type(kind := annotated_value_type(function) if value_type is ANY else value_type)
         if not 1 <= typed("concurrency", concurrency, int) <= v1.MOST_ITEMS:
@@ -471,6 +472,12 @@ class Store(Generic[OwnT_co]):
             return Worker(self._holding, self._process, foreign, options).run()
 
         return must_be_entered(AsyncBlocks(run, trio.lowlevel.current_task), "worker")
+
+    def _check_background(self, function: Callable[[Any], Awaitable[object]]) -> None:
+        check_function(function)
+        # Such a block outlasts every refusal, so a reader's would run for ever and do nothing.
+        if self._rights is not None and not self._rights.may_write:
+            raise self._rights.denial()
 
     # ------------------------------------------------------------------------------------ your own machine
 
