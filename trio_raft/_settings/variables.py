@@ -3,6 +3,7 @@
 import os
 from typing import TYPE_CHECKING
 
+from trio_raft._errors import ConfigurationError
 from trio_raft._settings.mistakes import must_be
 from trio_raft._settings.names import check_address
 
@@ -49,8 +50,8 @@ def store_cluster_id() -> str:
 
 def store_namespace(given: str | None, key: str = "namespace") -> str | None:
     """The given one, or else the variable's.  Raises ConfigurationError, also for an empty one."""
-    if given is None:
-        given = os.environ.get(key := variable_of("namespace"))
+    if given is None and (given := os.environ.get(key := variable_of("namespace"))) == "":
+        raise ConfigurationError(key, "is empty. Name a namespace, or unset the variable to use the whole store")
     if given is not None:
         check_namespace(key, given)
     return given

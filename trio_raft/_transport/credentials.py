@@ -30,6 +30,7 @@ from trio_raft._settings.paths import plain_pem
 from trio_raft._transport.chain import CURVE, WARNINGS, Validity, chain_of, shake_hands
 from trio_raft._transport.identity import certificate_names, why_not_proven
 from trio_raft._transport.reasons import reason
+from trio_raft._types.client_id import CLIENT_ID
 from trio_raft._types.event import CertificateExpires, CertificateNotLoaded, CertificateRenewed
 
 LOOK_SECONDS = 5.0
@@ -140,6 +141,8 @@ def load_credentials(config: Config, settings: TLS) -> Credentials:
     certificate = _try_out(dialling, accepting, settings)
     addresses = {**config.members, config.node_id: config.own_address}
     if problem := why_not_proven(certificate_names(certificate), config.node_id, addresses):
+        if config.node_id == CLIENT_ID:
+            problem += ". Use a client's certificate, as from: trio-raft certificates DIR client"
         raise ConfigurationError("tls.certificate", f"the other members would refuse {settings.certificate}: {problem}")
     chain = chain_of(certificate, accepting, [(settings.authority, accepting), (settings.certificate, intermediates)])
     return Credentials(dialling, accepting, certificate, files, chain)
