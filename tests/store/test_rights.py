@@ -25,6 +25,7 @@ from tests.support.extent import seeds
 from trio_raft import PermissionDenied
 from trio_raft._calls.command_encoder import QUICK_BYTES
 from trio_raft.store import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreMachine, use_store
+from trio_raft.store._client import namespace
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
@@ -80,6 +81,14 @@ def test_every_call_and_field_has_a_rule():
     assert {*map(type, examples(""))} == RULES.keys() - carriers
     for inside, outside in zip(examples("shop/"), examples("vault/"), strict=True):
         assert {*differences(inside, outside)} == RULES[type(inside)].keys(), inside
+
+
+@pytest.mark.parametrize("lease", ["", "lease"])
+def test_frequent_calls_get_the_prefix_that_their_rules_ask_for(lease):
+    put = v1.PutV1("key", b"\1", 1.0, lease)
+    commit = v2.StoreCommitV2([put, v1.DeleteV1("old")], {lease: b""} if lease else {}, lease, lease * 2)
+    for call in put, commit, v2.StoreGetV2("key"):
+        assert namespace.with_prefix("shop/", call) == namespace._by_rule("shop/", call) != call
 
 
 def differences(inside, outside):

@@ -9,6 +9,7 @@ from typing import Any, TypeVar, cast
 import attrs
 
 from trio_raft.store._errors import InvalidArgument
+from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format import namespaces as rules
@@ -19,17 +20,24 @@ T = TypeVar("T")
 
 def with_prefix(prefix: str, call: T) -> T:
     """The call inside the namespace.  Raises InvalidArgument."""
-    if isinstance(call, v2.StoreRepairJobV2):
-        return cast("T", v3.StoreRepairJobV3(call.job, call.delete, prefix))
-    if type(call) in rules.OF_WHOLE_STORE:
-        return call
-    fields = {name: _PREFIXERS[test](prefix, getattr(call, name)) for name, test in rules.RULES[type(call)].items()}
-    return cast("T", attrs.evolve(cast("Any", call), **fields))
+    return cast("T", _BY_CLASS.get(call.__class__, _by_rule)(prefix, call))
 
 
 def without_prefix(prefix: str, answer: Sequence[Any]) -> list[Any]:
     """In an answer, only names are texts that may begin with a prefix.  Values are bytes."""
     return [part.removeprefix(prefix) if part.__class__ is str else part for part in answer]
+
+
+def _by_rule(prefix: str, call: Any) -> object:
+    fields = {name: _PREFIXERS[test](prefix, getattr(call, name)) for name, test in rules.RULES[type(call)].items()}
+    return attrs.evolve(call, **fields)
+
+
+def _commit(prefix: str, commit: v2.StoreCommitV2) -> v2.StoreCommitV2:
+    changes = [_BY_CLASS.get(change.__class__, _by_rule)(prefix, change) for change in commit.changes]
+    expect = commit.expect and {prefix + key: revision for key, revision in commit.expect.items()}
+    holding, finish = commit.holding, commit.finish
+    return v2.StoreCommitV2(changes, expect, holding and prefix + holding, finish and prefix + finish)
 
 
 def _names(prefix: str, names: list[str] | dict[str, bytes]) -> object:
@@ -62,3 +70,12 @@ _PREFIXERS: dict[rules.Test, Callable[[str, Any], object]] = {
     rules.are_inside: lambda prefix, parts: [with_prefix(prefix, part) for part in parts],
 }
 """A batch is made of commits that have their prefix."""
+
+_BY_CLASS: dict[type, Callable[[str, Any], Any]] = {
+    **dict.fromkeys(rules.OF_WHOLE_STORE, lambda _, call: call),
+    v2.StoreRepairJobV2: lambda prefix, call: v3.StoreRepairJobV3(call.job, call.delete, prefix),
+    # The frequent calls.  ``_by_rule`` gives the same, but takes five times as long.
+    v2.StoreGetV2: lambda prefix, get: v2.StoreGetV2(prefix + get.key),
+    v1.PutV1: lambda prefix, put: v1.PutV1(prefix + put.key, put.value, put.ttl, put.lease and prefix + put.lease),
+    v2.StoreCommitV2: _commit,
+}

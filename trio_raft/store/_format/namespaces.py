@@ -12,7 +12,7 @@ House rule: a class without a rule is refused, and so is a subclass of one that 
 
 import functools
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 from trio_raft.store._format import commands_v1 as v1
@@ -32,11 +32,16 @@ def permits(namespace: str, call: object) -> bool:
 
 
 def is_inside(prefix: str, call: object) -> bool:
-    if (rule := RULES.get(type(call))) is None:
-        return False
-    for field, test in rule.items():  # noqa: SIM110  # A generator would take twice as long.
-        if not test(prefix, getattr(call, field)):
+    return are_inside(prefix, (call,))
+
+
+def are_inside(prefix: str, calls: Iterable[object]) -> bool:
+    for call in calls:
+        if (rule := RULES.get(type(call))) is None:
             return False
+        for field, test in rule.items():
+            if not test(prefix, getattr(call, field)):
+                return False
     return True
 
 
@@ -61,8 +66,8 @@ def is_name_or_empty(prefix: str, name: str) -> bool:
     return not name or name.startswith(prefix)
 
 
-def are_names(prefix: str, names: Iterable[str]) -> bool:
-    return all(name.startswith(prefix) for name in names)
+def are_names(prefix: str, names: Collection[str]) -> bool:
+    return not names or all(name.startswith(prefix) for name in names)
 
 
 def is_prefix(prefix: str, name: str) -> bool:
@@ -85,10 +90,6 @@ def is_worker(prefix: str, worker: str) -> bool:
 
 def is_numbered_lease(prefix: str, lease: int | None) -> bool:
     return not lease or lease >> RANDOM_BITS == _hash_of(prefix)
-
-
-def are_inside(prefix: str, parts: Iterable[object]) -> bool:
-    return all(is_inside(prefix, part) for part in parts)
 
 
 def is_operation(prefix: str, packed: bytes) -> bool:
