@@ -46,11 +46,12 @@ async def _start_all(plan: Plan, results: Results, running: AsyncExitStack) -> l
     create = [sys.executable, "-m", "trio_raft", "certificates", str(tls), *members, "client"]
     await output_of([*create, f"--namespace={NAMESPACE}"], within=START_SECONDS)
     for system in plan.systems:
-        (directory := plan.directory / system.name).mkdir()
         with_tls = attrs.evolve(system, program=(*system.program, f"--certificates={tls}"))
-        cluster = await running.enter_async_context(with_tls.start(directory, 3))
-        turn = Turn(system=system, round=0, cluster=cluster, leader=await cluster.leader(), results=results)
         for certificate in ["full"] if system.name == BASELINE else DIRECTORIES:
+            # Each has its own cluster.  A shared one would hold twice as many keys as the baseline's.
+            (directory := plan.directory / f"{system.name}-{certificate}").mkdir()
+            cluster = await running.enter_async_context(with_tls.start(directory, 3))
+            turn = Turn(system=system, round=0, cluster=cluster, leader=await cluster.leader(), results=results)
             command = [*system.python, str(BENCHMARKS / "store_client.py"), await leader_address(turn)]
             command.append(f"--tls={tls / DIRECTORIES[certificate]}")
             child = await running.enter_async_context(run_child(certificate, command, directory / f"{certificate}.log"))
