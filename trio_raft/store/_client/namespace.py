@@ -4,7 +4,7 @@ House rule: everything above ``Calls`` sees names and ids without the prefix.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 import attrs
 
@@ -20,7 +20,8 @@ T = TypeVar("T")
 
 def with_prefix(prefix: str, call: T) -> T:
     """The call inside the namespace.  Raises InvalidArgument."""
-    return cast("T", _BY_CLASS.get(call.__class__, _by_rule)(prefix, call))
+    prefixer: Callable[[str, T], T] = _BY_CLASS.get(call.__class__) or _by_rule
+    return prefixer(prefix, call)
 
 
 def without_prefix(prefix: str, answer: Sequence[Any]) -> list[Any]:
@@ -28,13 +29,13 @@ def without_prefix(prefix: str, answer: Sequence[Any]) -> list[Any]:
     return [part.removeprefix(prefix) if part.__class__ is str else part for part in answer]
 
 
-def _by_rule(prefix: str, call: Any) -> object:
+def _by_rule(prefix: str, call: Any) -> Any:
     fields = {name: _PREFIXERS[test](prefix, getattr(call, name)) for name, test in rules.RULES[type(call)].items()}
     return attrs.evolve(call, **fields)
 
 
 def _commit(prefix: str, commit: v2.StoreCommitV2) -> v2.StoreCommitV2:
-    changes = [_BY_CLASS.get(change.__class__, _by_rule)(prefix, change) for change in commit.changes]
+    changes = [with_prefix(prefix, change) for change in commit.changes]
     expect = commit.expect and {prefix + key: revision for key, revision in commit.expect.items()}
     holding, finish = commit.holding, commit.finish
     return v2.StoreCommitV2(changes, expect, holding and prefix + holding, finish and prefix + finish)
