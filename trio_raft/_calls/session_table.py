@@ -404,7 +404,7 @@ def encode_sessions(captured: list[CapturedSession]) -> Iterator[bytes]:
     yield packer.pack_array_header(len(captured) + sum(len(each) > 6 for each in captured))
     for index, term, lifetime, used, through, outcomes, *owners in captured:
         for owner in owners:
-            yield packer.pack((index, owner, lifetime, used, 0, {}))
+            yield packer.pack((index, owner, lifetime, used, 0, dict[int, object]()))
         yield packer.pack((index, term, lifetime, used, through, outcomes))
 
 

@@ -20,7 +20,7 @@ class _Places:
     """A semaphore that may serve the newest waiter first."""
 
     def __init__(self, *, newest_first: bool) -> None:
-        self._free, self._order = STEPS_PER_TURN // 2, reversed if newest_first else iter
+        self._free, self._newest_first = STEPS_PER_TURN // 2, newest_first
         self._waiting: dict[trio.lowlevel.Task, None] = {}
 
     @trio.lowlevel.enable_ki_protection
@@ -41,7 +41,8 @@ class _Places:
     @trio.lowlevel.enable_ki_protection
     def _pass_on(self) -> None:
         if self._waiting:
-            del self._waiting[task := next(self._order(self._waiting))]
+            task = next(reversed(self._waiting) if self._newest_first else iter(self._waiting))
+            del self._waiting[task]
             trio.lowlevel.reschedule(task)
         else:
             self._free += 1
