@@ -223,7 +223,7 @@ async def test_machine_decides(raft_cluster, kind, is_beside_store):
                 with pytest.raises(PermissionDenied, match="'shop'"):
                     await call(name)
             for name in ["raise", "raise" + LARGE] * (kind is not Undecided):
-                with pytest.raises(Exception, match="KeyError"):
+                with pytest.raises(ValueError, match="KeyError"):
                     await call(name)
         assert not any(getattr(each, "own", each).disk[-1][0] for each in cluster.machines.values())
         for name in ["shop/a", "shop/" + LARGE] * (kind is not Undecided):
