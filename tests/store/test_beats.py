@@ -1,6 +1,7 @@
 """Idle clients and mirrors cost their member next to nothing, and every bound on them stays."""
 
 import functools
+import math
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -10,7 +11,7 @@ import trio
 
 from tests.store.driving import MEDIUM, SETTINGS, client_store
 from tests.store.test_background import Runs
-from trio_raft._client import link
+from trio_raft._client import crowd, link, members
 from trio_raft._client.probes import Probes
 from trio_raft._server.core.waiters import Waiters
 from trio_raft._server.requests import client_queries, client_service
@@ -212,6 +213,37 @@ async def test_a_mirror_at_a_member_that_is_cut_off_stops_being_current(raft_clu
             await trio.sleep(CURRENT_SECONDS + 0.01)
             assert keys.is_current == member_lies
             cluster.heal()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("leads", [False, True])
+async def test_idle_clients_leave_a_member_whose_disk_hangs(raft_cluster, monkeypatch, leads):
+    """It still hears the leader and sends beats, but applies nothing.  In a crowd, idle clients stay at followers."""
+    for module in crowd, link, members:
+        monkeypatch.setattr(module, "FEW", 0)
+    async with raft_cluster(StoreMachine, SETTINGS, size=3) as cluster, AsyncExitStack() as stack:
+        leader = await cluster.wait_leader()
+        hung = next(name for name in cluster.ids if (name == leader.node_id) == leads)
+        stores = []
+        for _ in range(3):
+            client = await stack.enter_async_context(cluster.open_client(members=[hung]))
+            stores.append(await stack.enter_async_context(use_store(client)))
+        watch = stores[0].watch("flags/")
+        await anext(watch)
+        flags = await stack.enter_async_context(stores[1].mirror("flags/"))
+        await stack.enter_async_context(stores[2].lock("a", ttl=10))
+        other = cluster.nodes[next(name for name in cluster.ids if name != hung)]
+        writer = await stack.enter_async_context(use_store(other))
+        await trio.sleep(3)
+        assert cluster.nodes[hung].statistics().clients == 3
+        cluster.workers[hung].stall(math.inf)
+        with trio.fail_after(SETTINGS.timeouts.disk_stall_timeout + 1):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(anext, watch)
+                await writer.put("flags/a", 1)
+            await cluster.until(lambda: flags == {"a": 1}, "the mirror has the change")
+        await stays_current(flags, 6)
+        cluster.workers[hung].mend()
 
 
 async def test_a_beat_that_has_waited_in_a_buffer_says_nothing_of_the_present(autojump_clock):

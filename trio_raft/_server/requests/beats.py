@@ -72,13 +72,13 @@ class Beats:
         # A learner may be far behind, and would answer late.
         voters = {each: at for each, at in known.addresses.items() if known.is_voter(each)}
         leader, why = server.state.leader or ServerId(""), why_no_leader(server)
-        if (
-            leader not in ("", server.node_id)
-            and server.election_timer.leader_is_silent()
-            and not server.may_campaign()
-        ):
-            # Only a campaign makes a server forget its leader.
-            leader, why = ServerId(""), f"it no longer hears the leader {leader}"
+        if leader not in ("", server.node_id):
+            if server.election_timer.leader_is_silent() and not server.may_campaign():
+                # Only a campaign makes a server forget its leader.
+                leader, why = ServerId(""), f"it no longer hears the leader {leader}"
+            elif server.journal.overdue(self._clock.now()):
+                # It applies nothing (S11).  Its clients would find out only when their calls time out.
+                leader, why = ServerId(""), "the disk of its log is stalled"
         current_at = server.waiters.current_at if is_current else None
         reply = ClientReply(
             members=voters,
