@@ -299,8 +299,9 @@ class Requests:
 
 
 async def _run(seed):
+    limits = attrs.evolve(SETTINGS.limits, max_frame_body="8MiB", segment_bytes="16MiB")  # Any answer must fit.
     async with (
-        running_cluster(StoreMachine, SETTINGS, seed=seed) as cluster,
+        running_cluster(StoreMachine, attrs.evolve(SETTINGS, limits=limits), seed=seed) as cluster,
         limited_client(cluster, "vault") as vault,
         cluster.open_client("operator") as operator,
         limited_client(cluster, at="n1" if seed % 2 else "") as shop,
