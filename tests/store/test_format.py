@@ -9,24 +9,30 @@ import pytest
 
 from tests.golden import store as golden
 from tests.golden import store_v2 as golden_2
+from tests.golden import store_v3 as golden_3
 from tests.store.driving import Driver
 from trio_raft.store import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreFull, open_store
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store.raw import AFTER_ALL_KEYS, RawStore, Read, Record
 
 SAMPLES = Path(__file__).parents[1] / "golden" / "store_1"
 STORED = json.loads((SAMPLES / "bytes.json").read_text())
 STORED_2 = json.loads((SAMPLES.with_name("store_2") / "bytes.json").read_text())
+STORED_3 = json.loads((SAMPLES.with_name("store_3") / "bytes.json").read_text())
 
-both_formats = pytest.mark.parametrize(
-    ("version", "source", "stored"), [(1, golden, STORED), (2, golden_2, STORED_2)], ids="12"
+all_formats = pytest.mark.parametrize(
+    ("version", "source", "stored"),
+    [(1, golden, STORED), (2, golden_2, STORED_2), (3, golden_3, STORED_3)],
+    ids="123",
 )
 
 
 def test_the_same_bytes_are_written():
     assert golden.samples() == STORED
     assert golden_2.samples() == STORED_2
+    assert golden_3.samples() == STORED_3
 
 
 def test_format_2_reads_and_writes_the_calls_of_format_1_unchanged():
@@ -36,6 +42,22 @@ def test_format_2_reads_and_writes_the_calls_of_format_1_unchanged():
     ]:
         for call, (data, _) in zip(calls, STORED[part], strict=True):
             assert (codec.encode(call).hex(), codec.decode(bytes.fromhex(data))) == (data, call)
+
+
+def test_format_3_reads_and_writes_the_calls_of_format_2_unchanged():
+    for codec, calls, part in [
+        (golden_3.COMMAND_CODEC, golden_2.COMMANDS, "commands"),
+        (golden_3.QUERY_CODEC, golden_2.QUERIES, "queries"),
+    ]:
+        for call, (data, _) in zip(calls, STORED_2[part], strict=True):
+            assert (codec.encode(call).hex(), codec.decode(bytes.fromhex(data))) == (data, call)
+
+
+def test_every_command_and_query_of_format_3_is_read():
+    commands = [golden_3.COMMAND_CODEC.decode(bytes.fromhex(data)) for data, _ in STORED_3["commands"]]
+    queries = [golden_3.QUERY_CODEC.decode(bytes.fromhex(data)) for data, _ in STORED_3["queries"]]
+    assert (commands, queries) == (golden_3.COMMANDS, golden_3.QUERIES)
+    assert set(map(type, commands + queries)) >= set(get_args(v3.NewCommand | v3.NewQuery))
 
 
 def test_every_command_and_query_of_format_2_is_read():
@@ -67,7 +89,7 @@ def test_every_refusal_is_read_with_its_class():
     assert kinds == {Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreFull}
 
 
-@both_formats
+@all_formats
 def test_the_snapshot_is_read(version, source, stored):
     driver = Driver()
     driver.restore(bytes.fromhex(stored["snapshot"]), version)
