@@ -1,7 +1,9 @@
 """Watches through outages, with large changes, and with clients that do not read."""
 
 import base64
+import random
 
+import pytest
 import trio
 
 from tests.etcd.calling import EVERYTHING, Caller, gateway, keys_of
@@ -62,6 +64,37 @@ async def test_a_quiet_watch_reports_its_progress_on_request(raft_cluster, monke
         assert [each.statistics().current_buffer_used for each in (silent, reporting)] == [0, 2]
         message = (await reporting.receive())["result"]
         assert ([*message], message["header"]["revision"]) == (["header"], "2")
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_report_of_progress_never_overtakes_an_event(raft_cluster, monkeypatch, seed):
+    """A client resumes after the revision of a report, and would never see that event."""
+    monkeypatch.setattr(watches, "PROGRESS_SECONDS", 0.01)
+    rng, written, seen, complete, reports = random.Random(seed), [], [], 0, 0
+
+    async def write():
+        for number in range(100):
+            answer = await etcd.ok("kv/put", {"key": (key := rng.choice([b"k", b"other"]))})
+            written.extend([int(answer["header"]["revision"])] * (key == b"k"))
+            await trio.sleep(rng.choice([0, 0.005, 0.01, 0.05]))
+            if number % 40 == 20:
+                await etcd.cluster.leader().transfer_leadership()
+        written.append(int((await etcd.ok("kv/put", {"key": b"k", "value": b"last"}))["header"]["revision"]))
+
+    async with gateway(raft_cluster, size=3) as etcd:
+        messages = await etcd.watch(key=b"k", progress_notify=True, buffer=0)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write)
+            async for message in messages:
+                records = [each["kv"] for each in message["result"].get("events", [])]
+                assert all(int(each["mod_revision"]) > complete for each in records)
+                seen += [int(each["mod_revision"]) for each in records]
+                complete, reports = int(message["result"]["header"]["revision"]), reports + (not records)
+                if records and "value" in records[-1]:
+                    break
+                await trio.sleep(rng.choice([0, 0, 0, 0.1]))
+    assert seen == written
+    assert reports > 5
 
 
 async def test_only_fragments_split_a_revision(raft_cluster):
