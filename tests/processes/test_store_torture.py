@@ -11,14 +11,16 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from itertools import count, cycle, islice
 from pathlib import Path
 
 import pytest
 import trio
 
+import trio_raft.sync
 from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment
-from tests.processes.store_user import PACE, OnTrio
+from tests.processes.store_user import PACE, Blocking, OnThreads, OnTrio
 from tests.store.promises import check_promises
 from tests.store.workload import TTL, Note, finish_run
 from tests.support.ports import held_ports
@@ -194,3 +196,17 @@ async def test_promises_hold_through_kills_and_pauses(tmp_path: Path, request: p
     print(*(f"\n{number:8}  {what}" for what, number in sorted((counts + processes.faults).items())))  # noqa: T201  # for -s
     assert processes.faults.total() == faults
     assert {"add: done", "swap: done", "fenced: done", "finish: done", "resumed"} - set(counts) == set()
+
+
+def test_a_put_that_times_out_unsent_is_noted_as_not_written() -> None:
+    """Its error is a subclass of NoLeader.  A plain client may meet it before its first connection."""
+    notes: list[Note] = []
+    with held_ports(1) as [port], trio_raft.sync.connect_store([f"127.0.0.1:{port}"]) as store:
+        user = OnThreads(Blocking(store), "plain", 0, notes.append, PACE)
+        put = partial(user.call, "value", "put", "key/a", partial(user.store.put, "key/a", "value"))
+        step = user.within(0.004, put)
+        with pytest.raises(StopIteration):
+            step.send(None)
+    user.note("final", first="0", revision="0", items={})
+    check_promises(notes)
+    assert notes[1]["outcome"] == "NoLeader"

@@ -169,6 +169,8 @@ class _Run:
                 call, kind = running[note["id"]], self.calls[note["id"]]["kind"]
                 if note["outcome"] == "NoLeader":
                     call.fail()
+                elif note["outcome"] != "done" and (kind, note["outcome"]) != ("swap", "Conflict"):
+                    yield f"{self.calls[note['id']]} cannot end with {note['outcome']}"
                 else:
                     call.complete(note["result"] if kind in ("get", "add") else note["outcome"] == "done")
         for key in history.keys():  # noqa: SIM118  # no dict

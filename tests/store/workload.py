@@ -36,6 +36,7 @@ COUNTERS, COUNTER_TTL = "counters/", 2.0
 LAST_KEY = "key/last"
 """Written when all else is done."""
 
+NOT_WRITTEN = (Conflict, LeaseLost, NoLeader)
 UNSURE = (OutcomeUnknown, SessionExpired)
 OUTAGE = (NoLeader, *UNSURE)
 
@@ -244,8 +245,10 @@ class User:
         self.note("begin", id=value, kind=kind, key=key, **more)
         try:
             result = await write()
-        except (Conflict, LeaseLost, NoLeader) as error:
-            self.note("end", id=value, outcome=type(error).__name__, result=None)
+        except NOT_WRITTEN as error:
+            # The checks know only these classes, and not their subclasses.
+            outcome = next(each.__name__ for each in NOT_WRITTEN if isinstance(error, each))
+            self.note("end", id=value, outcome=outcome, result=None)
         except UNSURE:
             pass
         else:
