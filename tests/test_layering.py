@@ -29,7 +29,7 @@ READ_REAL_FILES = ("_settings/config.py", "_transport/credentials.py", "monitori
 USE_TRIOS_CLOCK = (
     *("_runtime/environment.py", "testing/_world/environment.py", "testing/_world/streams.py"),
     *("_bridge/thread.py", "_cli/store/lock.py", "store/_client/renewal.py", "testing/_store/skipping.py"),
-    *("store/_client/deliveries.py", "store/_client/party.py"),
+    *("store/_client/deliveries.py", "store/_client/worker_session.py"),
 )
 
 # These catch every exception and raise it later: after all their tasks have ended, or in the task of their caller.

@@ -23,7 +23,7 @@ from tests.simulation.test_fixtures import run_pytest
 from tests.support.manual import DOCS, blocks, counter_of_three, section
 from trio_raft import events, store
 from trio_raft._cli.serve import settings as serve_settings
-from trio_raft.store._machine.thresholds import SNAPSHOTS
+from trio_raft.store._machine.snapshot_timing import SNAPSHOTS
 from trio_raft.testing._world.environment import test_environment
 from trio_raft.testing._world.network import MemoryNetwork
 

@@ -65,7 +65,7 @@ from trio_raft.store import (
     Timeouts,
     Usage,
 )
-from trio_raft.store._background.tasks import Foreign
+from trio_raft.store._background.tasks import UserFunction
 from trio_raft.store._client.blocks import Blocks, for_other_thread, must_be_entered, received
 from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
@@ -501,7 +501,7 @@ def _seconds(timeout: Duration | None) -> float | None:
 def _in_threads(function: Callable[[Any], object]) -> Any:
     if inspect.iscoroutinefunction(function):
         raise TypeError("trio_raft.sync runs the function in a thread, so it must not be async. Use trio_raft.aio")
-    return Foreign(function, partial(start_thread, contextvars.copy_context()), threading.get_ident())
+    return UserFunction(function, partial(start_thread, contextvars.copy_context()), threading.get_ident())
 
 
 async def _wait(seconds: float | None, store: on_trio.Store, function: Callable[[], Awaitable[T]]) -> T:

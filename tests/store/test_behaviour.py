@@ -356,13 +356,13 @@ async def test_a_timeout_leaves_the_line(store, style, name):
 @pytest.fixture
 def lose_leases(monkeypatch, variant):
     """Each lease is released behind its holder's back, just before its first renewal."""
-    confirm = _holding._Keeper._confirm
+    confirm = _holding.LeaseRenewer._confirm
 
-    async def confirm_and_release(keeper, command):
+    async def confirm_and_release(renewer, command):
         if isinstance(command, v1.StoreRenewV1):
             await trio.to_thread.run_sync(may_lose.wait, PATIENCE, abandon_on_cancel=True)
-            await keeper._calls.propose(v1.StoreReleaseV1(command.lease, 5.0, was_used=True))
-        return await confirm(keeper, command)
+            await renewer._calls.propose(v1.StoreReleaseV1(command.lease, 5.0, was_used=True))
+        return await confirm(renewer, command)
 
     async def lose(lease):
         may_lose.set()
@@ -371,7 +371,7 @@ def lose_leases(monkeypatch, variant):
 
     may_lose, memory = threading.Event(), variant[2]
     if memory is None:
-        monkeypatch.setattr(_holding._Keeper, "_confirm", confirm_and_release)
+        monkeypatch.setattr(_holding.LeaseRenewer, "_confirm", confirm_and_release)
     return lose
 
 

@@ -10,7 +10,7 @@ from tests.store.styles import PATIENCE
 from tests.support.ports import held_ports
 from trio_raft import Config, Snapshots, recovery
 from trio_raft.store import Change, HistoryGone, connect_store, open_store
-from trio_raft.store._machine.thresholds import with_store_thresholds
+from trio_raft.store._machine.snapshot_timing import with_store_thresholds
 
 
 async def test_a_store_of_one_grows_to_three(tmp_path):

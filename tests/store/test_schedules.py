@@ -14,8 +14,8 @@ from tests.store.test_background import Runs, lines
 from tests.store.test_memory_store import run  # noqa: F401
 from tests.support.extent import extent
 from trio_raft.store import LeaseLost, StoreFull, StoreMachine
-from trio_raft.store._background.call import as_foreign
-from trio_raft.store._background.tasks import Foreign
+from trio_raft.store._background.call import as_user_function
+from trio_raft.store._background.tasks import UserFunction
 from trio_raft.store._client.schedules import list_schedules
 from trio_raft.store._client.values import unpack
 from trio_raft.store._format import commands_v3 as v3
@@ -148,10 +148,10 @@ async def test_a_blocked_event_loop_does_not_shorten_the_period(raft_cluster):
 
     async def start_late(call, finish):
         await trio.sleep(delays.pop() if delays else 0)
-        as_foreign(report, store._holding).start(call, finish)
+        as_user_function(report, store._holding).start(call, finish)
 
     async with one_store(raft_cluster) as store, trio.open_nursery() as nursery:
-        function = Foreign(report, lambda call, finish: nursery.start_soon(start_late, call, finish))
+        function = UserFunction(report, lambda call, finish: nursery.start_soon(start_late, call, finish))
         async with store.singleton("report", function, every=10):
             await trio.sleep(25)
     assert report.gaps() == [10, 10]
@@ -444,7 +444,7 @@ async def test_the_next_holder_logs_a_run_that_has_no_outcome(raft_cluster, capl
 
 
 async def test_closing_the_store_does_not_release_the_lock_of_a_thread_that_runs(raft_cluster):
-    never_ends = Foreign(print, lambda call, finish: None)
+    never_ends = UserFunction(print, lambda call, finish: None)
     async with raft_cluster(StoreMachine, SETTINGS, size=1) as cluster, client_store(cluster) as other:
         async with client_store(cluster) as store, store.singleton("a", never_ends, ttl=30):
             await trio.sleep(2)

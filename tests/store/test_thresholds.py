@@ -10,7 +10,7 @@ from trio_raft._server.snapshots.taking import SPACING_BYTES_PER_SECOND
 from trio_raft.store import Put, StoreMachine, use_store
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._machine import keys
-from trio_raft.store._machine.thresholds import SNAPSHOTS
+from trio_raft.store._machine.snapshot_timing import SNAPSHOTS
 from trio_raft.testing._world.environment import SimulatedClock
 
 SECONDS_PER_ENTRY = 1 / 32

@@ -22,7 +22,7 @@ from trio_raft._server.core.standing import Standing
 from trio_raft._server.core.waiters import Waiters
 from trio_raft._server.requests import waiting
 from trio_raft.store import HistoryGone, Lock, StoreMachine
-from trio_raft.store._client.renewal import RELEASE_SECONDS, Holding, _Keeper
+from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases, LeaseRenewer
 from trio_raft.store._client.watch import Watch
 from trio_raft.store._format import commands_v1
 from trio_raft.store._machine import state
@@ -138,7 +138,7 @@ def repeat_a_change(patch: pytest.MonkeyPatch) -> None:
 
 
 def hold_on_after_the_lease(patch: pytest.MonkeyPatch) -> None:
-    confirm = _Keeper._confirm
+    confirm = LeaseRenewer._confirm
 
     async def trusting(self, command):
         result = await confirm(self, command)
@@ -146,7 +146,7 @@ def hold_on_after_the_lease(patch: pytest.MonkeyPatch) -> None:
         self._renewing.deadline += 60
         return result
 
-    patch.setattr(_Keeper, "_confirm", trusting)
+    patch.setattr(LeaseRenewer, "_confirm", trusting)
 
 
 def admit_one_more(patch: pytest.MonkeyPatch) -> None:
@@ -225,24 +225,24 @@ def claim_to_be_current(patch: pytest.MonkeyPatch) -> None:
 
 
 def release_only_while_the_block_waits(patch: pytest.MonkeyPatch) -> None:
-    release = _Keeper._release
+    release = LeaseRenewer._release
 
     async def brief(self, *arguments):
         with trio.move_on_after(RELEASE_SECONDS):
             await release(self, *arguments)
 
-    patch.setattr(_Keeper, "_release", brief)
+    patch.setattr(LeaseRenewer, "_release", brief)
 
 
 def close_without_withdrawing(patch: pytest.MonkeyPatch) -> None:
-    close = Holding.close
+    close = HeldLeases.close
 
     async def forgetful(self):
-        for keeper in self.keepers:
-            keeper._may_exist = False
+        for renewer in self.renewers:
+            renewer._may_exist = False
         await close(self)
 
-    patch.setattr(Holding, "close", forgetful)
+    patch.setattr(HeldLeases, "close", forgetful)
 
 
 def queue_renewals_behind_writes(patch: pytest.MonkeyPatch) -> None:
@@ -251,7 +251,7 @@ def queue_renewals_behind_writes(patch: pytest.MonkeyPatch) -> None:
 
 
 def enter_before_the_answer(patch: pytest.MonkeyPatch) -> None:
-    answer = _Keeper._answer
+    answer = LeaseRenewer._answer
 
     async def later(self):
         if self._is_granted and isinstance(self._lease, Lock):
@@ -260,7 +260,7 @@ def enter_before_the_answer(patch: pytest.MonkeyPatch) -> None:
         else:
             await answer(self)
 
-    patch.setattr(_Keeper, "_answer", later)
+    patch.setattr(LeaseRenewer, "_answer", later)
 
 
 def stay_with_member_without_leader(patch: pytest.MonkeyPatch) -> None:

@@ -34,7 +34,7 @@ from trio_raft.store import (
     QueueInfo,
     Usage,
 )
-from trio_raft.store._background.tasks import Foreign
+from trio_raft.store._background.tasks import UserFunction
 from trio_raft.store._client.blocks import AsyncBlocks, for_other_thread, received
 from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
@@ -273,7 +273,9 @@ class Store(Generic[OwnT_co]):
         await self._call(self._inner.set_quota, size)
 
     def _in_tasks(self, function: Callable[[Any], object]) -> Any:
-        return Foreign(function, partial(self._portal.start_task, contextvars.copy_context()), self._portal.owner())
+        return UserFunction(
+            function, partial(self._portal.start_task, contextvars.copy_context()), self._portal.owner()
+        )
 
     def _blocks(self, inner: AsyncBlocks[T]) -> AsyncBlocks[T]:
         blocks = AsyncBlocks(partial(self._enter, inner), current_task)

@@ -25,12 +25,12 @@ from trio_raft import (
 from trio_raft._settings import variables
 from trio_raft._values.plain import NotInUnion
 from trio_raft.store._client.calls import RETRY_SECONDS, Calls, Send
-from trio_raft.store._client.renewal import Holding
+from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._format.commands_v1 import StoreCommitV1
 from trio_raft.store._format.own import OwnMachineCommand
 from trio_raft.store._machine.machine import OwnT, StoreMachine, class_for_clients
+from trio_raft.store._machine.snapshot_timing import with_store_thresholds
 from trio_raft.store._machine.state import NOT_A_STORE
-from trio_raft.store._machine.thresholds import with_store_thresholds
 from trio_raft.store._store import Store
 
 stand_ins: list[Callable[[Timeouts | None, Any, bool, str | None], AbstractAsyncContextManager[Store]]] = []
@@ -140,7 +140,7 @@ async def use_store(
     prefix = _prefix_of(source, namespace)
     body_error: BaseException | None = None
     async with _calls_to(source, timeouts or Timeouts()) as calls_in, trio.open_nursery() as nursery:
-        holding = Holding(calls_in(await _shielded_nursery(nursery), prefix=prefix))
+        holding = HeldLeases(calls_in(await _shielded_nursery(nursery), prefix=prefix))
         try:
             on_restore = source._on_restore(holding.lose_all) if isinstance(source, Client) else nullcontext()  # noqa: SLF001
             with on_restore, holding.body:

@@ -18,19 +18,19 @@ import trio
 import trio_raft
 from trio_raft import Client, PermissionDenied, StateMachine
 from trio_raft._errors import note_in_doubt
-from trio_raft.store._background.call import as_foreign
+from trio_raft.store._background.call import as_user_function
 from trio_raft.store._background.job_type import annotated_value_type
-from trio_raft.store._background.mirror import Follower, Mirror, Publish
+from trio_raft.store._background.mirror import Mirror, MirrorTask, Publish
 from trio_raft.store._background.process import Process
 from trio_raft.store._background.singleton import Singleton
 from trio_raft.store._background.tasks import Background, check_function
 from trio_raft.store._background.timetable import rule_of
 from trio_raft.store._background.worker import Options, Worker
 from trio_raft.store._client.blocks import AsyncBlocks, must_be_entered
-from trio_raft.store._client.impatient import Guard, guarded, no_guard
+from trio_raft.store._client.fail_fast import Guard, guarded, no_guard
 from trio_raft.store._client.leases import Job, Lease, Lock, ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, OwnCalls, QuestionT, ResultT
-from trio_raft.store._client.renewal import Holding
+from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._client.values import (
     Add,
     Delete,
@@ -93,7 +93,7 @@ class Store(Generic[OwnT_co]):
 
     def __init__(
         self,
-        holding: Holding,
+        holding: HeldLeases,
         source: "trio_raft.Node[StoreMachine[OwnT_co]] | Client[StoreMachine[OwnT_co]]",
         *,
         fail_fast: bool = False,
@@ -386,8 +386,8 @@ class Store(Generic[OwnT_co]):
         check_value_type(value_type)
         seconds = math.inf if wait is True else 0.0 if wait is False else _bounded("wait", wait, 0)
         background = Background(self._holding, f"the mirror of {(prefix := typed('the prefix', prefix, str))!r}")
-        follower = Follower(background, prefix, partial(self._patient.watch, prefix), value_type)
-        return follower.follow(publish, seconds, self._guard if wait is True else self._until_outage)
+        task = MirrorTask(background, prefix, partial(self._patient.watch, prefix), value_type)
+        return task.follow(publish, seconds, self._guard if wait is True else self._until_outage)
 
     def singleton(
         self,
@@ -422,13 +422,15 @@ class Store(Generic[OwnT_co]):
         v1.check_size("name", v1.check_name("name", name), v1.KEY_BYTES - len(v3.STARTED))
         rule = rule_of(None if every is None else _bounded("period (every)", every, 0.001), cron, zone)
         limit = math.inf if time_limit is None else _bounded("time_limit", time_limit, 0.001)
-        foreign = as_foreign(function, self._holding)
+        user_function = as_user_function(function, self._holding)
 
         @asynccontextmanager
         async def run() -> AsyncIterator[None]:
             background = Background(self._holding, f"the singleton {name!r}")
-            singleton = Singleton(self._patient, self._holding.calls, background, name, foreign, rule, seconds, limit)
-            with self._process.block(foreign.owner, lambda: None) as shutdown:
+            singleton = Singleton(
+                self._patient, self._holding.calls, background, name, user_function, rule, seconds, limit
+            )
+            with self._process.block(user_function.owner, lambda: None) as shutdown:
                 async with background.run(singleton.run, grace=grace, shutdown=shutdown):
                     yield
 
@@ -466,10 +468,10 @@ class Store(Generic[OwnT_co]):
             raise InvalidArgument(f"the concurrency must be from 1 to {v1.MOST_ITEMS}")
         limit = math.inf if time_limit is None else _bounded("time_limit", time_limit, 0.001)
         options = Options(request, concurrency, _bounded("grace", grace, 0), limit, kind)
-        foreign = as_foreign(function, self._holding)
+        user_function = as_user_function(function, self._holding)
 
         def run() -> AbstractAsyncContextManager[None]:
-            return Worker(self._holding, self._process, foreign, options).run()
+            return Worker(self._holding, self._process, user_function, options).run()
 
         return must_be_entered(AsyncBlocks(run, trio.lowlevel.current_task), "worker")
 

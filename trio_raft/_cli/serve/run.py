@@ -23,7 +23,7 @@ from trio_raft._log_text import log_text
 from trio_raft._runtime.platform import raise_open_file_limit
 from trio_raft.recovery import inspect_log
 from trio_raft.store import Store, open_store
-from trio_raft.store._machine.thresholds import SNAPSHOTS
+from trio_raft.store._machine.snapshot_timing import SNAPSHOTS
 from trio_raft.store.raw import RawStore
 
 Task = Callable[[Store], Awaitable[None]]

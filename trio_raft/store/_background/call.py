@@ -10,9 +10,10 @@ from typing import Any, cast
 
 import trio
 
-from trio_raft.store._background.tasks import NO_GENERATOR, Finish, Foreign
+from trio_raft._errors import leaves
+from trio_raft.store._background.tasks import NO_GENERATOR, Finish, UserFunction
 from trio_raft.store._client.leases import Lease
-from trio_raft.store._client.renewal import Holding, leaves_of
+from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._log import logger
 
@@ -25,7 +26,7 @@ FEWEST_ABANDONED = 16
 class FunctionCall:
     """It starts at once."""
 
-    def __init__(self, function: Foreign, lease: Lease, note_begin: Callable[[], object] = bool) -> None:
+    def __init__(self, function: UserFunction, lease: Lease, note_begin: Callable[[], object] = bool) -> None:
         self._function, self._lease, self._note_begin = function.function, lease, note_begin
         self.has_begun = False
         self._token, self._thread = trio.lowlevel.current_trio_token(), threading.get_ident()
@@ -97,9 +98,9 @@ class FunctionCall:
                 errors += [error.__cause__, error.__context__, *getattr(error, "exceptions", ())]
 
 
-def as_foreign(function: Callable[[Any], object] | Foreign, holding: Holding) -> Foreign:
+def as_user_function(function: Callable[[Any], object] | UserFunction, holding: HeldLeases) -> UserFunction:
     """On Trio, each call gets a new task of the store, with a copy of the present context."""
-    if isinstance(function, Foreign):
+    if isinstance(function, UserFunction):
         return function
     context, nursery = contextvars.copy_context(), holding.calls.nursery
 
@@ -107,7 +108,7 @@ def as_foreign(function: Callable[[Any], object] | Foreign, holding: Holding) ->
         context.run(nursery.start_soon, run_on_trio, call, scope := trio.CancelScope(), finish, holding.abort)
         return scope.cancel
 
-    return Foreign(function, start, trio.lowlevel.current_task() if trio.lowlevel.in_trio_task() else None)
+    return UserFunction(function, start, trio.lowlevel.current_task() if trio.lowlevel.in_trio_task() else None)
 
 
 async def run_on_trio(
@@ -119,11 +120,11 @@ async def run_on_trio(
             if inspect.isawaitable(result := call()):
                 await result
         except BaseException as error:
-            causes = [each for each in leaves_of(error) if not isinstance(each, trio.Cancelled)]
+            causes = [each for each in leaves(error) if not isinstance(each, trio.Cancelled)]
             if exits := [each for each in causes if isinstance(each, KeyboardInterrupt | SystemExit)]:
                 abort(exits[0])  # Ctrl-C and a signal handler's exit arrive in whatever task runs.
             if exits or not causes:
-                finish((exits or leaves_of(error))[0])
+                finish((exits or leaves(error))[0])
             elif isinstance(error, BaseExceptionGroup):
                 finish(cast("BaseExceptionGroup[BaseException]", error).split(trio.Cancelled)[1])
             else:

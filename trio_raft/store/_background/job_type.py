@@ -16,11 +16,12 @@ from types import FunctionType, MemberDescriptorType, MethodType, NoneType, Unio
 from typing import Any, ForwardRef, TypeVar, Union, cast, get_args
 
 from trio_raft._values.annotations import evaluated_signature
+from trio_raft._values.classes import type_of
 from trio_raft._values.hints import Hint, is_alias
-from trio_raft.store._background.tasks import Foreign
+from trio_raft.store._background.tasks import UserFunction
 from trio_raft.store._client.leases import Job
 from trio_raft.store._log import logger
-from trio_raft.store._typed.kinds import class_of, name_of, origin_of, resolve
+from trio_raft.store._typed.kinds import name_of, origin_of, resolve
 from trio_raft.store._typed.values import ANY
 
 _MOST_CALLABLES = 200
@@ -28,9 +29,9 @@ _WITHOUT_TYPE = re.compile(r"(\w+\.)*(Job|Lease|Any|Optional|None|object)\b|[\s|
 """The parts of an annotation that names no type of value."""
 
 
-def annotated_value_type(function: Callable[[Any], object] | Foreign) -> Any:
+def annotated_value_type(function: Callable[[Any], object] | UserFunction) -> Any:
     """The type that the function declares for its job's value, or ANY.  Raises TypeError if that is not clear."""
-    outer = function.function if isinstance(function, Foreign) else function
+    outer = function.function if isinstance(function, UserFunction) else function
     if (declared := _declared(outer, is_outer=True)) is not ANY:
         return declared
     kinds, uses = _hidden(outer, with_globals=False)
@@ -120,8 +121,8 @@ def _resolved(hint: Hint) -> Any:
 
 def _variables_of(function: Any) -> tuple[tuple[Any, Hint], ...]:
     """What the type variables of a method's class stand for, as in ``class Sender(Handler[Mail])``."""
-    owner = function.__self__ if class_of(function) is MethodType else function
-    kind = inspect.getattr_static(owner, "__orig_class__", class_of(owner))
+    owner = function.__self__ if type_of(function) is MethodType else function
+    kind = inspect.getattr_static(owner, "__orig_class__", type_of(owner))
     variables = [pair for base in Hint(kind).bases() for pair in base.inside(None).variables]
     return tuple(pair for pair in variables if isinstance(pair[0], TypeVar))
 
@@ -139,7 +140,7 @@ def _hidden(outer: Any, *, with_globals: bool) -> tuple[list[Any], set[str]]:
         function, owner = _code_of(wrapper)
         used = before | _uses_of_value(function)
         for inner in _inside(wrapper, function, owner, with_globals=with_globals and wrapper is outer):
-            if id(inner) in seen or not callable(inner) or issubclass(class_of(inner), type):
+            if id(inner) in seen or not callable(inner) or issubclass(type_of(inner), type):
                 continue
             seen.add(id(inner))
             if (kind := _declared(inner, is_outer=False)) is not ANY:
@@ -152,11 +153,11 @@ def _hidden(outer: Any, *, with_globals: bool) -> tuple[list[Any], set[str]]:
 
 def _code_of(wrapper: Any) -> tuple[FunctionType | None, Any]:
     """The function that a call runs, if it is written in Python, and its ``self``."""
-    if class_of(wrapper) is FunctionType:
+    if type_of(wrapper) is FunctionType:
         return wrapper, None
-    is_method = class_of(wrapper) is MethodType
-    function: Any = wrapper.__func__ if is_method else inspect.getattr_static(class_of(wrapper), "__call__", None)
-    return function if class_of(function) is FunctionType else None, wrapper.__self__ if is_method else wrapper
+    is_method = type_of(wrapper) is MethodType
+    function: Any = wrapper.__func__ if is_method else inspect.getattr_static(type_of(wrapper), "__call__", None)
+    return function if type_of(function) is FunctionType else None, wrapper.__self__ if is_method else wrapper
 
 
 def _uses_of_value(function: FunctionType | None) -> set[str]:
@@ -166,7 +167,7 @@ def _uses_of_value(function: FunctionType | None) -> set[str]:
 
 def _inside(wrapper: Any, function: FunctionType | None, owner: Any, *, with_globals: bool) -> Iterator[Any]:
     """What a callable holds or names, and so may call."""
-    if issubclass(class_of(wrapper), functools.partial):
+    if issubclass(type_of(wrapper), functools.partial):
         yield from (wrapper.func, *wrapper.args, *wrapper.keywords.values())
     yield inspect.getattr_static(wrapper, "__wrapped__", None)
     if function is None:
@@ -182,6 +183,6 @@ def _inside(wrapper: Any, function: FunctionType | None, owner: Any, *, with_glo
     for each in (owner, *held):
         for name in names:
             found: Any = inspect.getattr_static(each, name, None)
-            if class_of(found) is MemberDescriptorType and not issubclass(class_of(each), type):
+            if type_of(found) is MemberDescriptorType and not issubclass(type_of(each), type):
                 found = getattr(each, name, None)  # It is in a slot.
-            yield found.__func__ if class_of(found) in (staticmethod, classmethod) else found
+            yield found.__func__ if type_of(found) in (staticmethod, classmethod) else found

@@ -15,7 +15,7 @@ import trio
 
 from trio_raft import NoLeader, lease_clock
 from trio_raft.store._background.tasks import Background
-from trio_raft.store._client.impatient import Guard
+from trio_raft.store._client.fail_fast import Guard
 from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.values import Batch, Change
 from trio_raft.store._client.watch import Watch
@@ -104,7 +104,7 @@ class Mirror(Mapping[str, ValueT]):
         return f"<Mirror of {self._prefix!r}, {'' if self.is_current else 'not '}current>"
 
 
-class Follower:
+class MirrorTask:
     """Keeps a mirror up to date.  ``watch`` makes a new watch of its prefix."""
 
     def __init__(self, background: Background, prefix: str, watch: Callable[[], Watch], value_type: Any) -> None:

@@ -14,14 +14,14 @@ from typing import Any, Protocol
 import attrs
 import trio
 
+from trio_raft._errors import leaves
 from trio_raft.store._background.call import ABANDON_SECONDS, FEWEST_ABANDONED, FunctionCall
 from trio_raft.store._background.period_keys import KeyCalls, PeriodKey
 from trio_raft.store._background.process import this_process
-from trio_raft.store._background.tasks import Background, Foreign
+from trio_raft.store._background.tasks import Background, UserFunction
 from trio_raft.store._background.timetable import Rule, Timetable
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.leases import Lock
-from trio_raft.store._client.renewal import leaves_of
 from trio_raft.store._errors import LeaseLost, StoreFull, UpgradeNeeded
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
@@ -61,7 +61,7 @@ class Singleton:
     _calls: Calls
     _background: Background
     _name: str
-    _function: Foreign
+    _function: UserFunction
     _rule: Rule | None
     _ttl: float
     _time_limit: float
@@ -216,7 +216,7 @@ class Singleton:
                 self._log_stop(call, run, *(stopped := (v3.LOST, "has lost its lock")))
         elif error is not None and not call.was_interrupted:
             logger.error("%s: its function has raised an exception%s", name, run.outlook, exc_info=error)
-            run.outcome, run.error = v2.FAILED, "".join(traceback.format_exception_only(leaves_of(error)[0])).strip()
+            run.outcome, run.error = v2.FAILED, "".join(traceback.format_exception_only(leaves(error)[0])).strip()
         elif error is not None and stopped is None:
             stopped = v2.CANCELLED, f"was ended by {type(error).__name__}"
             logger.warning("%s: its run %s%s", name, stopped[1], run.outlook)

@@ -20,7 +20,7 @@ from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft._values.annotations import signature_of
 from trio_raft.store._background.shutdown import Shutdown
 from trio_raft.store._client.calls import OUTAGE_PAUSE, REFUSAL_PAUSE
-from trio_raft.store._client.renewal import Holding
+from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._log import logger
 
@@ -39,7 +39,7 @@ Finish = Callable[[BaseException | None], object]
 
 
 @attrs.frozen
-class Foreign:
+class UserFunction:
     """Stands for a function that runs outside Trio: in an asyncio task, or in a thread."""
 
     function: Callable[[Any], object]
@@ -52,7 +52,7 @@ class Foreign:
 class Background:
     """The task of one block.  ``name`` begins each line of its log."""
 
-    def __init__(self, holding: Holding, name: str) -> None:
+    def __init__(self, holding: HeldLeases, name: str) -> None:
         self.name = name
         self._holding = holding
         self._scope, self._ended = trio.CancelScope(), trio.Event()
@@ -184,7 +184,7 @@ def _is_outage(error: Exception) -> bool:
 
 def check_function(function: object) -> None:
     """Raises TypeError unless it can be called with one argument."""
-    inner = function.function if isinstance(function, Foreign) else function
+    inner = function.function if isinstance(function, UserFunction) else function
     if not callable(inner):
         raise TypeError(f"the function must be callable, not {type(inner).__name__}: pass it without calling it")
     for each in inner, type(inner).__call__:

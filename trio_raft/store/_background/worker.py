@@ -14,16 +14,17 @@ import attrs
 import trio
 
 from trio_raft import lease_clock
+from trio_raft._errors import leaves
 from trio_raft.store._background.call import ABANDON_SECONDS, FEWEST_ABANDONED, FunctionCall
 from trio_raft.store._background.long_jobs import LongJobs
 from trio_raft.store._background.process import Process, this_process
 from trio_raft.store._background.shutdown import Shutdown
-from trio_raft.store._background.tasks import LAST_SECONDS, Background, Foreign
+from trio_raft.store._background.tasks import LAST_SECONDS, Background, UserFunction
 from trio_raft.store._client.deliveries import Delivery
 from trio_raft.store._client.leases import Job
-from trio_raft.store._client.party import Party
-from trio_raft.store._client.renewal import RELEASE_SECONDS, Holding, error_bytes, leaves_of
+from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases, error_bytes
 from trio_raft.store._client.values import pack
+from trio_raft.store._client.worker_session import WorkerSession
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
@@ -53,11 +54,11 @@ class Options:
 class Worker:
     """The ``Receiver`` of a party, and a ``Neighbour`` in its process."""
 
-    def __init__(self, holding: Holding, process: Process, function: Foreign, options: Options) -> None:
+    def __init__(self, holding: HeldLeases, process: Process, function: UserFunction, options: Options) -> None:
         self._holding, self._process, self._function, self._options = holding, process, function, options
         self._name = f"the worker of {options.request.queue!r}"
         self._log = Background(holding, self._name)
-        self._party = Party(holding, self, options.request, process.id, pack(this_process(), "holder"))
+        self._session = WorkerSession(holding, self, options.request, process.id, pack(this_process(), "holder"))
         self._shutdown = Shutdown(holding.calls.nursery)
         self._running: dict[Delivery, float] = {}
         """With the time at which each came, oldest first."""
@@ -74,7 +75,7 @@ class Worker:
         self._holding.check_open()
         with self._process.block(self._function.owner, self.wake) as self._shutdown:
             self._process.workers.append(self)
-            self._party.start()
+            self._session.start()
             if self._options.time_limit == math.inf:
                 self._holding.calls.nursery.start_soon(self._long_jobs.report)
             try:
@@ -91,7 +92,7 @@ class Worker:
     def _leave(self) -> None:
         self._stopping.set()
         self._long_jobs.scope.cancel()
-        self._party.leave()
+        self._session.leave()
         if not self._running:
             self._idle.set()
 
@@ -120,9 +121,9 @@ class Worker:
             logger.warning("%s was stopped, but its function still runs, and keeps its lease", self._name)
             return
         # In an outage, only work that is done is worth the wait.
-        has_results = self._party.has_results or self._running
+        has_results = self._session.has_results or self._running
         with trio.move_on_at(max(grace_ends, last) if has_results else min(last, now + RELEASE_SECONDS), shield=True):
-            await self._party.ended.wait()
+            await self._session.ended.wait()
 
     # ------------------------------------------------------------------------------------ for the party
 
@@ -146,14 +147,14 @@ class Worker:
 
     @property
     def leases(self) -> int:
-        return max(len(self._party.held), len(self._running))
+        return max(len(self._session.held), len(self._running))
 
     @property
     def has_trouble(self) -> bool:
         return self._log.has_trouble
 
     def wake(self) -> None:
-        self._party.wake()
+        self._session.wake()
 
     def note_trouble(self, error: Exception) -> None:
         if not self._holding.is_closed:
@@ -164,8 +165,8 @@ class Worker:
 
     def note_exchange(self) -> None:
         self._process.changed.unpark_all()
-        if self._party.is_left:
-            self._party.wake()
+        if self._session.is_left:
+            self._session.wake()
 
     # ------------------------------------------------------------------------------------ one job
 
@@ -173,13 +174,13 @@ class Worker:
     async def _work_on(self, delivery: Delivery, is_wanted: bool) -> None:
         outcome, error = await self._attempt(delivery) if is_wanted else (v2.UNUSED, "")
         delivery.job.lost.set()
-        await self._party.report(delivery, outcome, error_bytes(error))
+        await self._session.report(delivery, outcome, error_bytes(error))
         del self._running[delivery]
         if is_wanted and delivery.isolation:
             self._process.isolate(v3.TOGETHER)
         if self._stopping.is_set() and not self._running:
             self._idle.set()
-        self._party.wake()
+        self._session.wake()
 
     async def _attempt(self, delivery: Delivery) -> _Outcome:
         job, call, limit = delivery.job, None, self._options.time_limit
@@ -265,7 +266,7 @@ class Worker:
 
     def _failure(self, job: Job[Any], error: BaseException) -> _Outcome:
         logger.error("%s: attempt %d at the job %s has failed", self._name, job.attempt, job.id, exc_info=error)
-        return v2.FAILED, "".join(traceback.format_exception_only(leaves_of(error)[0])).strip()
+        return v2.FAILED, "".join(traceback.format_exception_only(leaves(error)[0])).strip()
 
     async def _interrupt(self, job: Job[Any], call: FunctionCall, *, is_orderly: bool) -> None:
         """In an orderly stop, a task keeps its lease until it has ended, and a thread gives it up at once."""
@@ -302,4 +303,4 @@ class Worker:
         self._abandoned -= 1
         if self._abandoned == self._most_abandoned - 1 and not self._stopping.is_set():
             logger.warning("%s takes jobs again, because a call has ended", self._name)
-        self._party.wake()
+        self._session.wake()

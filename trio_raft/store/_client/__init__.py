@@ -1,7 +1,7 @@
 """The caller's side of a ``Store``, whether it is open in a member or outside the cluster.
 
 Reading order: ``leases`` and ``values`` (the public classes of arguments and results); ``calls`` (sending, and the
-choice of the store format) with ``batcher``, ``writes``, ``refusals``, ``namespace`` and ``impatient``; ``renewal``
-(holding a lease, a lock or a job) with ``blocks``; ``party`` (holding the jobs of a worker) with ``deliveries``;
+choice of the store format) with ``batcher``, ``writes``, ``refusals``, ``namespace`` and ``fail_fast``; ``renewal``
+(holding a lease, a lock or a job) with ``blocks``; ``worker_session`` (holding the jobs of a worker) with ``deliveries``;
 ``schedules``; ``watch``; ``own`` (calls of the program's own machine, which runs beside the store).
 """

@@ -9,7 +9,7 @@ import trio
 from trio_raft import RaftError, Rejected
 from trio_raft.store._client.calls import OUTAGE_PAUSE, REFUSAL_PAUSE
 from trio_raft.store._client.leases import Job
-from trio_raft.store._client.renewal import Holding, Returned
+from trio_raft.store._client.renewal import HeldLeases, Returned
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
@@ -65,7 +65,7 @@ class Receiver(Protocol):
 class Takers:
     """A task for each free place takes one job."""
 
-    def __init__(self, holding: Holding, receiver: Receiver, request: v2.StoreTakeV2) -> None:
+    def __init__(self, holding: HeldLeases, receiver: Receiver, request: v2.StoreTakeV2) -> None:
         self._holding, self._receiver, self._request = holding, receiver, request
         self._waiting: list[trio.CancelScope] = []
         self.are_used, self.tasks = False, 0

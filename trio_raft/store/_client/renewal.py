@@ -17,9 +17,9 @@ from typing import Any, Protocol, TypeVar, cast
 import trio
 
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
-from trio_raft._errors import is_in_doubt
+from trio_raft._errors import is_in_doubt, leaves
 from trio_raft.store._client.calls import RETRY_SECONDS, Calls, Send
-from trio_raft.store._client.impatient import Guard, no_guard
+from trio_raft.store._client.fail_fast import Guard, no_guard
 from trio_raft.store._client.leases import Job, Lease
 from trio_raft.store._client.values import unpack
 from trio_raft.store._errors import Conflict, LeaseLost
@@ -43,8 +43,8 @@ with more leases than this, it learns that from its next renewal."""
 LeaseT = TypeVar("LeaseT", bound=Lease)
 
 
-class Keeper(Protocol):
-    """Keeps leases: ``_Keeper`` one, and a ``Party`` those of a worker."""
+class Renewer(Protocol):
+    """Keeps leases: ``LeaseRenewer`` one, and a ``WorkerSession`` those of a worker."""
 
     is_left: bool
 
@@ -57,12 +57,12 @@ class Returned(Exception):
     """Ends the block of a job with an outcome and an error."""
 
 
-class Holding:
+class HeldLeases:
     """The leases of one store."""
 
     def __init__(self, calls: Calls) -> None:
         self.calls = calls
-        self.keepers: dict[Keeper, None] = {}
+        self.renewers: dict[Renewer, None] = {}
         """Of the leases that the cluster may have, until they are released."""
         self.ended_lot = trio.lowlevel.ParkingLot()
         self.is_closed = False
@@ -86,30 +86,30 @@ class Holding:
             with guard(may_write=False):
                 await trio.lowlevel.checkpoint_if_cancelled()
             self.check_open()
-            keeper, ending = _Keeper(self, lease, command), (v2.UNUSED, "")
+            renewer, ending = LeaseRenewer(self, lease, command), (v2.UNUSED, "")
             try:
-                with keeper.block:
+                with renewer.block:
                     with guard(may_write=False):  # The release undoes the request.
-                        grant = await keeper.acquire(gives_up)
+                        grant = await renewer.acquire(gives_up)
                     if grant is not None:
                         try:
                             yield lease, grant
                             if (job := _as_job(lease)) is not None and not job.is_finished:
-                                await keeper.acknowledge(job)
+                                await renewer.acknowledge(job)
                         except BaseException as error:
                             ending = self._ending(lease, error)
                             raise
                 if grant is not None:
-                    if keeper.block.cancelled_caught or not _is_finished(lease):
+                    if renewer.block.cancelled_caught or not _is_finished(lease):
                         lease.check()
                     return
             finally:
                 fails_fast = guard is not no_guard and grant is None and self.calls.why_not_connected()
-                await keeper.release(*ending, 0 if fails_fast else RELEASE_SECONDS)
+                await renewer.release(*ending, 0 if fails_fast else RELEASE_SECONDS)
             # The store did not answer, or the lease was lost while it waited.  It queues again, except in an outage.
             self.check_open()
-            gives_up = max(gives_up, keeper.confirmed_at + patience + min(ttl, patience) / 3)
-            is_last_try &= keeper.confirmed_at == -math.inf
+            gives_up = max(gives_up, renewer.confirmed_at + patience + min(ttl, patience) / 3)
+            is_last_try &= renewer.confirmed_at == -math.inf
             if trio.current_time() >= gives_up:
                 if (why := self.calls.why_not_connected()) or is_last_try:
                     raise NoLeader(patience, why or "a leader is known, but it does not answer")
@@ -128,7 +128,7 @@ class Holding:
         """How the work on a job has ended, and why."""
         if isinstance(error, Returned):
             return error.args[0], error.args[1].decode()
-        causes = leaves_of(error)
+        causes = leaves(error)
         is_stopped = self.is_closed or any(isinstance(cause, KeyboardInterrupt) for cause in causes)
         if is_stopped or not lease._was_seen or not isinstance(lease, Job):  # noqa: SLF001
             return v2.UNUSED, ""
@@ -143,9 +143,9 @@ class Holding:
 
     def lose_all(self) -> None:
         """The cluster was restored.  A lease that it knows as a waiter may have got another job or token there."""
-        self.calls.refuse_to_finish({lease for keeper in self.keepers for lease in keeper.lease_ids})
-        for keeper in self.keepers:
-            keeper.stop()
+        self.calls.refuse_to_finish({lease for renewer in self.renewers for lease in renewer.lease_ids})
+        for renewer in self.renewers:
+            renewer.stop()
 
     def check_open(self) -> None:
         if self.is_closed:
@@ -160,31 +160,24 @@ class Holding:
         """Cancel all blocks and waits, and let releases and batches finish.  A block that runs on keeps its lease."""
         self.is_closed = True
         batches, deadline = self.calls.end_batching(), trio.current_time() + CLOSE_SECONDS
-        for keeper in self.keepers:
-            keeper.stop()
-        while self.keepers:
+        for renewer in self.renewers:
+            renewer.stop()
+        while self.renewers:
             ends = self.calls.writes.awaited_ends
             with trio.move_on_after(CLOSE_SECONDS, shield=True) as waiting:
                 await self.ended_lot.park()
             if waiting.cancelled_caught and self.calls.writes.awaited_ends == ends:
-                are_left = all(keeper.is_left for keeper in self.keepers)
+                are_left = all(renewer.is_left for renewer in self.renewers)
                 cause = "they wait behind the store's writes" if are_left else "their blocks have not ended"
                 why = self.calls.why_not_connected() or cause
                 logger.warning(
-                    "the store closes with %d leases that remain until they expire: %s", len(self.keepers), why
+                    "the store closes with %d leases that remain until they expire: %s", len(self.renewers), why
                 )
                 break
         for ended in batches:
             with trio.move_on_at(deadline, shield=True):
                 await ended.wait()
         self.calls.nursery.cancel_scope.cancel()
-
-
-def leaves_of(error: BaseException) -> list[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        inner = cast("BaseExceptionGroup[BaseException]", error).exceptions
-        return [leaf for each in inner for leaf in leaves_of(each)]
-    return [error]
 
 
 def error_bytes(error: str) -> bytes:
@@ -203,10 +196,10 @@ def safe_seconds(ttl: float) -> float:
     return 0.9 * ttl - 0.5
 
 
-class _Keeper:
+class LeaseRenewer:
     """Asks for one lease, renews it, cancels its block when that fails, and releases it."""
 
-    def __init__(self, holding: Holding, lease: Lease, request: v1.Request) -> None:
+    def __init__(self, holding: HeldLeases, lease: Lease, request: v1.Request) -> None:
         self._holding, self._calls = holding, holding.calls
         self._lease, self._request = lease, request
         self.lease_ids = [lease.lease_id]
@@ -219,7 +212,7 @@ class _Keeper:
         """When the last command was sent that the store has confirmed."""
         self.block = trio.CancelScope()
         self.is_left = False
-        holding.keepers[self] = None
+        holding.renewers[self] = None
 
     async def acquire(self, gives_up: float) -> list[Any] | None:
         """Return the grant; None if the lease was lost first, or is in doubt."""
@@ -295,7 +288,7 @@ class _Keeper:
 
     async def _notice_end(self) -> None:
         """Raises LeaseLost, or waits for ever."""
-        if self._is_granted and type(self._lease) is not Lease and len(self._holding.keepers) <= MOST_WATCHED:
+        if self._is_granted and type(self._lease) is not Lease and len(self._holding.renewers) <= MOST_WATCHED:
             await trio.sleep(WATCH_AFTER)
             try:
                 await self._calls.query(v2.StoreEndV2(self._lease.lease_id))
@@ -378,5 +371,5 @@ class _Keeper:
 
     def _forget(self) -> None:
         self.stop()
-        del self._holding.keepers[self]
+        del self._holding.renewers[self]
         self._holding.ended_lot.unpark_all()

@@ -14,12 +14,12 @@ import attrs
 import msgpack
 
 from trio_raft._settings import units
+from trio_raft._values.classes import type_of
 from trio_raft.store._client.leases import Lease, ValueT
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format.commands_v1 import STAMP, VALUE_BYTES, as_text
 from trio_raft.store._format.commands_v3 import STATES
 from trio_raft.store._typed.bases import as_base, base_of, lazy_advice
-from trio_raft.store._typed.kinds import class_of
 from trio_raft.store._typed.misfit import Misfit
 from trio_raft.store._typed.models import version_advice
 from trio_raft.store._typed.values import ANY, DEEPEST, from_plain, is_typed, to_plain
@@ -259,7 +259,7 @@ class _Converted:
         return [*plain.values()] if plain.__class__ is dict else [plain]
 
     def _add_subclass(self, value: Any) -> list[Any]:
-        if (base := base_of(class_of(value))) is None:
+        if (base := base_of(type_of(value))) is None:
             usual = "; convert it to JSON types or bytes, or make it a field of a dataclass"
             advice = lazy_advice(value) or version_advice(type(value)) or usual
             raise Misfit(f"the value contains a {type(value).__name__}{advice}")

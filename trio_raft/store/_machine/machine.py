@@ -8,7 +8,7 @@ from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import Answer, StoreWatchV1
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.apply import PlainStore
-from trio_raft.store._machine.thresholds import replay_seconds
+from trio_raft.store._machine.snapshot_timing import replay_seconds
 from trio_raft.store._machine.with_own import StoreWithOwn
 
 if TYPE_CHECKING:

@@ -9,7 +9,8 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any
 
-from trio_raft.store._typed.kinds import CACHED, class_of
+from trio_raft._values.classes import type_of
+from trio_raft.store._typed.kinds import CACHED
 from trio_raft.store._typed.misfit import Misfit
 
 _LAZY_TEXTS = {"Promise", "LazyString", "_LazyString", "LazyProxy"}
@@ -17,7 +18,7 @@ _LAZY_TEXTS = {"Promise", "LazyString", "_LazyString", "LazyProxy"}
 
 
 def _copy_list(value: Any) -> list[Any]:
-    items: list[Any] = class_of([]).copy(value)
+    items: list[Any] = type_of([]).copy(value)
     if items != [*value]:
         raise _hides_items(value, "list")
     return items
@@ -25,14 +26,14 @@ def _copy_list(value: Any) -> list[Any]:
 
 def _copy_dict(value: Any) -> dict[Any, Any]:
     """In the order of the subclass, which after ``move_to_end`` is not that of its base."""
-    held, shown = dict(class_of({}).items(value)), {key: value[key] for key in [*value]}
+    held, shown = dict(type_of({}).items(value)), {key: value[key] for key in [*value]}
     if held != shown or held != dict(value.items()):
         raise _hides_items(value, "dict")
     return {key: held[key] for key in shown}
 
 
 def _hides_items(value: Any, base: str) -> Misfit:
-    return Misfit(f"its {class_of(value).__name__} holds other items than it shows; convert it to a {base} yourself")
+    return Misfit(f"its {type_of(value).__name__} holds other items than it shows; convert it to a {base} yourself")
 
 
 _COPIES: dict[Any, Callable[[Any], Any]] = {
@@ -54,7 +55,7 @@ def base_of(cls: Any) -> Any:
 
 def as_base(value: Any) -> Any:
     """A shallow copy of exactly the plain type that the value's class extends, or else the value.  Raises Misfit."""
-    if (base := base_of(cls := class_of(value))) is None:
+    if (base := base_of(cls := type_of(value))) is None:
         return value
     plain = _COPIES[base](value)
     if isinstance(value, Enum):  # A label belongs to the class, and a reader that names the class gets it back.
@@ -70,7 +71,7 @@ def _attributes(value: Any) -> set[Any]:
     if getattr(value, "__dict__", None) is value:  # Its attributes are its items.
         return set()
     state: Any = object.__getstate__(value)
-    parts: Any = state if class_of(state) is tuple else [state]  # Those in slots come second.
+    parts: Any = state if type_of(state) is tuple else [state]  # Those in slots come second.
     return {name for part in parts if part for name in part} - {"__orig_class__"}  # As ``Counter[str]()`` has.
 
 
@@ -84,5 +85,5 @@ def _reduces_to(base: Any, value: Any) -> bool:
 
 def lazy_advice(value: object) -> str:
     """For the end of an error: what to do if the value is a lazy translation, else nothing."""
-    is_lazy = any(each.__name__ in _LAZY_TEXTS for each in class_of(value).__mro__)
+    is_lazy = any(each.__name__ in _LAZY_TEXTS for each in type_of(value).__mro__)
     return "; it is a lazy text, such as a translation, so convert it with str()" if is_lazy else ""

@@ -16,12 +16,12 @@ from typing import Any, Literal, Union, get_args, get_origin
 import attrs
 
 from trio_raft._values.annotations import hints_with_extras
+from trio_raft._values.classes import type_of
 from trio_raft._values.hints import is_alias
 from trio_raft.store._typed.kinds import (
     CACHED,
     Field,
     behind,
-    class_of,
     fields_of,
     is_model,
     is_record,
@@ -48,9 +48,9 @@ class Check:
 
     def value(self, plain: Any, kind: Any, written: Any) -> None:
         """Raises Misfit.  ``written``: what the model writes at this place, or NOTHING."""
-        if class_of(plain) is kind or (written is not NOTHING and is_same(plain, written)):
+        if type_of(plain) is kind or (written is not NOTHING and is_same(plain, written)):
             return
-        origin, kinds, form = origin_of(kind), get_args(kind), class_of(plain)
+        origin, kinds, form = origin_of(kind), get_args(kind), type_of(plain)
         if is_alias(kind):
             with suppress(TypeError):  # pydantic knows more annotations.
                 self.value(plain, behind(kind), written)
@@ -65,7 +65,7 @@ class Check:
                 if (twin := part_at(written, key)) is NOTHING:
                     at([key], self._key, key, kinds[0])
                 at([key], self.value, item, kinds[1], twin)
-        elif form is list and not (len(kinds) == 1 and {*kinds}.issuperset(map(class_of, plain))):
+        elif form is list and not (len(kinds) == 1 and {*kinds}.issuperset(map(type_of, plain))):
             is_fixed = origin is tuple and ... not in kinds
             for index, (item, each) in enumerate(zip(plain, kinds if is_fixed else kinds[:1] * len(plain))):  # noqa: B905
                 at(index, self.value, item, each, part_at(written, index))
@@ -73,7 +73,7 @@ class Check:
             self.read_leaf(plain, kind)
 
     def _leaf(self, plain: Any, kind: Any) -> None:
-        if class_of(plain) is str and (kind in (bytes, bytearray) or (kind is timedelta and "P" in plain[:2])):
+        if type_of(plain) is str and (kind in (bytes, bytearray) or (kind is timedelta and "P" in plain[:2])):
             return  # pydantic's own forms.
         self.read_leaf(plain, datetime if getattr(kind, "__name__", "") in _TIMES else kind)
 
@@ -98,10 +98,10 @@ class Check:
         if getattr(cls, "__pydantic_root_model__", False):
             if "root" in kinds and not is_prepared:
                 self.value(plain, kinds["root"], written)
-        elif class_of(plain) is list and tuple in cls.__mro__:
+        elif type_of(plain) is list and tuple in cls.__mro__:
             for index, (item, field) in enumerate(zip(plain, fields_of(cls), strict=False)):
                 at(index, self.value, item, kinds.get(field.name, Any), part_at(written, index))
-        elif class_of(plain) is dict:
+        elif type_of(plain) is dict:
             for field in _tags_first(kind):
                 key = field.key if field.key in plain else field.name
                 if key not in plain:
@@ -116,11 +116,11 @@ class Check:
 
 def is_same(plain: Any, other: Any) -> bool:
     """Unlike ``==``, this tells 1 from True and from 1.0."""
-    if class_of(plain) is not class_of(other):
+    if type_of(plain) is not type_of(other):
         return False
-    if class_of(plain) is dict:
+    if type_of(plain) is dict:
         return plain.keys() == other.keys() and all(is_same(item, other[key]) for key, item in plain.items())
-    if class_of(plain) is list:
+    if type_of(plain) is list:
         return len(plain) == len(other) and all(map(is_same, plain, other))
     return bool(plain == other)
 
@@ -128,8 +128,8 @@ def is_same(plain: Any, other: Any) -> bool:
 def part_at(plain: Any, *path: Any) -> Any:
     """NOTHING if there is none."""
     for step in path:
-        is_index = class_of(plain) is list and class_of(step) is int and step < len(plain)
-        plain = plain[step] if is_index or (class_of(plain) is dict and step in plain) else NOTHING
+        is_index = type_of(plain) is list and type_of(step) is int and step < len(plain)
+        plain = plain[step] if is_index or (type_of(plain) is dict and step in plain) else NOTHING
     return plain
 
 
@@ -183,7 +183,7 @@ def _converts(annotations: list[Any]) -> bool:
     """Is there a validator among the parts of these annotations that sees the stored value?"""
     for part in (parts := [*annotations]):
         is_hook = hasattr(part, "__get_pydantic_core_schema__") and not isinstance(origin_of(part), type)
-        if is_hook and class_of(part).__name__ not in _AFTERWARDS:
+        if is_hook and type_of(part).__name__ not in _AFTERWARDS:
             return True
         inner = [*get_args(part), *([origin_of(part).__value__] if is_alias(part) else [])]
         parts += [each for each in inner if not any(each is seen for seen in parts)]

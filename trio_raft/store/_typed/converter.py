@@ -28,13 +28,13 @@ from uuid import UUID
 
 import attrs
 
+from trio_raft._values.classes import type_of
 from trio_raft._values.hints import is_alias
 from trio_raft.store._typed.bases import as_base, base_of, lazy_advice
 from trio_raft.store._typed.coercions import Check
 from trio_raft.store._typed.kinds import (
     CACHED,
     behind,
-    class_of,
     fields_of,
     is_model,
     is_record,
@@ -55,7 +55,7 @@ _unions: ContextVar[dict[tuple[int, Any], Any]] = ContextVar("unions")
 
 def write(value: Any) -> Any:
     """The plain form of a value that is not too deep.  Raises Misfit."""
-    return _writer_of(class_of(value))(value)
+    return _writer_of(type_of(value))(value)
 
 
 def read(plain: Any, kind: Any, known: dict[str, Any] | None = None) -> Any:
@@ -77,7 +77,7 @@ def _structure(plain: Any, kind: Any) -> Any:
 
 def fields_in(record: Any) -> dict[str, Any]:
     """The values of the fields that are set, by their names."""
-    names = [field.name for field in fields_of(class_of(record))]
+    names = [field.name for field in fields_of(type_of(record))]
     values = {name: value for name in names if (value := getattr(record, name, _UNSET)) is not _UNSET}
     return values | (getattr(record, "__pydantic_extra__", None) or {})
 
@@ -88,7 +88,7 @@ _UNSET = object()
 
 
 def _write_primitive(value: Any) -> Any:
-    kind = class_of(value)
+    kind = type_of(value)
     if kind not in PRIMITIVES:
         if base_of(kind):
             return write(as_base(value))
@@ -105,7 +105,7 @@ def _write_member(value: Any) -> Any:
 
 
 def _write_items(value: Any) -> list[Any]:
-    items = _convert_each(_write_primitive if PRIMITIVES.issuperset(map(class_of, value)) else write, value)
+    items = _convert_each(_write_primitive if PRIMITIVES.issuperset(map(type_of, value)) else write, value)
     return sorted(items, key=_order) if isinstance(value, set | frozenset) else items
 
 
@@ -121,7 +121,7 @@ def _convert_each(convert: Callable[..., Any], *arguments: Iterable[Any]) -> lis
 
 def _order(plain: Any) -> tuple[str, Any]:
     """Equal sets must give equal bytes, in every process."""
-    return class_of(plain).__name__, plain if isinstance(plain, int | float | str | bytes) else repr(plain)
+    return type_of(plain).__name__, plain if isinstance(plain, int | float | str | bytes) else repr(plain)
 
 
 def _write_dict(value: Any) -> dict[str, Any]:
@@ -136,19 +136,19 @@ def _write_key(key: Any) -> str:
 
 
 def _write_record(value: Any) -> Any:
-    values, fields = fields_in(value), fields_of(class_of(value))
+    values, fields = fields_in(value), fields_of(type_of(value))
     return {each.key: at(each.key, write, values[each.name]) for each in fields if each.name in values}
 
 
 def _write_model(value: Any) -> Any:
-    plain = write(dump_model(value, class_of(value)))
+    plain = write(dump_model(value, type_of(value)))
     _sort_sets(value, plain)
     return plain
 
 
 def _sort_sets(value: Any, plain: Any) -> None:
     """pydantic writes a set in the order of its hashes, and an OrderedDict as if nothing had been moved."""
-    kind, form = class_of(value), class_of(plain)
+    kind, form = type_of(value), type_of(plain)
     if getattr(kind, "__pydantic_root_model__", False):
         _sort_sets(value.root, plain)
     elif form is dict and is_record(kind):
@@ -238,20 +238,20 @@ def _read_choice(plain: Any, kind: Any) -> Any:
 
 def _read_items(plain: Any, kind: Any) -> Any:
     origin, kinds = origin_of(kind), get_args(kind)
-    if class_of(plain) is not list:
+    if type_of(plain) is not list:
         raise expected(kind, plain)
     is_fixed = origin is tuple and ... not in kinds
     if is_fixed and len(plain) != len(kinds):
         raise Misfit(f"expected {len(kinds)} items, found {len(plain)}")
     if is_fixed:
         return tuple(_convert_each(_structure, plain, kinds))
-    if kinds[0] in PRIMITIVES and {kinds[0]}.issuperset(map(class_of, plain)):
+    if kinds[0] in PRIMITIVES and {kinds[0]}.issuperset(map(type_of, plain)):
         return cast("Any", origin)(plain)
     return cast("Any", origin)(_convert_each(_structure, plain, itertools.repeat(kinds[0])))
 
 
 def _read_dict(plain: Any, kind: Any) -> Any:
-    if class_of(plain) is not dict:
+    if type_of(plain) is not dict:
         raise expected(kind, plain)
     keys, items = get_args(kind)
     found = {at([key], _read_key, key, keys): at([key], _structure, item, items) for key, item in plain.items()}
@@ -269,7 +269,7 @@ def _read_key(text: Any, kind: Any) -> Any:
 
 
 def _read_record(plain: Any, kind: Any, known: dict[str, Any] | None = None) -> Any:
-    if class_of(plain) is not dict:
+    if type_of(plain) is not dict:
         raise expected(kind, plain)
     cls, kinds = origin_of(kind), kinds_of(kind)
     arguments: dict[str, Any] = {}
@@ -316,7 +316,7 @@ def _read_model(plain: Any, kind: Any) -> Any:
     stored, foreign = plain, _fields_with_attrs(kind)
     if foreign and getattr(kind, "__pydantic_root_model__", False):
         plain = _structure(plain, foreign["root"])
-    elif foreign and class_of(plain) is dict:
+    elif foreign and type_of(plain) is dict:
         plain = plain | {key: at(key, _structure, plain[key], foreign[key]) for key in foreign if key in plain}
     try:
         return read_model(plain, origin_of(kind), _write_model, check)
@@ -340,14 +340,14 @@ def _fields_with_attrs(model: Any) -> dict[str, Any]:
 
 def _read_for_pydantic(plain: Any, kind: Any) -> Any:
     """A type that only the model around it knows.  Its items may be attrs classes nevertheless."""
-    shape = class_of(plain), len(get_args(kind))
+    shape = type_of(plain), len(get_args(kind))
     if shape in ((list, 1), (dict, 2)):
         return _structure(plain, GenericAlias(shape[0], get_args(kind)))
     return plain
 
 
 def _read_union(plain: Any, kind: Any) -> Any:
-    if class_of(plain) not in (list, dict):
+    if type_of(plain) not in (list, dict):
         return _choose(plain, kind)
     if (key := (id(plain), kind)) not in (seen := _unions.get()):
         try:
@@ -382,7 +382,7 @@ def _choose(plain: Any, kind: Any) -> Any:
 def _candidates(plain: Any, union: Any) -> list[list[Any]]:
     """The members to try, in groups that are equally likely, the best first."""
     records, others = _members(union)
-    if not records or class_of(plain) is not dict:
+    if not records or type_of(plain) is not dict:
         return others + [[record] for record in records]
     ranks: dict[tuple[int, int], list[Any]] = {}
     for record in [record for record in records if _has_tags(plain, record)] or records:

@@ -19,7 +19,7 @@ from typing import Any, Literal, NewType, TypeVar, Union, cast, get_args, get_or
 import attrs
 
 from trio_raft._values.annotations import annotations_of, field_type
-from trio_raft._values.classes import is_typed_dict
+from trio_raft._values.classes import is_typed_dict, type_of
 from trio_raft._values.hints import Hint, is_alias
 
 CACHED = 1024
@@ -47,10 +47,6 @@ class Field:
     """Does the constructor take it?"""
 
 
-def class_of(value: object) -> Any:
-    return type(value)
-
-
 def origin_of(kind: Any) -> Any:
     return get_origin(kind) or kind
 
@@ -76,7 +72,7 @@ def name_of(kind: Any) -> str:
     if origin is Literal:
         return f"Literal[{', '.join(map(repr, arguments))}]"
     name = "None" if kind is NoneType else "..." if kind is ... else getattr(origin, "__name__", None)
-    name = name or f"an instance of {class_of(kind).__name__}"
+    name = name or f"an instance of {type_of(kind).__name__}"
     return f"{name}[{', '.join(map(name_of, arguments))}]" if arguments else name
 
 

@@ -7,7 +7,8 @@ That rules out the messages of validators and parsers.
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from trio_raft.store._typed.kinds import class_of, name_of
+from trio_raft._values.classes import type_of
+from trio_raft.store._typed.kinds import name_of
 
 T = TypeVar("T")
 
@@ -30,7 +31,7 @@ class Misfit(Exception):
 
 
 def _shown(step: Any) -> str:
-    if class_of(step) is list:
+    if type_of(step) is list:
         return f"[{step[0]!r:.60}]"
     return f".{step:.60}" if isinstance(step, str) and step.isidentifier() else f"[{step!r:.60}]"
 

@@ -16,6 +16,7 @@ from enum import Enum
 from types import GenericAlias
 from typing import Any
 
+from trio_raft._values.classes import type_of
 from trio_raft._values.hints import Hint
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format.commands_v1 import VALUE_BYTES
@@ -23,7 +24,6 @@ from trio_raft.store._typed.bases import as_base, base_of
 from trio_raft.store._typed.converter import PRIMITIVES, fields_in, is_readable, read, write
 from trio_raft.store._typed.kinds import (
     CACHED,
-    class_of,
     is_model,
     is_record,
     kinds_of,
@@ -42,7 +42,7 @@ DEEPEST = 64
 
 
 def is_typed(value: object) -> bool:
-    return _has_fields(class_of(value)) and not isinstance(value, tuple)
+    return _has_fields(type_of(value)) and not isinstance(value, tuple)
 
 
 def to_plain(value: object, what: str) -> Any:
@@ -116,16 +116,16 @@ def _has_fields(cls: Any) -> bool:
 
 def _parts(value: Any) -> Iterable[tuple[Any, Any]]:
     """What is inside a value, each with the step that leads to it."""
-    if _has_fields(cls := class_of(value)):
+    if _has_fields(cls := type_of(value)):
         return fields_in(value).items()
     if issubclass(cls, dict):
-        return (([key if class_of(key) in PRIMITIVES else str(key)], item) for key, item in value.items())
+        return (([key if type_of(key) in PRIMITIVES else str(key)], item) for key, item in value.items())
     return enumerate[Any](value) if issubclass(cls, list | tuple | set | frozenset) else ()
 
 
 def _size(value: Any, depth: int, known: dict[int, tuple[Any, int]]) -> int:
     """At most the bytes that the value takes.  Raises Misfit beyond the limits, which bounds all later steps."""
-    cls = class_of(value)
+    cls = type_of(value)
     if issubclass(cls, (str, bytes, bytearray)):
         size = 1 + len(value)
     elif cls in PRIMITIVES:
@@ -158,11 +158,11 @@ def _check_version(cls: Any) -> None:
 
 
 def _are_numbers(items: Any) -> bool:
-    return {int, float, bool}.issuperset(map(class_of, items))
+    return {int, float, bool}.issuperset(map(type_of, items))
 
 
 def _check_round_trip(value: Any, plain: Any) -> None:
-    cls = class_of(value)
+    cls = type_of(value)
     # Only the reader says what ``T`` is in a ``Box[T]``.  So the values in such fields are checked as their own types.
     if not is_typed(value):
         unbound = [*_parts(value if isinstance(value, Enum) else as_base(value))]
@@ -189,11 +189,11 @@ def _compare(before: Any, after: Any) -> None:
     """Stricter than ``==``, which takes True for 1, and may leave out fields."""
     if before is after:
         return
-    cls = class_of(before)
-    if cls is not type(after) and base_of(cls) and class_of(after) in (base_of(cls), float):
-        cls = class_of(before := as_base(before))
-    if cls is not type(after) and (cls, class_of(after)) != (int, float):
-        raise Misfit(f"its {name_of(cls)} would come back as {name_of(class_of(after))}")
+    cls = type_of(before)
+    if cls is not type(after) and base_of(cls) and type_of(after) in (base_of(cls), float):
+        cls = type_of(before := as_base(before))
+    if cls is not type(after) and (cls, type_of(after)) != (int, float):
+        raise Misfit(f"its {name_of(cls)} would come back as {name_of(type_of(after))}")
     if cls in PRIMITIVES:
         is_same = before == after
     elif issubclass(cls, set | frozenset):
@@ -211,16 +211,16 @@ def _compare(before: Any, after: Any) -> None:
 
 
 def _compare_parts(before: Any, after: Any) -> bool:
-    if class_of(before) is dict:
+    if type_of(before) is dict:
         try:
             _compare(set(before), set(after))
         except Misfit:
             raise Misfit("its keys would come back changed") from None
         after = {key: after[key] for key in before}
-    elif class_of(before) in (list, tuple) and len(before) == len(after) and all(map(operator.is_, before, after)):
+    elif type_of(before) in (list, tuple) and len(before) == len(after) and all(map(operator.is_, before, after)):
         return True
     old, new = [*_parts(before)], [*_parts(after)]
-    if not keeps_enums(class_of(before)):
+    if not keeps_enums(type_of(before)):
         old = [(step, part.value if isinstance(part, Enum) else part) for step, part in old]
     for (step, part), (_, twin) in zip(old, new, strict=False):
         at(step, _compare, part, twin)

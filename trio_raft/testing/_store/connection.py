@@ -23,7 +23,7 @@ from trio_raft._runtime.environment import TrioClock
 from trio_raft.store import StoreMachine
 from trio_raft.store._background.mirror import CONFIRM_SECONDS
 from trio_raft.store._background.process import Process
-from trio_raft.store._client.renewal import Holding
+from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
@@ -37,7 +37,7 @@ LIMITS = Limits()
 class Connection(Client[Any]):
     """What one ``connect_store`` gets."""
 
-    holding: Holding
+    holding: HeldLeases
     process: Process
 
     def __init__(self, server: Server, timeouts: Timeouts, machine: Any) -> None:

@@ -19,7 +19,7 @@ from trio_raft._bridge.blocking import real_timeout
 from trio_raft._bridge.thread import Bridge, BridgedCall
 from trio_raft._errors import NoLeader, TimedOutUnsent
 from trio_raft.store import Store, Timeouts, use_store
-from trio_raft.store._background.tasks import Foreign
+from trio_raft.store._background.tasks import UserFunction
 from trio_raft.testing._store.connection import Connection
 from trio_raft.testing._store.server import Server
 from trio_raft.testing._store.settling import TICK, Ping, Settling
@@ -71,7 +71,7 @@ class Host(Bridge):
             connection.is_closed = True
             server.wake_all()
 
-    def _watched(self, method: Callable[..., object], name: str, function: Foreign, **options: Any) -> object:
+    def _watched(self, method: Callable[..., object], name: str, function: UserFunction, **options: Any) -> object:
         should_end = options.get("every", "a job") is not None or options["cron"] is not None
         watched = self.settling.watched(function, should_end=should_end, has_limit=options["time_limit"] is not None)
         return method(name, watched, **options)

@@ -19,7 +19,7 @@ from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import signature_of
 from trio_raft.store import StoreMachine
 from trio_raft.store._background.process import Process
-from trio_raft.store._client.renewal import Holding
+from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.leases import Leases
 
@@ -27,7 +27,7 @@ from trio_raft.store._machine.leases import Leases
 class Connected(Protocol):
     """What is needed of a connection to skip time."""
 
-    holding: Holding
+    holding: HeldLeases
     process: Process
     mirror_waits: dict[trio.CancelScope, float]
 

@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from trio_raft.store import Lease
-from trio_raft.store._background.tasks import Finish, Foreign
+from trio_raft.store._background.tasks import Finish, UserFunction
 
 TICK = 0.005
 """Real seconds, at least."""
@@ -66,7 +66,7 @@ class Settling:
         self.ticks += 1
         self._changed.unpark_all()
 
-    def watched(self, foreign: Foreign, *, should_end: bool, has_limit: bool) -> Foreign:
+    def watched(self, foreign: UserFunction, *, should_end: bool, has_limit: bool) -> UserFunction:
         """The same function, which ``settle`` waits for."""
 
         def start(call: Any, finish: Finish) -> Callable[[], object] | None:

@@ -13,8 +13,8 @@ import math
 import trio
 import trio.testing
 
-from trio_raft.store._client.party import Party
-from trio_raft.store._client.renewal import _Keeper
+from trio_raft.store._client.renewal import LeaseRenewer
+from trio_raft.store._client.worker_session import WorkerSession
 from trio_raft.testing._store.server import Server
 
 ROUNDING = 1e-6
@@ -44,16 +44,18 @@ async def skip(server: Server, clock: trio.testing.MockClock, until: float) -> N
 
 def _prolong_leases(server: Server, until: float) -> float:
     """By the time that ``skip`` skips.  Returns when the next other event is due."""
-    by_id, parties = server.leases.by_id, _parties(server)
-    keepers = [keeper for keeper in _keepers(server) if _stored(keeper, keeper._lease.lease_id) in by_id]
-    deliveries = [(party, each) for party in parties for each in party.held.values() if not each.scope.cancel_called]
-    scopes = [scope for keeper in keepers for scope in (keeper._renewing, keeper._pause)]
-    scopes += [each.scope for _, each in deliveries] + [party._pause for party in parties]
+    by_id, sessions = server.leases.by_id, _sessions(server)
+    renewers = [renewer for renewer in _renewers(server) if _stored(renewer, renewer._lease.lease_id) in by_id]
+    deliveries = [
+        (session, each) for session in sessions for each in session.held.values() if not each.scope.cancel_called
+    ]
+    scopes = [scope for renewer in renewers for scope in (renewer._renewing, renewer._pause)]
+    scopes += [each.scope for _, each in deliveries] + [session._pause for session in sessions]
     timers = {scope: scope.deadline for scope in scopes}
-    held = [*(keeper._lease for keeper in keepers), *(each.job for _, each in deliveries)]
-    ids = [_stored(keeper, keeper._lease.lease_id) for keeper in keepers]
-    ids += [_stored(party, each.job.lease_id) for party, each in deliveries]
-    ids += [_stored(party, party._id) for party in parties]
+    held = [*(renewer._lease for renewer in renewers), *(each.job for _, each in deliveries)]
+    ids = [_stored(renewer, renewer._lease.lease_id) for renewer in renewers]
+    ids += [_stored(session, each.job.lease_id) for session, each in deliveries]
+    ids += [_stored(session, session._id) for session in sessions]
     leases = [(by_id[each], by_id[each].ends) for each in ids if each in by_id]
 
     def postpone(seconds: float) -> None:
@@ -65,11 +67,11 @@ def _prolong_leases(server: Server, until: float) -> float:
     postpone(math.inf)
     due = min(next_event(server), until)
     postpone(seconds := max(due - LEAD - trio.current_time(), 0))
-    for keeper in keepers:
-        keeper.confirmed_at += seconds
-        keeper._renew_at += seconds
-    for party in parties:
-        party._renew_at += seconds
+    for renewer in renewers:
+        renewer.confirmed_at += seconds
+        renewer._renew_at += seconds
+    for session in sessions:
+        session._renew_at += seconds
     for each in held:
         each._safe_until += seconds
     for lease, _ in leases:
@@ -90,28 +92,28 @@ def _mirror_waits(server: Server) -> dict[trio.CancelScope, float]:
 
 def renew_all(server: Server) -> None:
     """Let each holder renew its lease now."""
-    keepers: list[_Keeper | Party] = [*_keepers(server), *_parties(server)]
-    for keeper in keepers:
-        keeper._renew_at = trio.current_time()
-        keeper._pause.cancel()
+    renewers: list[LeaseRenewer | WorkerSession] = [*_renewers(server), *_sessions(server)]
+    for renewer in renewers:
+        renewer._renew_at = trio.current_time()
+        renewer._pause.cancel()
 
 
 def tell_holder(server: Server, lease_id: str) -> None:
     """The holder of this lease, whose id has its prefix, learns now that it has ended."""
-    for keeper in _keepers(server):
-        if _stored(keeper, keeper._lease.lease_id) == lease_id:
-            keeper.stop()
-    for party in _parties(server):
-        for delivery in party.held.values():
-            if _stored(party, delivery.job.lease_id) == lease_id:
+    for renewer in _renewers(server):
+        if _stored(renewer, renewer._lease.lease_id) == lease_id:
+            renewer.stop()
+    for session in _sessions(server):
+        for delivery in session.held.values():
+            if _stored(session, delivery.job.lease_id) == lease_id:
                 delivery.lose()
 
 
 def tell_former_holders(server: Server) -> None:
     """A real holder learns within a second that somebody has ended its lease.  On this clock, it never would."""
-    for keeper in _keepers(server):
-        if keeper._has_begun and _stored(keeper, keeper._lease.lease_id) not in server.leases.by_id:
-            keeper.stop()
+    for renewer in _renewers(server):
+        if renewer._has_begun and _stored(renewer, renewer._lease.lease_id) not in server.leases.by_id:
+            renewer.stop()
 
 
 def resume_workers(server: Server) -> None:
@@ -121,16 +123,16 @@ def resume_workers(server: Server) -> None:
             shutdown.resume()
 
 
-def _stored(keeper: _Keeper | Party, lease_id: str) -> str:
+def _stored(renewer: LeaseRenewer | WorkerSession, lease_id: str) -> str:
     """The id that the machine has: with the prefix of the holder's namespace."""
-    return keeper._calls.prefix + lease_id
+    return renewer._calls.prefix + lease_id
 
 
-def _keepers(server: Server) -> list[_Keeper]:
+def _renewers(server: Server) -> list[LeaseRenewer]:
     """Those that still renew."""
-    keepers = [each for one in server.connections for each in one.holding.keepers]
-    return [each for each in keepers if isinstance(each, _Keeper) and not each._lease.lost.is_set()]
+    renewers = [each for one in server.connections for each in one.holding.renewers]
+    return [each for each in renewers if isinstance(each, LeaseRenewer) and not each._lease.lost.is_set()]
 
 
-def _parties(server: Server) -> list[Party]:
-    return [each for one in server.connections for each in one.holding.keepers if isinstance(each, Party)]
+def _sessions(server: Server) -> list[WorkerSession]:
+    return [each for one in server.connections for each in one.holding.renewers if isinstance(each, WorkerSession)]

@@ -21,7 +21,7 @@ from trio_raft._errors import is_in_doubt
 from trio_raft.store._client.calls import REFUSAL_PAUSE, RETRY_SECONDS
 from trio_raft.store._client.deliveries import Delivery, Receiver, Takers
 from trio_raft.store._client.leases import Job
-from trio_raft.store._client.renewal import MOST_REFRESHES, Holding, safe_seconds
+from trio_raft.store._client.renewal import MOST_REFRESHES, HeldLeases, safe_seconds
 from trio_raft.store._client.values import unpack
 from trio_raft.store._errors import LeaseLost, StoreFull, UpgradeNeeded
 from trio_raft.store._format import commands_v1 as v1
@@ -38,11 +38,11 @@ FEW_JOBS = 64
 _Outcome = tuple[Delivery, int, bytes]
 
 
-class Party:
+class WorkerSession:
     """``process`` is the same for all workers of a store.  ``holder`` is a packed value."""
 
     def __init__(
-        self, holding: Holding, receiver: Receiver, request: v2.StoreTakeV2, process: str, holder: bytes
+        self, holding: HeldLeases, receiver: Receiver, request: v2.StoreTakeV2, process: str, holder: bytes
     ) -> None:
         self._holding, self._calls, self._receiver = holding, holding.calls, receiver
         self._request, self._process, self._holder = request, process, holder
@@ -75,7 +75,7 @@ class Party:
         return any(outcome != v2.UNUSED for _, outcome, _ in self._outcomes)
 
     def start(self) -> None:
-        self._holding.keepers[self] = None
+        self._holding.renewers[self] = None
         self._calls.nursery.start_soon(self._talk)
         self._calls.nursery.start_soon(self._listen)
 
@@ -140,7 +140,7 @@ class Party:
             self._exchanged.set()
             if not self.is_left:
                 self._receiver.close()
-            del self._holding.keepers[self]
+            del self._holding.renewers[self]
             self._holding.ended_lot.unpark_all()
             self.ended.set()
 
