@@ -9,6 +9,7 @@ from pathlib import Path
 
 from tests.golden import store
 from tests.store.driving import commit, commit_v2, put, take_v2
+from tests.support import outcomes
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
@@ -30,13 +31,13 @@ COMMANDS = [
     v2.StoreLockV2("asked", 60.0, "lock", 1, b"\xc0", wait=True),
     v2.StoreLockV2("last", 60.0, "lock", 1, b"\xc0", wait=True),
     take_v2("fails", attempts=1),
-    v2.StoreReleaseV2("fails", 60.0, v2.FAILED, "KeyError: 'é'".encode()),
+    v2.StoreReleaseV2("fails", 60.0, outcomes.FAILED, "KeyError: 'é'".encode()),
     take_v2("pauses", backoff=20.0),
-    v2.StoreReleaseV2("pauses", 60.0, v2.FAILED, b"OSError"),
+    v2.StoreReleaseV2("pauses", 60.0, outcomes.FAILED, b"OSError"),
     take_v2("cancelled"),
-    v2.StoreReleaseV2("cancelled", 60.0, v2.CANCELLED, b"cancelled"),
+    v2.StoreReleaseV2("cancelled", 60.0, outcomes.CANCELLED, b"cancelled"),
     take_v2("stopped"),
-    v2.StoreReleaseV2("stopped", 60.0, v2.UNUSED, b""),
+    v2.StoreReleaseV2("stopped", 60.0, outcomes.UNUSED, b""),
     v2.StoreRepairJobV2(stamp(6), delete=True),
     v2.StoreRepairJobV2(stamp(6), delete=True),
     v2.StoreRepairJobV2(stamp(7), delete=False),

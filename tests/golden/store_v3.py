@@ -10,6 +10,7 @@ from pathlib import Path
 from tests.golden import store
 from tests.golden.store_v2 import stamp
 from tests.store.driving import commit_v2, put, take_v2
+from tests.support import outcomes
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
@@ -36,7 +37,11 @@ COMMANDS = [
         seen=8,
         renewed=[7, 8],
         done=[6],
-        returned=[(3, v2.FAILED, "KeyError: 'é'".encode()), (4, v3.LOST, b""), (5, v2.CANCELLED, b"cancelled")],
+        returned=[
+            (3, outcomes.FAILED, "KeyError: 'é'".encode()),
+            (4, outcomes.LOST, b""),
+            (5, outcomes.CANCELLED, b"cancelled"),
+        ],
     ),
     v3.StoreRepairJobV3(stamp(9), delete=True, prefix="blog/"),
     v3.StoreRepairJobV3(stamp(9), delete=True, prefix="shop/"),
@@ -44,13 +49,13 @@ COMMANDS = [
     v2.StoreLockV2("holder", 60.0, "report", 1, HOLDER, wait=False),
     v3.StoreClaimV3("report", "other", "refused", HOLDER, period=3600.0),
     v3.StoreClaimV3("report", "holder", "first", HOLDER, period=3600.0, lead=0.5),
-    v3.StoreEndRunV3("report", "first", v2.FAILED, b"OSError", 0.0625, 0.0625),
+    v3.StoreEndRunV3("report", "first", outcomes.FAILED, b"OSError", 0.0625, 0.0625),
     v3.StoreRepairScheduleV3("report", remove=False),
     v3.StoreClaimV3("report", "holder", "second", HOLDER, period=3600.0, lead=0.5),
     v3.StoreRepairScheduleV3("report", remove=True),
     claim_by_cron("too early", 942.0625, 1002.0625),
     claim_by_cron("on time", 1002.0625, 1062.0625),
-    v3.StoreEndRunV3("nightly", "on time", v3.DONE, b"", 0.0, 0.125),
+    v3.StoreEndRunV3("nightly", "on time", outcomes.DONE, b"", 0.0, 0.125),
     v3.StoreRepairScheduleV3("nightly", remove=False),
     v3.StoreClaimV3("gone", "", "only", HOLDER, period=60.0),
     v3.StoreRepairScheduleV3("gone", remove=True),

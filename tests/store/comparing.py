@@ -6,6 +6,7 @@ import msgpack
 
 from tests.store.driving import Driver, commit, commit_v2, put, take_v2
 from tests.store.model import Model
+from tests.support import outcomes
 from trio_raft import NotYet, Rejected
 from trio_raft.store import LeaseLost
 from trio_raft.store._format import commands_v1 as v1
@@ -208,7 +209,7 @@ def random_command(run, new, *, is_format_2):
             commands + [v1.StoreTakeV1(new, ttl, queue), v1.StoreReleaseV1(lease(), ttl, rng.random() < 0.8)] * 3
         )
     retries = {"attempts": pick([1, 2, 5]), "backoff": pick([0.0, 0.2, 5.0, 2000.0])}
-    ending = pick([v2.UNUSED, v2.CANCELLED, v2.FAILED, v2.FAILED]), pick([b"", b"KeyError"])
+    ending = pick([outcomes.UNUSED, outcomes.CANCELLED, outcomes.FAILED, outcomes.FAILED]), pick([b"", b"KeyError"])
     return pick(
         [
             *commands,

@@ -16,6 +16,7 @@ import attrs
 import trio
 
 from tests.store.simulated import main
+from tests.support import outcomes
 from tests.support.scenario import limits_with
 from trio_raft import PermissionDenied, RaftError, Rejected, SessionExpired, Snapshots
 from trio_raft._calls.arguments import Encoded
@@ -104,14 +105,14 @@ def examples(prefix):
         v1.StoreRenewV1(lease),
         v1.StoreGrantV1(lease),
         v1.StoreReleaseV1(lease, 5.0, True),
-        v2.StoreReleaseV2(lease, 5.0, v2.FAILED, b""),
+        v2.StoreReleaseV2(lease, 5.0, outcomes.FAILED, b""),
         v2.StoreEndV2(lease),
         v1.StoreLockV1(lease, LONG, lock, 1, b"\1", True),
         v2.StoreLockV2(lease, LONG, lock, 1, b"\1", True),
         v1.StoreHoldersV1(lock),
         v2.StoreEndLockV2(lock, STAMP),
         v3.StoreClaimV3(lock, lease, "run", b"\1", LONG),
-        v3.StoreEndRunV3(lock, "run", v3.DONE, b"", 0.0, 0.0),
+        v3.StoreEndRunV3(lock, "run", outcomes.DONE, b"", 0.0, 0.0),
         v3.StoreRepairScheduleV3(lock, False),
         v3.StoreDueV3(lock),
         v1.StoreLengthV1(queue),

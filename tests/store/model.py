@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import msgpack
 
+from tests.support import outcomes
 from trio_raft.store import Conflict, InvalidArgument, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
@@ -84,7 +85,7 @@ class Model:
             case v1.StoreQuotaV1():
                 self.quota = command.quota
             case v1.StoreReleaseV1():
-                self.release(command, v2.FAILED if command.was_used else v2.UNUSED, b"")
+                self.release(command, outcomes.FAILED if command.was_used else outcomes.UNUSED, b"")
             case v2.StoreReleaseV2():
                 return self.release(command, command.outcome, command.error)
             case v1.StoreLeaseV1():
@@ -206,14 +207,14 @@ class Model:
             raise Conflict
         self.end(holders)
 
-    def end(self, leases, outcome=v2.UNUSED, error=b""):
+    def end(self, leases, outcome=outcomes.UNUSED, error=b""):
         for lease in leases:
             del self.leases[lease.id]
             for job in [job for job in self.jobs if job.taker == lease.id]:
                 job.taker = ""
-                if outcome == v2.UNUSED or lease.asked_in:
+                if outcome == outcomes.UNUSED or lease.asked_in:
                     continue
-                if outcome == v2.CANCELLED and job.cancels < 20:
+                if outcome == outcomes.CANCELLED and job.cancels < 20:
                     job.cancels += 1
                 else:
                     self.fail(job, lease, error)
@@ -260,5 +261,5 @@ class Model:
         for silent in [each for each in ending() if each.asked_in and not each.waits]:
             for lease in self.waiters(silent.kind, silent.name):
                 self.ask(lease)
-        self.end(ending(), v2.FAILED, b"" if self.format == 1 else EXPIRED)
+        self.end(ending(), outcomes.FAILED, b"" if self.format == 1 else EXPIRED)
         self.serve()

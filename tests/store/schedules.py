@@ -20,6 +20,7 @@ import trio
 from tests.store.driving import commit_v2, put
 from tests.store.promises import BrokenPromise
 from tests.store.simulated import SHAPES, main, plan_of
+from tests.support import outcomes
 from trio_raft import RaftError, Snapshots, Timeouts, testing
 from trio_raft._calls import command_codec
 from trio_raft._server.core.log_time import LogClock
@@ -235,8 +236,8 @@ class Periodic:
     def note_end(self, command, time):
         if (run := self.runs.get(command.run)) is not None and run.reported == math.inf:
             run.reported = time
-            run.has_succeeded = command.outcome == v3.DONE and run is next(reversed(self.runs.values()))
-            run.is_given_back = command.outcome == v2.UNUSED and run is next(reversed(self.runs.values()))
+            run.has_succeeded = command.outcome == outcomes.DONE and run is next(reversed(self.runs.values()))
+            run.is_given_back = command.outcome == outcomes.UNUSED and run is next(reversed(self.runs.values()))
 
     def note_log_time(self, seconds):
         self.times.append(trio.current_time())

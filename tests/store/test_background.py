@@ -491,7 +491,7 @@ def test_promises_hold_under_faults(seed):
 # ---------------------------------------------------------------------------------------- deliberate faults
 
 
-async def keep_deleted_keys(self, items, changes, apply=mirror.Follower._apply):
+async def keep_deleted_keys(self, items, changes, apply=mirror.MirrorTask._apply):
     await apply(self, items, [change for change in changes if change.kind == "put"])
 
 
@@ -563,7 +563,7 @@ async def staged(situation, seed, clusters):
 @pytest.mark.parametrize(
     ("owner", "name", "fault", "situation", "promise"),
     [
-        (mirror.Follower, "_apply", keep_deleted_keys, delete_a_key, "some revision"),
+        (mirror.MirrorTask, "_apply", keep_deleted_keys, delete_a_key, "some revision"),
         (mirror.Mirror, "is_current", True, write_behind_a_partition, "is_current"),
         (schedules, "_by_period", forget_other_holders, deploy_as_a_period_begins, "once per period"),
         (Singleton, "run", give_up_at_first_error, outlast_the_leases, "resumes"),

@@ -19,6 +19,7 @@ from tests.store.driving import (
     put,
     take_v2,
 )
+from tests.support import outcomes
 from trio_raft.store import (
     Add,
     Conflict,
@@ -165,14 +166,14 @@ def wrong_commands_of_format_2():
     for name in BAD_NAMES:
         changes += v2.AddV2(name, 1, 5.0), v2.PushV2(name, b"", 1.0)
         yield from (take_v2(name), take_v2("new", name), v2.StoreLockV2("new", 5.0, name, 1, b"", wait=True))
-        yield from (v2.StoreReleaseV2(name, 5.0, v2.FAILED, b""), v2.StoreEndLockV2(name, bytes(16)))
+        yield from (v2.StoreReleaseV2(name, 5.0, outcomes.FAILED, b""), v2.StoreEndLockV2(name, bytes(16)))
         yield v2.StoreDeletePrefixV2(name, "", atomic=False, holding="")
     yield from (commit_v2(put("first"), v1.PushV1("q", b""), change) for change in changes)
     for ttl in BAD_TTLS:
-        yield from (take_v2("new", ttl=ttl), v2.StoreReleaseV2("new", ttl, v2.FAILED, b""))
+        yield from (take_v2("new", ttl=ttl), v2.StoreReleaseV2("new", ttl, outcomes.FAILED, b""))
     yield from (take_v2("new", backoff=each) for each in BAD_PAUSES)
     yield from (take_v2("new", attempts=each) for each in (-1, 0, 1_000_001))
-    yield from (v2.StoreReleaseV2("held", 5.0, *each) for each in [(-1, b""), (3, b""), (v2.FAILED, bytes(1001))])
+    yield from (v2.StoreReleaseV2("held", 5.0, *each) for each in [(-1, b""), (3, b""), (outcomes.FAILED, bytes(1001))])
     for stamp in (b"", bytes(17)):
         yield from (v2.StoreRepairJobV2(stamp, delete=True), v2.StoreEndLockV2("k", stamp))
 
@@ -237,7 +238,7 @@ def test_an_error_that_is_no_text_stops_no_server(caplog):
     driver = Driver()
     driver.apply(commit(v1.PushV1("q", b"")))
     driver.apply(take_v2("lease", attempts=1))
-    assert driver.apply(v2.StoreReleaseV2("lease", 5.0, v2.FAILED, b"\xff")) == [1]
+    assert driver.apply(v2.StoreReleaseV2("lease", 5.0, outcomes.FAILED, b"\xff")) == [1]
     assert "moves to the queue 'q/failed'" in caplog.text
 
 

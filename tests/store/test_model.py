@@ -10,6 +10,7 @@ from tests.golden import store, store_v2
 from tests.store.comparing import PAUSES, Comparison, outcome, random_command
 from tests.store.driving import commit, commit_v2, take_v2
 from tests.store.model import count_of
+from tests.support import outcomes
 from trio_raft import NotYet
 from trio_raft.store import LeaseLost, StoreMachine
 from trio_raft.store._format import commands_v1 as v1
@@ -79,10 +80,10 @@ class Workers:
 
     def work(self, worker):
         self.living.remove(worker)
-        ending = self.rng.choice([None, None, v2.FAILED, v2.FAILED, v2.CANCELLED, v2.UNUSED])
+        ending = self.rng.choice([None, None, outcomes.FAILED, outcomes.FAILED, outcomes.CANCELLED, outcomes.UNUSED])
         if ending is None and self.run.apply(commit_v2(finish=worker.lease)) is not LeaseLost:
             self.finishes[count_of(worker.job[0])] += 1
-        self.run.apply(v2.StoreReleaseV2(worker.lease, 5.0, ending or v2.UNUSED, b""))
+        self.run.apply(v2.StoreReleaseV2(worker.lease, 5.0, ending or outcomes.UNUSED, b""))
 
     def die(self, worker):
         self.living.remove(worker)

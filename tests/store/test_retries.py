@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from tests.store.driving import SETTINGS, Driver, client_store, commit_v2, one_store, take_v2, two_stores
+from tests.support import outcomes
 from trio_raft.store import Conflict, LeaseLost, Push, QueueInfo, StoreMachine, use_store
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
@@ -102,7 +103,7 @@ def test_doubling_ends_at_an_hour(backoff, pauses):
     driver.apply(commit_v2(v1.PushV1("q", b"\1")))
     for number, pause in enumerate(pauses):
         driver.apply(take_v2(str(number), wait=False, attempts=v2.MOST_ATTEMPTS, backoff=backoff))
-        driver.apply(v2.StoreReleaseV2(str(number), 5.0, v2.FAILED, b""))
+        driver.apply(v2.StoreReleaseV2(str(number), 5.0, outcomes.FAILED, b""))
         driver.advance(pause - 1)
         with pytest.raises(Conflict):
             driver.apply(take_v2("early", wait=False))

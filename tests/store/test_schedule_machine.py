@@ -9,6 +9,7 @@ import msgpack
 import pytest
 
 from tests.store.driving import Driver, commit_v2, put
+from tests.support import outcomes
 from tests.support.extent import seeds
 from trio_raft import NotYet, Rejected
 from trio_raft.store import StoreFull
@@ -19,7 +20,7 @@ from trio_raft.store._format.schedules import Claim, schedule_in
 from trio_raft.store._machine import schedules
 
 NAMES, MOST = ("a", "b", "a/b", "é"), 3
-OUTCOMES = v2.UNUSED, v2.UNUSED, v2.CANCELLED, v2.FAILED, v3.LOST, v3.DONE
+OUTCOMES = outcomes.UNUSED, outcomes.UNUSED, outcomes.CANCELLED, outcomes.FAILED, outcomes.LOST, outcomes.DONE
 VALUES = *map(msgpack.packb, (5, 0.5, 600.0, 0, -1, True, math.nan, math.inf, 1e300, "5", [1] * 20)), b"\xc1", b"\xdd"
 ODD = {
     str: ("", "\0", "x" * 101, "x" * 5000, "\ud800"),
@@ -80,7 +81,7 @@ class Requests:
 
     def lock(self, name):
         if (holders := self.state.leases.holders(name)) and self.draw.random() < 0.6:
-            return v2.StoreReleaseV2(holders[0].id, 10.0, v2.UNUSED, b"")
+            return v2.StoreReleaseV2(holders[0].id, 10.0, outcomes.UNUSED, b"")
         return v2.StoreLockV2(f"lease{self.driver.index}", self.draw.choice([2.0, 100.0]), name, 1, b"\xc0", True)
 
 
@@ -171,7 +172,7 @@ def test_a_cron_line_that_hangs_is_overdue_although_later_ones_claim_their_perio
     for number in range(5):
         driver.advance(30)
         start(f"waiting {number}")
-        driver.apply(v3.StoreEndRunV3("a", f"waiting {number - 1}", v2.UNUSED, b"", 0.0, 0.0))
+        driver.apply(v3.StoreEndRunV3("a", f"waiting {number - 1}", outcomes.UNUSED, b"", 0.0, 0.0))
         seen.append(overdue())
-    driver.apply(v3.StoreEndRunV3("a", "hung", v3.DONE, b"", 0.0, 0.0))
+    driver.apply(v3.StoreEndRunV3("a", "hung", outcomes.DONE, b"", 0.0, 0.0))
     assert (seen, overdue()) == ([0, 0, 0, 1, 1], 0)

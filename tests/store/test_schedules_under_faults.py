@@ -8,9 +8,9 @@ import pytest
 
 from tests.store.promises import BrokenPromise
 from tests.store.schedules import run_seed
+from tests.support import outcomes
 from tests.support.extent import seeds
 from trio_raft.store._background.singleton import Singleton
-from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._machine import schedules
 from trio_raft.store._machine.schedules import Schedules
 
@@ -61,7 +61,9 @@ def keep_first_period(patch):
 
 def give_nothing_back(patch):
     end_run = Schedules.end_run
-    patch.setattr(Schedules, "end_run", lambda self, end, write: end.outcome == v2.UNUSED or end_run(self, end, write))
+    patch.setattr(
+        Schedules, "end_run", lambda self, end, write: end.outcome == outcomes.UNUSED or end_run(self, end, write)
+    )
 
 
 def make_up_nothing(patch):

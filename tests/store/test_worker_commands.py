@@ -12,6 +12,7 @@ import msgpack
 import pytest
 
 from tests.store.driving import Driver, commit_v2, put, take_v2
+from tests.support import outcomes
 from tests.support.extent import seeds
 from trio_raft import NotYet, Rejected
 from trio_raft.store import InvalidArgument
@@ -21,7 +22,7 @@ from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._machine import leases, workers
 
 QUEUES = "q", "q", "q", "r", "q/failed"
-OUTCOMES = v2.UNUSED, v2.CANCELLED, v2.FAILED, v3.LOST, v3.DONE
+OUTCOMES = outcomes.UNUSED, outcomes.CANCELLED, outcomes.FAILED, outcomes.LOST, outcomes.DONE
 
 
 def work(worker="a-1", queue="q", *, seen=0, room=1, attempts=3, **more):
@@ -130,8 +131,8 @@ class RandomRun:
             attempts=party.attempts,
             takes_isolated=draw.random() < 0.6,
             renewed=[number for number in party.held if number not in ends],
-            done=[number for number, outcome in ends.items() if outcome == v3.DONE],
-            returned=[(number, outcome, b"why") for number, outcome in ends.items() if outcome != v3.DONE],
+            done=[number for number, outcome in ends.items() if outcome == outcomes.DONE],
+            returned=[(number, outcome, b"why") for number, outcome in ends.items() if outcome != outcomes.DONE],
         )
         result = self.send(command)
         if result is not None and draw.random() < 0.8:  # Or the result is lost.
@@ -155,8 +156,8 @@ class RandomRun:
             "done": [numbers, numbers * 1000],
             "returned": [
                 [(number, draw.choice(OUTCOMES[:4]), b"\xff") for number in numbers],
-                [(party.seen, v3.DONE, b"")],
-                [(party.seen, v2.FAILED, bytes(v2.ERROR_BYTES + 1))],
+                [(party.seen, outcomes.DONE, b"")],
+                [(party.seen, outcomes.FAILED, bytes(v2.ERROR_BYTES + 1))],
             ],
         }
         changes = {name: draw.choice(choices[name]) for name in draw.sample([*choices], draw.choice([1, 2]))}

@@ -8,11 +8,10 @@ import pytest
 
 from tests.store.promises import BrokenPromise
 from tests.store.workers import TTL, run_seed
+from tests.support import outcomes
 from tests.support.extent import seeds
 from trio_raft.store import StoreMachine
 from trio_raft.store._background.worker import Worker
-from trio_raft.store._format import commands_v2 as v2
-from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._machine import leases
 from trio_raft.store._machine.workers import Work
 
@@ -68,7 +67,7 @@ def drop_job_of_dead_process(patch):
     end = leases.Leases.end
 
     def dropping(self, lease, outcome, error):
-        return end(self, lease, v3.DONE if outcome == v3.LOST else outcome, error)
+        return end(self, lease, outcomes.DONE if outcome == outcomes.LOST else outcome, error)
 
     patch.setattr(leases.Leases, "end", dropping)
 
@@ -90,7 +89,7 @@ def return_finished_job(patch):
         lease = check(self, command)
         if lease is None or lease.grant[2] > 1:
             return lease
-        self._end([lease], v2.FAILED)
+        self._end([lease], outcomes.FAILED)
         return None
 
     patch.setattr(StoreMachine, "_check_conditions", returning)
@@ -99,8 +98,8 @@ def return_finished_job(patch):
 @pytest.mark.parametrize(
     ("plant", "promise", "scene"),
     [
-        pytest.param(ignore_late(v3.DONE), "returned", "lost acknowledgement", id="ignore_late_acknowledgement"),
-        pytest.param(ignore_late(v2.UNUSED), "attempts", "lost grant", id="refund_nothing"),
+        pytest.param(ignore_late(outcomes.DONE), "returned", "lost acknowledgement", id="ignore_late_acknowledgement"),
+        pytest.param(ignore_late(outcomes.UNUSED), "attempts", "lost grant", id="refund_nothing"),
         (retry_together, "neighbours", "death"),
         (drop_job_of_dead_process, "no job lost", "death"),
         (keep_place_of_hung_job, "resumes", "hang"),

@@ -18,6 +18,7 @@ import trio
 
 from tests.store.promises import BrokenPromise
 from tests.store.simulated import SHAPES, main, plan_of
+from tests.support import outcomes
 from trio_raft import RaftError, Snapshots, Timeouts
 from trio_raft._calls import command_codec
 from trio_raft.store import Add, LeaseLost, Push, StoreMachine, use_store
@@ -336,7 +337,7 @@ def run_seed(seed, **choices):
         return propose(calls, command, **options)
 
     def noting_after_attempt(leases, lease, job, outcome, error):
-        if outcome != v2.CANCELLED:
+        if outcome != outcomes.CANCELLED:
             workers.charges[v1.as_text(job.id)].setdefault(lease.id, trio.current_time())
         return after_attempt(leases, lease, job, outcome, error)
 

@@ -23,8 +23,8 @@ from trio_raft.store._background.timetable import Rule, Timetable
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.leases import Lock
 from trio_raft.store._errors import LeaseLost, StoreFull, UpgradeNeeded
-from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format.outcomes import Outcome
 from trio_raft.store._log import logger
 
 FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
@@ -46,7 +46,7 @@ class _GiveUp(Exception):
 class _Run:
     """What became of a call.  A cancel keeps it from being returned."""
 
-    outcome: int = v2.UNUSED
+    outcome: Outcome = Outcome.UNUSED
     error: str = ""
     began: float | None = None
     outlook: str = ""
@@ -89,7 +89,7 @@ class Singleton:
         # Without the lock, so that a process in which the function works takes over.
         is_short = trio.current_time() - run.began < LONGEST_PAUSE
         self._pause = min(max(2 * self._pause * is_short, FIRST_PAUSE), LONGEST_PAUSE)
-        if run.outcome == v3.DONE:
+        if run.outcome == Outcome.DONE:
             text = (
                 "%s: its function has returned, and starts again in %g s at the earliest. Did you mean to pass every?"
             )
@@ -146,11 +146,13 @@ class Singleton:
         try:
             await self._watch(call, timetable)
             if not call.ended.is_set():
-                stopped = v2.FAILED, f"has exceeded its time limit of {self._time_limit:g} s"
+                stopped = Outcome.FAILED, f"has exceeded its time limit of {self._time_limit:g} s"
         except trio.Cancelled:
             if not (call.ended.is_set() and call.was_in_time):
                 is_lost = lock.lost.is_set() and not self._background.is_stopping
-                stopped = (v3.LOST, "has lost its lock") if is_lost else (v2.CANCELLED, "was cancelled by a stop")
+                stopped = (
+                    (Outcome.LOST, "has lost its lock") if is_lost else (Outcome.CANCELLED, "was cancelled by a stop")
+                )
             raise
         finally:
             if stopped is not None:
@@ -160,7 +162,7 @@ class Singleton:
         await trio.lowlevel.checkpoint_if_cancelled()
         if stopped is None:
             lock.check()  # The function may have noticed that first.
-        if run.outcome != v3.DONE:
+        if run.outcome != Outcome.DONE:
             raise _GiveUp
 
     async def _watch(self, call: FunctionCall, timetable: Timetable | None) -> None:
@@ -175,8 +177,8 @@ class Singleton:
                 timetable.warn("long", text + advice)
                 warn_at = now + max(now - call.began, 1.0)
 
-    def _log_stop(self, call: FunctionCall, run: _Run, outcome: int, why: str) -> None:
-        if outcome == v2.FAILED:
+    def _log_stop(self, call: FunctionCall, run: _Run, outcome: Outcome, why: str) -> None:
+        if outcome == Outcome.FAILED:
             logger.error("%s: its run %s%s", self._background.name, why, run.outlook)
         elif run.outlook and call.has_begun:
             logger.warning("%s: its run %s%s", self._background.name, why, run.outlook)
@@ -207,21 +209,21 @@ class Singleton:
                 text = "%s abandons its call, which has not ended, and may overlap with the next run"
                 logger.warning(text, self._background.name)
 
-    def _judge(self, call: FunctionCall, run: _Run, stopped: tuple[int, str] | None) -> None:
+    def _judge(self, call: FunctionCall, run: _Run, stopped: tuple[Outcome, str] | None) -> None:
         if not call.has_begun:
             return
         name, error, run.began = self._background.name, call.error if call.ended.is_set() else None, call.began
         if isinstance(error, LeaseLost) and not call.was_in_time:
             if stopped is None:
-                self._log_stop(call, run, *(stopped := (v3.LOST, "has lost its lock")))
+                self._log_stop(call, run, *(stopped := (Outcome.LOST, "has lost its lock")))
         elif error is not None and not call.was_interrupted:
             logger.error("%s: its function has raised an exception%s", name, run.outlook, exc_info=error)
-            run.outcome, run.error = v2.FAILED, "".join(traceback.format_exception_only(leaves(error)[0])).strip()
+            run.outcome, run.error = Outcome.FAILED, "".join(traceback.format_exception_only(leaves(error)[0])).strip()
         elif error is not None and stopped is None:
-            stopped = v2.CANCELLED, f"was ended by {type(error).__name__}"
+            stopped = Outcome.CANCELLED, f"was ended by {type(error).__name__}"
             logger.warning("%s: its run %s%s", name, stopped[1], run.outlook)
         elif stopped is None:
-            run.outcome = v3.DONE
+            run.outcome = Outcome.DONE
         if stopped is not None:
             run.outcome, run.error = stopped[0], f"the run {stopped[1]}"
 

@@ -27,7 +27,7 @@ from trio_raft.store._client.values import pack
 from trio_raft.store._client.worker_session import WorkerSession
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._format import commands_v2 as v2
-from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format.outcomes import Isolation, Outcome
 from trio_raft.store._log import logger
 from trio_raft.store._typed.values import from_plain
 
@@ -39,7 +39,7 @@ BLOCKED_SECONDS = 0.25
 at_bound: list[Callable[[], object]] = []
 """Called when a worker has too many abandoned calls.  ``trio-raft worker`` then exits."""
 
-_Outcome = tuple[int, str]
+_Outcome = tuple[Outcome, str]
 
 
 @attrs.frozen
@@ -132,7 +132,7 @@ class Worker:
         return not self._stopping.is_set() and self._shutdown.began is None and self._holding.aborted_by is None
 
     def demand(self) -> tuple[int, bool]:
-        if not self._may_begin or self._process.isolation == v3.ALONE or self._abandoned >= self._most_abandoned:
+        if not self._may_begin or self._process.isolation == Isolation.ALONE or self._abandoned >= self._most_abandoned:
             return 0, False
         return max(self._options.concurrency - len(self._running), 0), not self._process.isolation
 
@@ -142,7 +142,7 @@ class Worker:
         self._running[delivery] = trio.current_time()
         self._long_jobs.has_begun.set()
         if is_wanted and delivery.isolation:
-            self._process.isolation = v3.APART  # The other jobs of this result were wanted.
+            self._process.isolation = Isolation.APART  # The other jobs of this result were wanted.
         self._holding.calls.nursery.start_soon(self._work_on, delivery, is_wanted, name=self._name)
 
     @property
@@ -172,12 +172,12 @@ class Worker:
 
     @trio.lowlevel.enable_ki_protection
     async def _work_on(self, delivery: Delivery, is_wanted: bool) -> None:
-        outcome, error = await self._attempt(delivery) if is_wanted else (v2.UNUSED, "")
+        outcome, error = await self._attempt(delivery) if is_wanted else (Outcome.UNUSED, "")
         delivery.job.lost.set()
         await self._session.report(delivery, outcome, error_bytes(error))
         del self._running[delivery]
         if is_wanted and delivery.isolation:
-            self._process.isolate(v3.TOGETHER)
+            self._process.isolate(Isolation.TOGETHER)
         if self._stopping.is_set() and not self._running:
             self._idle.set()
         self._session.wake()
@@ -192,7 +192,7 @@ class Worker:
             if delivery.isolation:
                 await self._isolate(delivery)
             if not self._may_begin or delivery.scope.cancel_called:
-                return v2.UNUSED, ""
+                return Outcome.UNUSED, ""
             call = FunctionCall(self._function, job, partial(setattr, delivery, "has_begun", True))
             if limit == math.inf:
                 await call.ended.wait()
@@ -200,7 +200,7 @@ class Worker:
                 with trio.move_on_at(call.began + limit):
                     await call.ended.wait()
         if call is None:
-            return v2.UNUSED, ""
+            return Outcome.UNUSED, ""
         # A job that is finished needs no lease any more.
         while job.is_finished and not (call.ended.is_set() or self._is_cut_off or call.has_lasted(limit)):
             await call.wait(ABANDON_SECONDS)
@@ -214,10 +214,10 @@ class Worker:
         async def let_others_in() -> None:
             await trio.sleep(ALONE_SECONDS)
             if delivery in self._running:
-                self._process.isolate(v3.APART)
+                self._process.isolate(Isolation.APART)
 
         self._process.isolate(delivery.isolation)
-        if delivery.isolation == v3.ALONE:
+        if delivery.isolation == Isolation.ALONE:
             with trio.move_on_after(ALONE_SECONDS):
                 while self._may_begin and sum(each.leases for each in self._process.workers) > 1:
                     await self._process.changed.park()
@@ -228,45 +228,45 @@ class Worker:
         job, stopped = delivery.job, None
         if not (call.ended.is_set() and (call.was_in_time or job.is_finished)):
             stopped = self._why_stopped(delivery, call)
-            await self._interrupt(job, call, is_orderly=stopped[0] == v2.UNUSED)
+            await self._interrupt(job, call, is_orderly=stopped[0] == Outcome.UNUSED)
         error = call.error if call.ended.is_set() else None
         if error is not None and not call.was_interrupted and not (stopped and isinstance(error, LeaseLost)):
             failure = self._failure(job, error)
             stopped = stopped or failure
         if job.is_finished or (call.ended.is_set() and call.was_in_time and error is None):
-            return v3.DONE, ""
+            return Outcome.DONE, ""
         if stopped is not None:
-            return stopped if delivery.has_begun else (v2.UNUSED, "")
+            return stopped if delivery.has_begun else (Outcome.UNUSED, "")
         # The program has interrupted the call.  If it is ending, so will this block be in a moment.
         with trio.move_on_after(0 if isinstance(error, KeyboardInterrupt) else BLOCKED_SECONDS):
             await self._stopping.wait()
         if isinstance(error, KeyboardInterrupt) or not (self._may_begin or isinstance(error, SystemExit)):
-            return v2.UNUSED, ""
-        return v2.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout or sys.exit"
+            return Outcome.UNUSED, ""
+        return Outcome.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout or sys.exit"
 
     def _why_stopped(self, delivery: Delivery, call: FunctionCall) -> _Outcome:
         job, late = delivery.job, self.now() - delivery.job._safe_until  # noqa: SLF001
         if (self._is_cut_off and late < 0) or (job.is_finished and not call.has_lasted(self._options.time_limit)):
-            return v2.UNUSED, ""
+            return Outcome.UNUSED, ""
         if late > BLOCKED_SECONDS:
             text = (
                 "%s has lost the job %s, because this process was paused or blocked beyond its ttl of %g s. A call "
                 "that keeps the GIL, or blocks Trio's event loop, stops the renewals. Raise ttl, or use a subprocess"
             )
             logger.warning(text, self._name, job.id, job.ttl)
-            return v3.LOST, "the worker lost its lease, because its process was paused or blocked"
+            return Outcome.LOST, "the worker lost its lease, because its process was paused or blocked"
         if late >= 0 or job.lost.is_set() or delivery.scope.cancel_called:
             why = "its lease was not renewed in time" if late >= 0 else "it was deleted, requeued or lost in a restore"
             self.note_trouble(LeaseLost(f"the job {job.id} is stopped: {why}"))
-            return v2.FAILED, "the worker lost its lease"
+            return Outcome.FAILED, "the worker lost its lease"
         why = f"has exceeded its time limit of {self._options.time_limit:g} s"
         outage = self._holding.calls.why_not_connected() and ". It may be waiting for the store, which does not answer"
         logger.error("%s: attempt %d at the job %s %s%s", self._name, job.attempt, job.id, why, outage)
-        return v2.FAILED, f"the job {why}"
+        return Outcome.FAILED, f"the job {why}"
 
     def _failure(self, job: Job[Any], error: BaseException) -> _Outcome:
         logger.error("%s: attempt %d at the job %s has failed", self._name, job.attempt, job.id, exc_info=error)
-        return v2.FAILED, "".join(traceback.format_exception_only(leaves(error)[0])).strip()
+        return Outcome.FAILED, "".join(traceback.format_exception_only(leaves(error)[0])).strip()
 
     async def _interrupt(self, job: Job[Any], call: FunctionCall, *, is_orderly: bool) -> None:
         """In an orderly stop, a task keeps its lease until it has ended, and a thread gives it up at once."""

@@ -13,19 +13,19 @@ from trio_raft.store._client.renewal import HeldLeases, Returned
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
-from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format.outcomes import Isolation, Outcome
 
 
 @attrs.define(eq=False)
 class Delivery:
     job: Job[Any]
     number: int = 0
-    isolation: int = v3.TOGETHER
+    isolation: int = Isolation.TOGETHER
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     """Cancelled when the lease may have ended, and by the worker."""
     has_begun: bool = False
     """Has it reached the function?  Any thread may set this."""
-    reported: "trio.MemorySendChannel[tuple[int, bytes]] | None" = None
+    reported: "trio.MemorySendChannel[tuple[Outcome, bytes]] | None" = None
     """For the task that has taken it, in store formats 1 and 2."""
 
     def prolong(self, deadline: float, safe_until: float) -> None:
@@ -85,7 +85,7 @@ class Takers:
             self.tasks += 1
             self._holding.calls.nursery.start_soon(self._run, scope)
 
-    def report(self, delivery: Delivery, outcome: int, error: bytes) -> None:
+    def report(self, delivery: Delivery, outcome: Outcome, error: bytes) -> None:
         if delivery.reported is not None:
             delivery.reported.send_nowait((outcome, error))
 
@@ -119,17 +119,17 @@ class Takers:
     async def _take(self, scope: trio.CancelScope) -> None:
         async with self._holding.hold_job(lambda lease: attrs.evolve(self._request, lease=lease)) as job:
             if scope not in self._waiting:
-                raise Returned(v2.UNUSED, b"")
+                raise Returned(Outcome.UNUSED, b"")
             self._waiting.remove(scope)
             self._receiver.note_answer()
-            reported, outcomes = trio.open_memory_channel[tuple[int, bytes]](1)
+            reported, outcomes = trio.open_memory_channel[tuple[Outcome, bytes]](1)
             self._receiver.receive(delivery := Delivery(job, reported=reported))
-            outcome, error = v2.UNUSED, b""
+            outcome, error = Outcome.UNUSED, b""
             try:
                 outcome, error = await outcomes.receive()
             except trio.Cancelled:
                 delivery.lose()
                 with trio.CancelScope(shield=True):
                     outcome, error = await outcomes.receive()
-            if outcome != v3.DONE:
-                raise Returned(v2.FAILED if outcome == v3.LOST else outcome, error)
+            if outcome != Outcome.DONE:
+                raise Returned(Outcome.FAILED if outcome == Outcome.LOST else outcome, error)

@@ -25,6 +25,7 @@ from trio_raft.store._client.values import unpack
 from trio_raft.store._errors import Conflict, LeaseLost
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format.outcomes import Outcome
 from trio_raft.store._log import log_failure, logger
 
 RELEASE_SECONDS = 1.0
@@ -86,7 +87,7 @@ class HeldLeases:
             with guard(may_write=False):
                 await trio.lowlevel.checkpoint_if_cancelled()
             self.check_open()
-            renewer, ending = LeaseRenewer(self, lease, command), (v2.UNUSED, "")
+            renewer, ending = LeaseRenewer(self, lease, command), (Outcome.UNUSED, "")
             try:
                 with renewer.block:
                     with guard(may_write=False):  # The release undoes the request.
@@ -124,22 +125,22 @@ class HeldLeases:
             job.error = b"".join(error).decode(errors="replace")
             yield job
 
-    def _ending(self, lease: Lease, error: BaseException) -> tuple[int, str]:
+    def _ending(self, lease: Lease, error: BaseException) -> tuple[Outcome, str]:
         """How the work on a job has ended, and why."""
         if isinstance(error, Returned):
             return error.args[0], error.args[1].decode()
         causes = leaves(error)
         is_stopped = self.is_closed or any(isinstance(cause, KeyboardInterrupt) for cause in causes)
         if is_stopped or not lease._was_seen or not isinstance(lease, Job):  # noqa: SLF001
-            return v2.UNUSED, ""
+            return Outcome.UNUSED, ""
         for cause in causes:
             if isinstance(cause, Exception):
-                return v2.FAILED, "".join(traceback.format_exception_only(cause)).strip()
+                return Outcome.FAILED, "".join(traceback.format_exception_only(cause)).strip()
         if lease.lost.is_set():
-            return v2.FAILED, "the worker lost its lease"
+            return Outcome.FAILED, "the worker lost its lease"
         if any(isinstance(cause, trio.Cancelled) and cause.source == "deadline" for cause in causes):
-            return v2.FAILED, "the worker ran into a timeout"
-        return v2.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout"
+            return Outcome.FAILED, "the worker ran into a timeout"
+        return Outcome.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout"
 
     def lose_all(self) -> None:
         """The cluster was restored.  A lease that it knows as a waiter may have got another job or token there."""
@@ -327,7 +328,7 @@ class LeaseRenewer:
         if not _is_finished(self._lease):
             self.block.cancel()
 
-    async def release(self, outcome: int, error: str, seconds: float) -> None:
+    async def release(self, outcome: Outcome, error: str, seconds: float) -> None:
         """Begin the release, and wait so long for it, also when cancelled."""
         self.is_left = True
         self._lease.lost.set()
@@ -335,7 +336,7 @@ class LeaseRenewer:
             self._forget()
             return
         with trio.move_on_after(seconds, shield=True) as waiting:
-            command = v2.StoreReleaseV2(self._lease.lease_id, self._lease.ttl, outcome, error_bytes(error))
+            command = v2.StoreReleaseV2(self._lease.lease_id, self._lease.ttl, int(outcome), error_bytes(error))
             self._calls.nursery.start_soon(self._release, command, waiting)
             await trio.sleep_forever()
 

@@ -27,6 +27,7 @@ from trio_raft.store._errors import LeaseLost, StoreFull, UpgradeNeeded
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format.outcomes import Outcome
 from trio_raft.store._log import log_failure
 
 UPGRADE_PAUSE = 60.0
@@ -35,7 +36,7 @@ UPGRADE_PAUSE = 60.0
 FEW_JOBS = 64
 """Each command renews so many, and so learns at once if one was taken away."""
 
-_Outcome = tuple[Delivery, int, bytes]
+_Outcome = tuple[Delivery, Outcome, bytes]
 
 
 class WorkerSession:
@@ -72,7 +73,7 @@ class WorkerSession:
     @property
     def has_results(self) -> bool:
         """Has a job succeeded or failed, of which the store does not know yet?"""
-        return any(outcome != v2.UNUSED for _, outcome, _ in self._outcomes)
+        return any(outcome != Outcome.UNUSED for _, outcome, _ in self._outcomes)
 
     def start(self) -> None:
         self._holding.renewers[self] = None
@@ -87,7 +88,7 @@ class WorkerSession:
             limit = trio.current_time() + self._request.ttl + self._calls.patience
             self._whole.deadline = min(self._whole.deadline, limit)
 
-    async def report(self, delivery: Delivery, outcome: int, error: bytes) -> None:
+    async def report(self, delivery: Delivery, outcome: Outcome, error: bytes) -> None:
         """Give a delivery back, after the store's earlier writes (X9).  Until then its lease is renewed."""
         if delivery.reported is not None:
             self._takers.report(delivery, outcome, error)
@@ -203,8 +204,10 @@ class WorkerSession:
         room, takes_isolated = (-1, False) if self.is_left and len(outcomes) == len(self.held) else self._demand()
         ended = {each[0].number for each in outcomes}
         renewed = [number for number in self.held if number not in ended] if renews_all else []
-        done = [delivery.number for delivery, outcome, _ in outcomes if outcome == v3.DONE]
-        returned = [(delivery.number, outcome, error) for delivery, outcome, error in outcomes if outcome != v3.DONE]
+        done = [delivery.number for delivery, outcome, _ in outcomes if outcome == Outcome.DONE]
+        returned = [
+            (delivery.number, int(outcome), error) for delivery, outcome, error in outcomes if outcome != Outcome.DONE
+        ]
         options = request.queue, request.ttl, request.attempts, request.backoff, self._holder
         return v3.StoreWorkV3(self._id, *options, self._seen, room, takes_isolated, renewed, done, returned), outcomes
 

@@ -10,13 +10,7 @@ import attrs
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
-
-LOST, DONE = 3, 4
-"""Two more outcomes of the work on a job.  LOST: its process died, or stood still until the lease had ended."""
-
-TOGETHER, APART, ALONE = range(3)
-"""The isolation of a job.  A process runs only one job at a time that is not TOGETHER, and none beside one that is
-ALONE."""
+from trio_raft.store._format.outcomes import Outcome
 
 HOLDER_BYTES, CRON_BYTES, RUN_ERROR_BYTES = 400, 400, 300
 LATEST_TIME = 2e11
@@ -75,7 +69,7 @@ class StoreWorkV3:
             raise InvalidArgument(f"a worker has at most {v1.MOST_ITEMS} jobs")
         for _, outcome, error in self.returned:
             v1.check_size("error", len(error), v2.ERROR_BYTES)
-            if outcome not in (v2.UNUSED, v2.CANCELLED, v2.FAILED, LOST):
+            if outcome not in (Outcome.UNUSED, Outcome.CANCELLED, Outcome.FAILED, Outcome.LOST):
                 raise InvalidArgument(f"the outcome {outcome} is unknown")
 
 
@@ -155,7 +149,7 @@ class StoreEndRunV3:
         v1.check_size("error", len(self.error), RUN_ERROR_BYTES)
         v1.check_seconds("delay", self.delay, 0)
         v1.check_seconds("duration", self.seconds, 0)
-        if self.outcome not in (v2.UNUSED, v2.CANCELLED, v2.FAILED, LOST, DONE):
+        if self.outcome not in tuple(Outcome):
             raise InvalidArgument(f"the outcome {self.outcome} is unknown")
 
 

@@ -7,17 +7,16 @@ import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from trio_raft.store._format import commands_v2 as v2
-from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format.outcomes import Outcome
 
 RUNNING, UNKNOWN = 5, 6
 """Beside the outcomes of jobs.  UNKNOWN: there was no run, or 0.4.0 has made it."""
 
 OUTCOMES = {
-    v3.DONE: "done",
-    v2.FAILED: "failed",
-    v2.CANCELLED: "cancelled",
-    v3.LOST: "lost",
+    Outcome.DONE: "done",
+    Outcome.FAILED: "failed",
+    Outcome.CANCELLED: "cancelled",
+    Outcome.LOST: "lost",
     RUNNING: "running",
     UNKNOWN: "",
 }

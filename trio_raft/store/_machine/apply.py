@@ -22,6 +22,7 @@ from trio_raft.store._format.commands_v1 import ABSENT, FAILED, MOST_ITEMS, STAM
 from trio_raft.store._format.commands_v3 import Command, Query
 from trio_raft.store._format.namespaces import is_queue, permits
 from trio_raft.store._format.operations import AFTER_ALL_KEYS, operation_in
+from trio_raft.store._format.outcomes import Outcome
 from trio_raft.store._format.records import DELETED, EXPIRED, PUT
 from trio_raft.store._machine.figures import figures_of
 from trio_raft.store._machine.history import KeyChange, without_previous
@@ -90,9 +91,9 @@ class PlainStore(StateMachine[Command, Result]):
             case v1.StoreLeaseV1() | v1.StoreLockV1() | v1.StoreTakeV1():
                 result = self._grant(command, entry.time)
             case v2.StoreReleaseV2():
-                result = self._release(command, command.outcome, command.error)
+                result = self._release(command, Outcome(command.outcome), command.error)
             case v1.StoreReleaseV1():
-                self._release(command, v2.FAILED if command.was_used else v2.UNUSED, b"")
+                self._release(command, Outcome.FAILED if command.was_used else Outcome.UNUSED, b"")
             case v1.StoreRenewV1():
                 state.leases.renew(state.leases.get(command.lease))
             case v2.StoreDeletePrefixV2():
@@ -307,7 +308,7 @@ class PlainStore(StateMachine[Command, Result]):
             return None if lease.grant is None else [*lease.grant]
         return [job.id, job.value, job.attempts + 1, *([] if lease.renewed is None else [job.error])]
 
-    def _release(self, command: v1.StoreReleaseV1 | v2.StoreReleaseV2, outcome: int, error: bytes) -> Result:
+    def _release(self, command: v1.StoreReleaseV1 | v2.StoreReleaseV2, outcome: Outcome, error: bytes) -> Result:
         leases = self._state.leases
         lease = leases.by_id.get(command.lease)
         if lease is None:
@@ -374,7 +375,7 @@ class PlainStore(StateMachine[Command, Result]):
             raise Conflict(f"the lock {command.name!r} has no holder with the token {as_text(command.token)}")
         self._end(holders)
 
-    def _end(self, leases: list[LeaseState], outcome: int = v2.UNUSED, error: bytes = b"") -> list[LineName]:
+    def _end(self, leases: list[LeaseState], outcome: Outcome = Outcome.UNUSED, error: bytes = b"") -> list[LineName]:
         """Returns the lines that were served."""
         state, lines = self._state, list[LineName]()
         for lease in leases:
@@ -396,7 +397,11 @@ class PlainStore(StateMachine[Command, Result]):
     def expire(self, time: float, term: int) -> None:
         state, leases = self._state, self._state.leases
         leases.term, leases.time, state.keys.time = term, time, time
-        self._end(leases.overdue(), v3.LOST if state.format > 2 else v2.FAILED, b"" if state.format == 1 else _EXPIRED)
+        self._end(
+            leases.overdue(),
+            Outcome.LOST if state.format > 2 else Outcome.FAILED,
+            b"" if state.format == 1 else _EXPIRED,
+        )
         leases.serve_due_jobs()
         state.schedules.expire()
         if overdue := state.numbered.tick(time, term):

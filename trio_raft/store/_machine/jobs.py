@@ -15,9 +15,8 @@ from typing import Any, NamedTuple
 
 from sortedcontainers import SortedList
 
-from trio_raft.store._format import commands_v2 as v2
-from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED, as_text
+from trio_raft.store._format.outcomes import Isolation, Outcome
 from trio_raft.store._log import log_failure
 from trio_raft.store._machine.keys import size_of
 
@@ -48,7 +47,7 @@ class JobState(NamedTuple):
     error: bytes = b""
     """Why the last attempt failed, in UTF-8."""
     # Format 3 adds these.  They are stored only if one is set.
-    isolation: int = v3.TOGETHER
+    isolation: int = int(Isolation.TOGETHER)
     holder: bytes = b""
     """Of the last attempt."""
     used: int = 0
@@ -62,10 +61,10 @@ _NOTHING_ADDED = JobState("", 0, b"", b"")[_FIELDS_IN_FORMAT_2:]
 
 
 def after_attempt(
-    job: JobState, outcome: int, error: bytes, *, time: float, attempts: int, backoff: float | None
+    job: JobState, outcome: Outcome, error: bytes, *, time: float, attempts: int, backoff: float | None
 ) -> JobState:
     """What becomes of a job whose worker has not finished it.  ``attempts`` and ``backoff`` are the worker's."""
-    if outcome == v2.CANCELLED and job.cancels < FREE_CANCELS:
+    if outcome == Outcome.CANCELLED and job.cancels < FREE_CANCELS:
         return job._replace(cancels=job.cancels + 1)
     job = job._replace(attempts=job.attempts + 1, error=error or job.error)
     if job.attempts >= attempts and not job.queue.endswith(FAILED):
@@ -80,14 +79,14 @@ def after_attempt(
 def isolated(job: JobState, attempts: int) -> JobState:
     """Before ``after_attempt``, for a job whose process has died.  Its last attempt must show if it is to blame."""
     is_next_the_last = job.attempts + 2 >= attempts
-    return job._replace(isolation=v3.ALONE if job.isolation or is_next_the_last else v3.APART)
+    return job._replace(isolation=int(Isolation.ALONE if job.isolation or is_next_the_last else Isolation.APART))
 
 
-def corrected(job: JobState, queue: str, outcome: int, error: bytes, time: float) -> JobState:
+def corrected(job: JobState, queue: str, outcome: Outcome, error: bytes, time: float) -> JobState:
     """The worker of this queue has lived, and says how a delivery ended that has expired."""
-    if outcome != v3.LOST:
-        job = job._replace(isolation=job.isolation - 1 if job.expired and job.isolation else v3.TOGETHER)
-    if outcome in (v2.FAILED, v3.LOST):
+    if outcome != Outcome.LOST:
+        job = job._replace(isolation=job.isolation - 1 if job.expired and job.isolation else int(Isolation.TOGETHER))
+    if outcome in (Outcome.FAILED, Outcome.LOST):
         return job._replace(error=error or job.error)
     attempts = max((job.attempts if job.queue == queue else job.used) - 1, 0)
     used = job.used if job.queue == queue else 0

@@ -25,6 +25,7 @@ from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED, SHORTEST_LEASE, Grant
+from trio_raft.store._format.outcomes import Outcome
 from trio_raft.store._machine.jobs import MOST_EXPIRED, SPARE_ATTEMPTS, Jobs, JobState, after_attempt, isolated
 
 MOST_LEASES = 20_000
@@ -198,7 +199,7 @@ class Leases:
         lease.ends = ends
         self._by_end.add((lease.ends, lease.number, lease.id))
 
-    def end(self, lease: LeaseState, outcome: int, error: bytes) -> list[LineName]:
+    def end(self, lease: LeaseState, outcome: Outcome, error: bytes) -> list[LineName]:
         """``outcome`` and ``error`` are for its job.  Returns the lines that may have something to give now."""
         del self.by_id[lease.id]
         self.count -= lease.kind != RELEASED
@@ -206,13 +207,13 @@ class Leases:
         self._by_end.remove((lease.ends, lease.number, lease.id))
         self._notify(lease.id)
         if lease.worker not in ("", lease.id):
-            self._end_delivery(lease, is_lost=outcome == v3.LOST)
+            self._end_delivery(lease, is_lost=outcome == Outcome.LOST)
         if lease.waits or lease.kind == LOCK:
             self._line_of(lease).leave(lease)
             return [(lease.kind, lease.name)]
-        if (job := self.finish(lease)) is None or outcome == v3.DONE:
+        if (job := self.finish(lease)) is None or outcome == Outcome.DONE:
             return []
-        if outcome != v2.UNUSED and not lease.asked_in:
+        if outcome != Outcome.UNUSED and not lease.asked_in:
             job = self._after_attempt(lease, job, outcome, error)
         self.jobs.add(job)
         return [(TAKE, job.queue)]
@@ -270,9 +271,9 @@ class Leases:
 
     # ------------------------------------------------------------------------------------ jobs
 
-    def _after_attempt(self, lease: LeaseState, job: JobState, outcome: int, error: bytes) -> JobState:
+    def _after_attempt(self, lease: LeaseState, job: JobState, outcome: Outcome, error: bytes) -> JobState:
         attempts, before = lease.attempts, job
-        if outcome == v3.LOST:
+        if outcome == Outcome.LOST:
             job = isolated(job, attempts)
             attempts += SPARE_ATTEMPTS * lease.has_company
             if lease.worker and lease.ends <= self.time:

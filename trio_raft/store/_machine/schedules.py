@@ -15,10 +15,10 @@ from sortedcontainers import SortedList
 
 from trio_raft import NotYet
 from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
-from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import LONGEST_TTL, STAMP, Answer
 from trio_raft.store._format.commands_v3 import STARTED
+from trio_raft.store._format.outcomes import Outcome
 from trio_raft.store._format.schedules import RUNNING, Claim, Run, Schedule
 from trio_raft.store._machine.keys import TICKS_PER_SECOND, Keys, Staged, tick_at
 from trio_raft.store._machine.leases import LOCK, Leases
@@ -26,7 +26,7 @@ from trio_raft.store._machine.leases import LOCK, Leases
 MOST_SCHEDULES = 20_000
 
 _TOPIC = "schedule"
-_FAILURES = v2.FAILED, v2.CANCELLED, v3.LOST
+_FAILURES = Outcome.FAILED, Outcome.CANCELLED, Outcome.LOST
 
 Write = Callable[[Staged], None]
 
@@ -60,7 +60,7 @@ class Schedules:
         """A run whose process has died reports nothing.  The shell claims before it has a lease."""
         last, leases = schedule.last, self._leases
         is_alive = last.lease in leases.by_id if last.lease else (LOCK, schedule.name) in leases.lines
-        return last._replace(outcome=v3.LOST) if last.outcome == RUNNING and not is_alive else last
+        return last._replace(outcome=int(Outcome.LOST)) if last.outcome == RUNNING and not is_alive else last
 
     # ------------------------------------------------------------------------------------ runs
 
@@ -100,14 +100,14 @@ class Schedules:
 
     def end_run(self, end: v3.StoreEndRunV3, write: Write) -> None:
         schedule, time = self.by_name.get(end.name), self._leases.time
-        if schedule is not None and schedule.blocked and end.outcome != v2.UNUSED:
+        if schedule is not None and schedule.blocked and end.outcome != Outcome.UNUSED:
             self.put(schedule := schedule._replace(blocked=0.0))
         if schedule is None or schedule.last.id != end.run:
             return
         # A run is the last one again when the shell gives back a later claim.  It still owes its outcome.
-        if schedule.before is None and (end.outcome == v2.UNUSED or schedule.last.outcome != RUNNING):
+        if schedule.before is None and (end.outcome == Outcome.UNUSED or schedule.last.outcome != RUNNING):
             return
-        if schedule.before is not None and end.outcome == v2.UNUSED:
+        if schedule.before is not None and end.outcome == Outcome.UNUSED:
             base, due, requested, last = schedule.before
             due = due if schedule.cron or not base else base + schedule.period
             new = schedule._replace(base=base, next=due, requested=requested or schedule.requested, last=last)

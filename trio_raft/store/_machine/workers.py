@@ -9,10 +9,10 @@ A job remembers its last leases that have expired.  So a worker that was cut off
 from itertools import islice
 
 from trio_raft.store._errors import InvalidArgument
-from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED, MOST_ITEMS, Answer, Result
 from trio_raft.store._format.namespaces import is_queue
+from trio_raft.store._format.outcomes import Outcome
 from trio_raft.store._machine.jobs import JobState, corrected
 from trio_raft.store._machine.leases import TAKE, LeaseState
 from trio_raft.store._machine.state import State
@@ -37,10 +37,10 @@ class Work:
         if self._own is not None:
             self._own.asked_in = leases.term  # It is here, so its query need not be woken to ask it.
         for number in command.done:
-            self._end(number, v3.DONE, b"")
-        failed = [number for number, outcome, error in command.returned if self._end(number, outcome, error)]
+            self._end(number, Outcome.DONE, b"")
+        failed = [number for number, outcome, error in command.returned if self._end(number, Outcome(outcome), error)]
         for _, number, _ in [*islice(leases.jobs.expired(command.worker, command.seen + 1), MOST_ITEMS)]:
-            self._end(number, v2.UNUSED, b"")
+            self._end(number, Outcome.UNUSED, b"")
         ended = [number for number in command.renewed if not self._renew(number)]
         own = self._wait_for_jobs()
         for queue in self._queues:
@@ -57,7 +57,7 @@ class Work:
             self._leases.renew(lease)
         return lease is not None
 
-    def _end(self, number: int, outcome: int, error: bytes) -> bool:
+    def _end(self, number: int, outcome: Outcome, error: bytes) -> bool:
         """True if the job moves to the failed queue."""
         leases, command = self._leases, self._command
         if (lease := self._delivery(number)) is None:
@@ -69,22 +69,22 @@ class Work:
         lines = self._end_lease(lease, outcome, error)
         return command.queue + FAILED in lines
 
-    def _end_lease(self, lease: LeaseState, outcome: int, error: bytes) -> list[str]:
+    def _end_lease(self, lease: LeaseState, outcome: Outcome, error: bytes) -> list[str]:
         self._state.keys.end_lease(lease.id)
         queues = [queue for _, queue in self._leases.end(lease, outcome, error)]
         self._queues |= dict.fromkeys(queues)
         return queues
 
-    def _correct(self, job: JobState, number: int, outcome: int, error: bytes) -> None:
+    def _correct(self, job: JobState, number: int, outcome: Outcome, error: bytes) -> None:
         """The delivery has expired, and was counted as the death of its process."""
         leases, command = self._leases, self._command
         taker = leases.jobs.takers.get(job.id)
         self._queues[job.queue] = None
-        if outcome == v3.DONE and taker is not None:
-            self._end_lease(leases.by_id[taker], v3.DONE, b"")
+        if outcome == Outcome.DONE and taker is not None:
+            self._end_lease(leases.by_id[taker], Outcome.DONE, b"")
             return
         leases.jobs.remove(job.id)
-        if outcome != v3.DONE:
+        if outcome != Outcome.DONE:
             job = job._replace(expired=tuple(each for each in job.expired if each != (command.worker, number)))
             if taker is None or job.queue == command.queue:
                 job = corrected(job, command.queue, outcome, error, leases.time)
@@ -97,10 +97,10 @@ class Work:
         command, leases, own = self._command, self._leases, self._own
         offers, room = leases.deliveries_after(command.worker, command.seen), max(command.room, 0)
         for lease in offers[room:]:
-            self._end_lease(lease, v2.UNUSED, b"")
+            self._end_lease(lease, Outcome.UNUSED, b"")
         if command.room < 0:
             if own is not None:
-                self._end_lease(own, v2.UNUSED, b"")
+                self._end_lease(own, Outcome.UNUSED, b"")
             return None
         if own is None:
             if leases.is_full:
