@@ -8,7 +8,7 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
-from itertools import islice, repeat
+from itertools import islice
 from types import EllipsisType
 from typing import Any, Generic, cast
 from zoneinfo import ZoneInfo
@@ -54,7 +54,9 @@ from trio_raft.store._client.values import (
     item_of,
     job_info,
     job_status,
+    lock_info,
     pack,
+    page_of,
     typed,
 )
 from trio_raft.store._client.watch import Watch
@@ -62,6 +64,7 @@ from trio_raft.store._errors import Conflict, InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import results
 from trio_raft.store._format.commands_v1 import as_text
 from trio_raft.store._machine.machine import OwnT_co, StoreMachine
 from trio_raft.store._typed.values import ANY, check_value_type, from_plain
@@ -200,9 +203,9 @@ class Store(Generic[OwnT_co]):
         Each page is consistent; several pages are not.  The first batch of a ``watch`` is.
         """
         check_value_type(value_type)
-        revision, following, *parts = await self._page(v1.StoreListV1, prefix, start, limit)
-        items = [*map(item_of, parts[::2], parts[1::2], repeat(revision), repeat(value_type))]
-        return Page(items, as_text(revision), following or None)
+        page = await self._page(v1.StoreListV1, prefix, start, limit)
+        records = zip(page.parts[::2], page.parts[1::2], strict=True)
+        return page_of([item_of(key, record, page.revision, value_type) for key, record in records], page)
 
     def watch(self, prefix: str = "", *, after: str | None = None, value_type: TypeForm[ValueT] = ANY) -> Watch[ValueT]:
         """Follow the keys that begin with the prefix: ``async for batch in store.watch("config/"): ...``.
@@ -257,25 +260,21 @@ class Store(Generic[OwnT_co]):
         def request(lease: str) -> v2.StoreLockV2:
             return v2.StoreLockV2(lease, seconds, name, limit, value.data, bool(wait))
 
-        async with self._holding.hold(Lock, seconds, request, self._guard) as (lock, (token, _, _)):
-            lock.token = as_text(token)
+        async with self._holding.hold(Lock, seconds, request, self._guard) as (lock, grant):
+            lock.token = as_text(grant.stamp)
             yield lock
 
     async def holders(self, name: str) -> tuple[Holder, ...]:
         """Return who has the lock now, in the order of their tokens."""
-        return holders_of(await self._calls.query(v1.StoreHoldersV1(typed("the name", name, str))))
+        answer = await self._calls.query(v1.StoreHoldersV1(typed("the name", name, str)))
+        return holders_of(results.unpack_holders(answer))
 
     async def list_locks(
         self, prefix: str = "", *, start: str | None = None, limit: int = v1.MOST_ITEMS
     ) -> Page[LockInfo]:
         """Return a page of the locks that are held and whose names begin with the prefix, as ``list`` does."""
-        revision, following, *answer = await self._page(v2.StoreLocksV2, prefix, start, limit)
-        parts = iter(answer)
-        locks = [
-            LockInfo(name, most, holders_of([*islice(parts, 2 * holders)]), waiting)
-            for name, most, waiting, holders in zip(parts, parts, parts, parts, strict=True)
-        ]
-        return Page(locks, as_text(revision), following or None)
+        page = await self._page(v2.StoreLocksV2, prefix, start, limit)
+        return page_of([lock_info(row) for row in results.unpack_locks(page.parts)], page)
 
     async def end_lock(self, name: str, token: str) -> None:
         """Take a lock from the holder with this token, and grant it to the next waiter.
@@ -333,14 +332,13 @@ class Store(Generic[OwnT_co]):
         self, prefix: str = "", *, start: str | None = None, limit: int = v1.MOST_ITEMS
     ) -> Page[QueueInfo]:
         """Return a page of the queues that have jobs and whose names begin with the prefix, as ``list`` does."""
-        revision, following, *parts = await self._page(v2.StoreQueuesV2, prefix, start, limit)
-        return Page([*map(QueueInfo, parts[::3], parts[1::3], parts[2::3])], as_text(revision), following or None)
+        page = await self._page(v2.StoreQueuesV2, prefix, start, limit)
+        return page_of([QueueInfo(row.name, row.waiting, row.taken) for row in results.unpack_queues(page.parts)], page)
 
     async def list_jobs(self, queue: str, *, start: str | None = None, limit: int = v1.MOST_ITEMS) -> Page[JobInfo]:
         """Return a page of a queue's jobs, also the taken ones, in the order in which they are due."""
-        revision, following, *parts = await self._page(v2.StoreJobsV2, queue, start, limit)
-        jobs = [job_info(*parts[first : first + 6]) for first in range(0, len(parts), 6)]
-        return Page(jobs, as_text(revision), following or None)
+        page = await self._page(v2.StoreJobsV2, queue, start, limit)
+        return page_of([job_info(row) for row in results.unpack_jobs(page.parts)], page)
 
     async def get_job(self, job_id: str) -> JobStatus | None:
         """Return the state of a job, in whichever queue it is; or None if it is finished or deleted.
@@ -348,11 +346,14 @@ class Store(Generic[OwnT_co]):
         Raises InvalidArgument for a text that is no id.  Asking for a delayed job writes an empty entry to the log.
         """
         question = v3.StoreJobV3(as_stamp("the id of a job", job_id))
-        if (found := await self._calls.query(question)) and v3.STATES[found[1]] == "delayed":
+        found = await self._calls.query(question)
+        if found and results.unpack_job_answer(found).state == "delayed":
             with suppress(PermissionDenied):
                 await self._commit([], {}, None)  # Only an entry tells the store the time.
             found = await self._calls.query(question)
-        return job_status(job_id, found) if found else None
+        if not found:
+            return None
+        return job_status(job_id, results.unpack_job_answer(found))
 
     async def requeue_job(self, job_id: str) -> None:
         """Make a job due now, and reset its attempts.  From ``NAME/failed`` it goes back to ``NAME``.
@@ -508,11 +509,12 @@ class Store(Generic[OwnT_co]):
 
     # ------------------------------------------------------------------------------------ internal
 
-    async def _page(self, kind: Callable[[str, str, int], v2.Query], name: str, start: str | None, limit: int) -> Any:
+    async def _page(
+        self, kind: Callable[[str, str, int], v2.Query], name: str, start: str | None, limit: int
+    ) -> results.PageAnswer:
         first = "" if start is None else typed("start", start, str)
-        return await self._calls.query(
-            kind(typed("the prefix or queue", name, str), first, typed("the limit", limit, int))
-        )
+        question = kind(typed("the prefix or queue", name, str), first, typed("the limit", limit, int))
+        return results.unpack_page(await self._calls.query(question))
 
     async def _commit(
         self,

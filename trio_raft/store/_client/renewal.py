@@ -26,6 +26,7 @@ from trio_raft.store._errors import Conflict, LeaseLost
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.results import GrantResult, unpack_grant
 from trio_raft.store._log import log_failure, logger
 
 RELEASE_SECONDS = 1.0
@@ -76,7 +77,7 @@ class HeldLeases:
     @asynccontextmanager
     async def hold(
         self, kind: type[LeaseT], ttl: float, request: Callable[[str], v1.Request], guard: Guard = no_guard
-    ) -> AsyncIterator[tuple[LeaseT, list[Any]]]:
+    ) -> AsyncIterator[tuple[LeaseT, GrantResult]]:
         """Wait for what a request asks, and keep it during a block.  If the lease is lost, that raises LeaseLost."""
         patience = self.calls.patience
         gives_up, is_last_try = trio.current_time() + patience, False
@@ -94,7 +95,7 @@ class HeldLeases:
                         grant = await renewer.acquire(gives_up)
                     if grant is not None:
                         try:
-                            yield lease, grant
+                            yield lease, unpack_grant(grant)
                             if (job := _as_job(lease)) is not None and not job.is_finished:
                                 await renewer.acknowledge(job)
                         except BaseException as error:
@@ -120,9 +121,11 @@ class HeldLeases:
     @asynccontextmanager
     async def hold_job(self, request: Callable[[str], v2.StoreTakeV2], guard: Guard = no_guard) -> AsyncIterator[Job]:
         """``hold`` for a job, whose value is plain."""
-        async with self.hold(Job, request("any").ttl, request, guard) as (job, (job_id, value, attempt, *error)):
-            job.id, job.value, job.attempt = v1.as_text(job_id), unpack(value), attempt
-            job.error = b"".join(error).decode(errors="replace")
+        async with self.hold(Job, request("any").ttl, request, guard) as (job, grant):
+            job.id = v1.as_text(grant.stamp)
+            job.value = unpack(grant.value)
+            job.attempt = grant.attempt
+            job.error = (grant.error or b"").decode(errors="replace")
             yield job
 
     def _ending(self, lease: Lease, error: BaseException) -> tuple[Outcome, str]:

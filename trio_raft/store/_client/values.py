@@ -18,7 +18,7 @@ from trio_raft._values.classes import type_of
 from trio_raft.store._client.leases import Lease, ValueT
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format.commands_v1 import STAMP, VALUE_BYTES, as_text
-from trio_raft.store._format.commands_v3 import STATES
+from trio_raft.store._format.results import HolderRow, JobAnswer, JobRow, LockRow, PageAnswer
 from trio_raft.store._typed.bases import as_base, base_of, lazy_advice
 from trio_raft.store._typed.misfit import Misfit
 from trio_raft.store._typed.models import version_advice
@@ -312,19 +312,35 @@ def item_of(key: str, record: bytes, read_revision: bytes, value_type: Any) -> I
     return Item(key, value, as_text(record), as_text(read_revision))
 
 
-def holders_of(parts: list[Any]) -> tuple[Holder, ...]:
-    return tuple(map(Holder, map(as_text, parts[::2]), map(unpack, parts[1::2])))
+def holders_of(rows: list[HolderRow]) -> tuple[Holder, ...]:
+    return tuple(Holder(as_text(row.token), unpack(row.value)) for row in rows)
 
 
-def job_info(job_id: bytes, value: bytes, attempts: int, due: str, is_taken: int, error: bytes) -> JobInfo:
-    return JobInfo(as_text(job_id), unpack(value), attempts, float(due), bool(is_taken), error.decode(errors="replace"))
+def lock_info(row: LockRow) -> LockInfo:
+    return LockInfo(row.name, row.limit, holders_of(row.holders), row.waiting)
 
 
-def job_status(job_id: str, answer: list[Any]) -> JobStatus:
-    queue, state, value, attempts, due, holder, since, error = answer
-    where = unpack(holder) if holder else None
-    text, status = error.decode(errors="replace"), cast("Any", STATES[state])
-    return JobStatus(job_id, queue, status, unpack(value), attempts, float(due), where, float(since) or None, text)
+def job_info(row: JobRow) -> JobInfo:
+    error = row.error.decode(errors="replace")
+    return JobInfo(as_text(row.id), unpack(row.value), row.attempts, row.due, row.is_taken, error)
+
+
+def job_status(job_id: str, answer: JobAnswer) -> JobStatus:
+    return JobStatus(
+        id=job_id,
+        queue=answer.queue,
+        state=cast("Any", answer.state),
+        value=unpack(answer.value),
+        attempts=answer.attempts,
+        due=answer.due,
+        holder=unpack(answer.holder) if answer.holder else None,
+        since=answer.since or None,
+        error=answer.error.decode(errors="replace"),
+    )
+
+
+def page_of(items: list[T], answer: PageAnswer) -> Page[T]:
+    return Page(items, as_text(answer.revision), answer.next or None)
 
 
 def as_stamp(what: str, text: str) -> bytes:

@@ -9,7 +9,6 @@ House rules: an outcome is sent until the store has confirmed it.  A delivery be
 import math
 import secrets
 from collections import deque
-from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Any
@@ -28,6 +27,7 @@ from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.results import WorkResult, unpack_work_result
 from trio_raft.store._log import log_failure
 
 UPGRADE_PAUSE = 60.0
@@ -192,7 +192,7 @@ class WorkerSession:
                 self._takers.use(are_used=False)
                 self._renew_at = self._calls.renewal_time(sent, command.ttl) if renews_all else self._renew_at
                 self._may_be_known, self._told = command.room >= 0, (command.room, command.takes_isolated)
-                self._take_in(command, outcomes, iter(result), sent, sent_for_lease)
+                self._take_in(command, outcomes, unpack_work_result(result), sent, sent_for_lease)
                 self._exchanged.set()
 
     def _command(self, *, renews_all: bool) -> tuple[v3.StoreWorkV3, list[_Outcome]]:
@@ -212,16 +212,17 @@ class WorkerSession:
         return v3.StoreWorkV3(self._id, *options, self._seen, room, takes_isolated, renewed, done, returned), outcomes
 
     def _take_in(
-        self, command: v3.StoreWorkV3, outcomes: list[_Outcome], parts: Iterator[Any], sent: float, for_lease: float
+        self, command: v3.StoreWorkV3, outcomes: list[_Outcome], result: WorkResult, sent: float, for_lease: float
     ) -> None:
         """``sent``: when the command was sent, on Trio's clock; ``for_lease``: the same on the clock of leases."""
-        is_full, ended, failed = next(parts), {*islice(parts, next(parts))}, {*islice(parts, next(parts))}
+        ended = set(result.ended)
+        failed = set(result.failed)
         for _ in outcomes:
             delivery, _, error = self._outcomes.popleft()
             del self.held[delivery.number]
             if delivery.number in failed and not self._calls.is_member:  # A member's state machine logs it, too.
                 log_failure(delivery.job.id, command.queue, delivery.job.attempt, error)
-        if is_full:
+        if result.is_full:
             self._receiver.note_trouble(StoreFull("the store has too many leases, locks and waiters for another job"))
             self._renew_at, self._full_at = min(self._renew_at, sent + REFUSAL_PAUSE), sent
         elif sent >= self._full_at + 2 * REFUSAL_PAUSE:
@@ -232,18 +233,22 @@ class WorkerSession:
                 self.held[number].lose()
             else:
                 self.held[number].prolong(sent + safe, for_lease + safe)
-        offers = [*zip(*[parts] * 6, strict=True)]
+        offers = result.offers
         age = trio.current_time() - sent
         if offers and age >= (command.ttl / 3 if self._refreshes < MOST_REFRESHES else safe):
             self._refreshes, self._has_news = self._refreshes + 1, True  # The next command gets them again.
             return
         self._refreshes, room = 0, command.room - len(offers)
-        self._told = room, command.takes_isolated and room > 0 and not any(each[4] for each in offers)
-        for self._seen, job_id, value, attempt, isolation, error in offers:
+        self._told = room, command.takes_isolated and room > 0 and not any(offer.isolation for offer in offers)
+        for offer in offers:
+            self._seen = offer.number
             job = Job[Any](command.ttl)
-            job.lease_id, job.id, job.value = v3.lease_of(self._id, self._seen), v1.as_text(job_id), unpack(value)
-            job.attempt, job.error = attempt, error.decode(errors="replace")
-            delivery = self.held[self._seen] = Delivery(job, self._seen, isolation)
+            job.lease_id = v3.lease_of(self._id, offer.number)
+            job.id = v1.as_text(offer.job_id)
+            job.value = unpack(offer.value)
+            job.attempt = offer.attempt
+            job.error = offer.error.decode(errors="replace")
+            delivery = self.held[self._seen] = Delivery(job, offer.number, offer.isolation)
             delivery.prolong(sent + safe, for_lease + safe)
             self._receiver.receive(delivery)
         self._receiver.note_exchange()
