@@ -20,7 +20,7 @@ from trio_raft.store._background.long_jobs import LongJobs
 from trio_raft.store._background.process import Process, this_process
 from trio_raft.store._background.shutdown import Shutdown
 from trio_raft.store._background.tasks import LAST_SECONDS, Background, UserFunction
-from trio_raft.store._client.deliveries import Delivery
+from trio_raft.store._client.deliveries import Delivery, Demand
 from trio_raft.store._client.leases import Job
 from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases, error_bytes
 from trio_raft.store._client.values import pack
@@ -131,10 +131,10 @@ class Worker:
     def _may_begin(self) -> bool:
         return not self._stopping.is_set() and self._shutdown.began is None and self._holding.aborted_by is None
 
-    def demand(self) -> tuple[int, bool]:
+    def demand(self) -> Demand:
         if not self._may_begin or self._process.isolation == Isolation.ALONE or self._abandoned >= self._most_abandoned:
-            return 0, False
-        return max(self._options.concurrency - len(self._running), 0), not self._process.isolation
+            return Demand(0, takes_isolated=False)
+        return Demand(max(self._options.concurrency - len(self._running), 0), not self._process.isolation)
 
     def receive(self, delivery: Delivery) -> None:
         room, takes_isolated = self.demand()

@@ -3,5 +3,6 @@
 Reading order: ``leases`` and ``values`` (the public classes of arguments and results); ``calls`` (sending, and the
 choice of the store format) with ``batcher``, ``writes``, ``refusals``, ``namespace`` and ``fail_fast``; ``renewal``
 (holding a lease, a lock or a job) with ``blocks``; ``worker_session`` (holding the jobs of a worker) with
-``deliveries``; ``schedules``; ``watch``; ``own`` (calls of the program's own machine, which runs beside the store).
+``deliveries`` and ``take_fallback``; ``schedules``; ``watch``; ``own`` (calls of the program's own machine, which runs
+beside the store).
 """

@@ -18,9 +18,10 @@ import trio
 from trio_raft import NoLeader, PermissionDenied, RaftError
 from trio_raft._errors import is_in_doubt
 from trio_raft.store._client.calls import REFUSAL_PAUSE, RETRY_SECONDS
-from trio_raft.store._client.deliveries import Delivery, Receiver, Takers
+from trio_raft.store._client.deliveries import Delivery, Receiver
 from trio_raft.store._client.leases import Job
 from trio_raft.store._client.renewal import MOST_REFRESHES, HeldLeases, safe_seconds
+from trio_raft.store._client.take_fallback import Takers
 from trio_raft.store._client.values import unpack
 from trio_raft.store._errors import LeaseLost, StoreFull, UpgradeNeeded
 from trio_raft.store._format import commands_v1 as v1
