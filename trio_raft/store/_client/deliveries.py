@@ -21,6 +21,11 @@ class Delivery:
     reported: "trio.MemorySendChannel[tuple[Outcome, bytes]] | None" = None
     """For the task that has taken it, in store formats 1 and 2."""
 
+    @property
+    def was_taken_away(self) -> bool:
+        """Did somebody end its lease, as by deleting the job?  False if it may have expired, and after a restore."""
+        return self.job._was_taken_away  # noqa: SLF001
+
     def prolong(self, deadline: float, safe_until: float) -> None:
         """Both are the same moment: on Trio's clock, and on the clock of leases."""
         # A call that outlasts its worker's stop is cancelled too, but keeps its lease.
@@ -30,6 +35,11 @@ class Delivery:
     def lose(self) -> None:
         self.job.lost.set()
         self.scope.cancel()
+
+    def note_end(self) -> None:
+        """The store has just said that its lease has ended."""
+        self.job._note_end()  # noqa: SLF001
+        self.lose()
 
 
 class Demand(NamedTuple):

@@ -32,6 +32,8 @@ class Lease:
         self._safe_until = -math.inf
         self._was_seen = True
         """False if the caller was cancelled just when it got this from another thread."""
+        self._was_taken_away = False
+        """Has the store said that it has ended, at a time when it cannot have expired?"""
 
     @property
     def lost(self) -> threading.Event:
@@ -44,6 +46,11 @@ class Lease:
         """Raise LeaseLost if the lease may have ended.  Never waits.  It also notices a pause of this process."""
         if self.lost.is_set() or self._now() >= self._safe_until:
             raise LeaseLost(f"the lease has ended, or was not renewed within its ttl of {self.ttl:g} s")
+
+    def _note_end(self) -> None:
+        """The store has just said that this lease has ended."""
+        if not self._lost.is_set() and self._now() < self._safe_until:
+            self._was_taken_away = True
 
 
 class Lock(Lease):

@@ -276,7 +276,7 @@ class LeaseRenewer:
 
     async def _renew(self) -> None:
         try:
-            with self._renewing, suppress(LeaseLost, trio.ClosedResourceError):
+            with self._renewing, suppress(trio.ClosedResourceError):
                 while True:
                     with trio.move_on_at(self._renew_at) as self._pause:
                         await self._notice_end()
@@ -287,6 +287,8 @@ class LeaseRenewer:
                             raise
                         except RaftError:
                             await trio.sleep(RETRY_SECONDS)
+        except LeaseLost:
+            self.note_end()
         finally:
             self.stop()
 
@@ -323,6 +325,11 @@ class LeaseRenewer:
         await self._acknowledged.wait()
         if errors:
             raise errors.pop()
+
+    def note_end(self) -> None:
+        """The store has just said that the lease has ended."""
+        self._lease._note_end()  # noqa: SLF001
+        self.stop()
 
     def stop(self) -> None:
         """Renew no more, and cancel the block."""

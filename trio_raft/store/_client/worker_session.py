@@ -231,7 +231,7 @@ class WorkerSession:
         safe = safe_seconds(command.ttl)
         for number in command.renewed:
             if number in ended:
-                self.held[number].lose()
+                self.held[number].note_end()
             else:
                 self.held[number].prolong(sent + safe, for_lease + safe)
         offers = result.offers

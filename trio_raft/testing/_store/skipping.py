@@ -102,18 +102,18 @@ def tell_holder(server: Server, lease_id: str) -> None:
     """The holder of this lease, whose id has its prefix, learns now that it has ended."""
     for renewer in _renewers(server):
         if _stored(renewer, renewer._lease.lease_id) == lease_id:
-            renewer.stop()
+            renewer.note_end()
     for session in _sessions(server):
         for delivery in session.held.values():
             if _stored(session, delivery.job.lease_id) == lease_id:
-                delivery.lose()
+                delivery.note_end()
 
 
 def tell_former_holders(server: Server) -> None:
     """A real holder learns within a second that somebody has ended its lease.  On this clock, it never would."""
     for renewer in _renewers(server):
         if renewer._has_begun and _stored(renewer, renewer._lease.lease_id) not in server.leases.by_id:
-            renewer.stop()
+            renewer.note_end()
 
 
 def resume_workers(server: Server) -> None:
