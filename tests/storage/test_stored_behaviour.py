@@ -1,4 +1,4 @@
-"""The store applies the entries of formats 1 and 2 as 0.4.0 does.  Otherwise the members of a mixed cluster diverge.
+"""The store applies each entry as the release that wrote it does.  Otherwise the members of a mixed cluster diverge.
 
 If a test here fails, keep the recording and the numbers, and follow ``docs/formats.md``.
 """
@@ -10,9 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.golden import store_runs_v3
 from tests.golden.store_runs import RUNS, Player
 
 RECORDING = Path(__file__).parents[1] / "golden" / "store_2" / "runs.json.xz"
+RECORDING_3 = RECORDING.parents[1] / "store_3" / "runs.json.xz"
 
 LIMITS = {
     "_format.commands_v1": {
@@ -32,7 +34,7 @@ LIMITS = {
         "BATCH_BYTES": 12_000,
         "SHORTEST_NUMBERED": 2,
     },
-    "_format.commands_v3": {"HOLDER_BYTES": 400},
+    "_format.commands_v3": {"HOLDER_BYTES": 400, "CRON_BYTES": 400, "RUN_ERROR_BYTES": 300, "LATEST_TIME": 2e11},
     "_machine.history": {
         "CHANGE_BYTES": 1 << 10,
         "HISTORY_BYTES": 64 << 20,
@@ -43,7 +45,8 @@ LIMITS = {
     "_machine.jobs": {"FREE_CANCELS": 20, "LONGEST_BACKOFF": 3600, "SPARE_ATTEMPTS": 2, "MOST_EXPIRED": 4},
     "_machine.numbered_leases": {"MOST_NUMBERED": 20_000, "OUTAGE_SECONDS": 3, "GRACE_SECONDS": 60},
     "_format.operations": {"DEEPEST": 32},
-    "_format.records": {"NUMBERS_PER_TERM": 1_000_000},
+    "_format.records": {"NUMBERS_PER_TERM": 1_000_000, "EPOCH": 1_750_000_000, "NUMBERS_PER_SECOND": 100_000},
+    "_machine.schedules": {"MOST_SCHEDULES": 20_000},
     "_machine.state": {"DEFAULT_QUOTA": 512 << 20, "MOST_URLS": 256},
     "_machine.transactions": {"READ_BYTES": 4 << 20, "CONVERSION_FACTOR": 16},
     "_machine.workers": {"DELIVERED_BYTES": 48 << 10},
@@ -58,6 +61,21 @@ def test_recorded_entries_give_the_same_outcomes_and_snapshots(run):
         assert player.codec.encode(command).hex() == entry[0], (number, command)
         assert player.play(*entry) == expected, (number, command)
     assert player.machine.state_version == 2
+
+
+@pytest.mark.parametrize("run", store_runs_v3.RUNS)
+def test_recorded_steps_of_format_3_give_the_same_outcomes_answers_and_digests(run):
+    player = store_runs_v3.Player()
+    codecs = {"command": store_runs_v3.COMMANDS, "query": store_runs_v3.QUERIES}
+    steps = json.loads(lzma.decompress(RECORDING_3.read_bytes()))[run]
+    with store_runs_v3.limits_of(run):
+        for number, ((kind, argument), expected) in enumerate(steps):
+            shown = argument
+            if kind in codecs:
+                shown = codecs[kind].decode(bytes.fromhex(argument))
+                assert codecs[kind].encode(shown).hex() == argument, (number, shown)
+            assert player.play(kind, argument) == expected, (number, kind, shown)
+    assert player.machine.state_version == 3
 
 
 @pytest.mark.parametrize("module", LIMITS)
