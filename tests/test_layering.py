@@ -27,6 +27,7 @@ USE_REAL_FILES = (
 READ_REAL_FILES = ("_settings/config.py", "_transport/credentials.py", "monitoring/_application.py")
 
 USE_TRIOS_CLOCK = (
+    "store/_background/call.py",
     *("_runtime/environment.py", "testing/_world/environment.py", "testing/_world/streams.py"),
     *("_bridge/thread.py", "_cli/store/lock.py", "store/_client/renewal.py", "testing/_store/skipping.py"),
     *("store/_client/deliveries.py", "store/_client/take_fallback.py", "store/_client/worker_session.py"),
@@ -36,7 +37,13 @@ USE_TRIOS_CLOCK = (
 KEEP_EXCEPTIONS = (
     *("_node.py", "_server/services.py", "_client/client.py", "store/_opening.py"),
     *("_runtime/threads.py", "_bridge/thread.py", "_bridge/from_asyncio.py", "testing/_store/from_trio.py"),
-    *("store/_background/call.py", "store/_client/take_fallback.py", "_cli/worker/run.py"),
+    *(
+        "store/_background/attempt.py",
+        "store/_background/function.py",
+        "_bridge/blocking.py",
+        "store/_client/take_fallback.py",
+        "_cli/worker/run.py",
+    ),
 )
 
 # trio_raft/__init__.py imports none of these, so they can use its names without a cycle.

@@ -604,10 +604,30 @@ def quoted(claim: str) -> str:
 
 def leaves(error: BaseException) -> list[BaseException]:
     """The single exceptions in nested groups, in order; for a single exception, itself."""
-    if not isinstance(error, BaseExceptionGroup):
-        return [error]
-    group = cast("BaseExceptionGroup[BaseException]", error)
-    return [leaf for inner in group.exceptions for leaf in leaves(inner)]
+    found: list[BaseException] = []
+    rest = [error]
+    while rest:  # No recursion: a user's groups may be nested to any depth.
+        each = rest.pop()
+        if isinstance(each, BaseExceptionGroup):
+            rest += reversed(cast("BaseExceptionGroup[BaseException]", each).exceptions)
+        else:
+            found.append(each)
+    return found
+
+
+def forget_tracebacks(error: BaseException) -> None:
+    """Of an exception, its causes and the members of its groups.  It may be frozen, so this assigns no attribute."""
+    rest: list[BaseException | None] = [error]
+    seen: set[int] = set()
+    while rest:
+        each = rest.pop()
+        if each is None or id(each) in seen:
+            continue
+        seen.add(id(each))
+        BaseException.with_traceback(each, None)
+        rest += each.__cause__, each.__context__
+        if isinstance(each, BaseExceptionGroup):
+            rest += cast("BaseExceptionGroup[BaseException]", each).exceptions
 
 
 _BUILT_IN_FIELDS: dict[type, list[str]] = {

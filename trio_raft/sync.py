@@ -65,7 +65,7 @@ from trio_raft.store import (
     Timeouts,
     Usage,
 )
-from trio_raft.store._background.tasks import UserFunction
+from trio_raft.store._background.function import UserFunction
 from trio_raft.store._client.blocks import Blocks, for_other_thread, must_be_entered, received
 from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT

@@ -13,6 +13,7 @@ from unittest import mock
 
 import trio
 
+from tests.store import odd_errors
 from tests.store.liveness import TIMEOUTS
 from tests.store.promises import BrokenPromise
 from tests.store.simulated import CLIENTS, SECONDS, SHAPES, Simulation, main, plan_of
@@ -59,8 +60,10 @@ class Applications(Simulation):
 
     async def run_application(self, name, store):
         async def send(job):
-            with self._at_most(CONCURRENCY, name, "concurrency"):
-                await trio.sleep(self.draw.choice([0, 0.3, 2]))
+            with self._at_most(CONCURRENCY, name, "concurrency"), self._at_most(1, (store, job.id), "not twice"):
+                # A thread ignores its cancel, too.
+                with trio.CancelScope(shield=self.has_faults and self.draw.random() < 0.15) as deaf:
+                    await trio.sleep(TTL + 3 if deaf.shield else self.draw.choice([0, 0.3, 2]))
                 self._fail_sometimes()
                 self.done.add(job.value)
 
@@ -93,7 +96,7 @@ class Applications(Simulation):
     def _fail_sometimes(self):
         if self.has_faults and self.draw.random() < 0.2:
             self.counts["exceptions"] += 1
-            raise ConnectionError
+            raise self.draw.choice([*odd_errors.CHEAP])()
 
     @contextmanager
     def _at_most(self, limit, name, promise):

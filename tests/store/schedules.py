@@ -26,7 +26,7 @@ from trio_raft._calls import command_codec
 from trio_raft._server.core.log_time import LogClock
 from trio_raft._types.entry import seconds_of
 from trio_raft.store import StoreMachine, use_store
-from trio_raft.store._background.tasks import LAST_SECONDS
+from trio_raft.store._background.shutdown import LAST_SECONDS
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.renewal import CLOSE_SECONDS
 from trio_raft.store._format import commands_v2 as v2

@@ -160,8 +160,8 @@ async def test_an_error_beside_a_cancel_is_logged_and_does_not_end_the_store(raf
     assert "ValueError: no paper" in caplog.text
 
 
-@pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit])
-async def test_ctrl_c_or_an_exit_in_a_function_ends_the_store_in_order(raft_cluster, kind):
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit, BaseException, pytest.fail.Exception])
+async def test_a_base_exception_in_a_function_ends_the_store_in_order(raft_cluster, kind):
     async def send(job):
         await trio.sleep(job.value)
         if job.value == 1:

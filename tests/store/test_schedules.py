@@ -14,8 +14,7 @@ from tests.store.test_background import Runs, lines
 from tests.store.test_memory_store import run  # noqa: F401
 from tests.support.extent import extent
 from trio_raft.store import LeaseLost, StoreFull, StoreMachine
-from trio_raft.store._background.call import as_user_function
-from trio_raft.store._background.tasks import UserFunction
+from trio_raft.store._background.function import UserFunction, as_user_function
 from trio_raft.store._client.schedules import list_schedules
 from trio_raft.store._client.values import unpack
 from trio_raft.store._format import commands_v3 as v3

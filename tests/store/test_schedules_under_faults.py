@@ -10,7 +10,7 @@ from tests.store.promises import BrokenPromise
 from tests.store.schedules import run_seed
 from tests.support import outcomes
 from tests.support.extent import seeds
-from trio_raft.store._background.singleton import Singleton
+from trio_raft.store._background.run import Run
 from trio_raft.store._machine import schedules
 from trio_raft.store._machine.schedules import Schedules
 
@@ -76,10 +76,10 @@ def make_up_nothing(patch):
 
 
 def leave_hung_call(patch):
-    async def leaving(self, lock, call):
+    async def leaving(self, call):
         pass
 
-    patch.setattr(Singleton, "_interrupt", leaving)
+    patch.setattr(Run, "_interrupt", leaving)
 
 
 @pytest.mark.parametrize(

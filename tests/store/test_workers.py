@@ -343,14 +343,6 @@ async def test_a_generator_is_refused(raft_cluster):
         assert "generator" in (await store.get_job(job_id)).error
 
 
-@pytest.mark.parametrize("error", [GeneratorExit, BaseException])
-async def test_an_unusual_exception_only_fails_its_job(raft_cluster, error):
-    async with one_store(raft_cluster) as store, store.worker("mail", Runs(error=error), attempts=1):
-        job_id = await store.push("mail", 1)
-        await trio.sleep(1)
-        assert (await store.get_job(job_id)).error == error.__name__
-
-
 # ---------------------------------------------------------------------------------------- in each style
 
 TENANT = contextvars.ContextVar("tenant", default="nobody")

@@ -11,18 +11,21 @@ from tests.store.workers import TTL, run_seed
 from tests.support import outcomes
 from tests.support.extent import seeds
 from trio_raft.store import StoreMachine
-from trio_raft.store._background.worker import Worker
+from trio_raft.store._background.attempt import Attempt
 from trio_raft.store._machine import leases
 from trio_raft.store._machine.workers import Work
 
 CALM = {"processes": ((4,),), "attempts": (1,), "strikes": (0,), "deploys": (0,), "durations": (0.3,)}
-CALM |= {"sound": ("returns",), "bad": ("returns",)}
+CALM |= {"sound": ("returns",), "bad": ("returns",), "time_limits": (2.0,)}
 CUT = CALM | {"strikes": (1,), "seconds": (TTL + 1,), "delays": (0,)}
 SCENES = {
     "lost acknowledgement": CUT | {"aims": ("an acknowledgement",), "faults": ("cut off",)},
     "lost grant": CUT | {"aims": ("a grant",), "faults": ("deaf",)},
     "death": CALM | {"bad": ("kills",), "processes": ((8,),)},
     "hang": CALM | {"bad": ("hangs",)},
+    "deaf in an outage": CUT
+    | {"processes": ((2,),), "attempts": (3,), "bad": ("ignores cancel",), "time_limits": (3 * TTL,)}
+    | {"faults": ("cut off",)},
     "writes": CALM | {"sound": ("writes",), "attempts": (2,)},
 }
 
@@ -73,13 +76,29 @@ def drop_job_of_dead_process(patch):
 
 
 def keep_place_of_hung_job(patch):
-    why_stopped = Worker._why_stopped
+    why_stopped = Attempt._why_stopped
 
     def shrinking(self, *arguments):
-        self._options = attrs.evolve(self._options, concurrency=self._options.concurrency - 1)
+        options = self._worker._options
+        self._worker._options = attrs.evolve(options, concurrency=options.concurrency - 1)
         return why_stopped(self, *arguments)
 
-    patch.setattr(Worker, "_why_stopped", shrinking)
+    patch.setattr(Attempt, "_why_stopped", shrinking)
+
+
+def free_place_of_lost_call(patch):
+    async def returning_at_once(self):
+        pass
+
+    patch.setattr(Attempt, "wait_for_release", returning_at_once)
+
+
+def forget_earlier_call(patch):
+    async def forgetting(self):
+        self._process.calls.pop(self.job.id, None)
+        return True
+
+    patch.setattr(Attempt, "_wait_for_earlier_call", forgetting)
 
 
 def return_finished_job(patch):
@@ -103,6 +122,8 @@ def return_finished_job(patch):
         (retry_together, "neighbours", "death"),
         (drop_job_of_dead_process, "no job lost", "death"),
         (keep_place_of_hung_job, "resumes", "hang"),
+        (free_place_of_lost_call, "concurrency", "deaf in an outage"),
+        (forget_earlier_call, "not twice", "deaf in an outage"),
         (return_finished_job, "written once", "writes"),
     ],
 )

@@ -16,6 +16,7 @@ from unittest import mock
 import attrs
 import trio
 
+from tests.store import odd_errors
 from tests.store.promises import BrokenPromise
 from tests.store.simulated import SHAPES, main, plan_of
 from tests.support import outcomes
@@ -60,6 +61,8 @@ class Choices:
     durations: tuple = (0, 0.01, 0.3, 1)
     """Of a sound job."""
     deploys: tuple = (0, 1, 2)
+    time_limits: tuple = (TIME_LIMIT, TIME_LIMIT, 2 * TTL)
+    """With the long one, a call can lose its lease before it is overdue."""
 
 
 @attrs.define(eq=False)
@@ -74,6 +77,8 @@ class Life:
     killed_at: float = math.inf
     heard_until: float = -math.inf
     """It has had the chance to report all that happened before this time."""
+    running: dict = attrs.field(factory=dict)
+    """When the call for each job began."""
 
     @property
     def is_dead(self):
@@ -96,12 +101,15 @@ class Workers:
         self.seed, self.draw, self.numbers = seed, random.Random(f"{seed}/workers"), itertools.count()
         self.choices = choices
         self.attempts, self.strikes = self.draw.choice(choices.attempts), self.draw.choice(choices.strikes)
+        self.time_limit = self.draw.choice(choices.time_limits)
         self.problems, self.counts = {}, Counter()
         self.lives, self.life_of_calls, self.life_of_lease = {}, {}, {}
         self.pushed, self.calls = [], defaultdict(dict)
         """The values of the jobs; and for each, its calls by their leases."""
         self.charges = defaultdict(dict)
         """For the id of each job, when each lease has used an attempt."""
+        self.waits_for_earlier_calls = set()
+        """The leases that have used an attempt without a call, because an abandoned one still ran."""
         self.calm_from, self.is_troubled = 0.0, True
         self.aim, self.hit, self.victim = None, trio.Event(), None
 
@@ -125,7 +133,7 @@ class Workers:
                             with trio.fail_after(TIME_LIMIT):
                                 await self.call(life, store, job)
                     await trio.sleep(BACKOFF)
-                options |= {"concurrency": life.concurrency, "time_limit": TIME_LIMIT, "grace": 0.5}
+                options |= {"concurrency": life.concurrency, "time_limit": self.time_limit, "grace": 0.5}
                 async with store.worker(QUEUE, lambda job: self.call(life, store, job), **options):
                     await trio.sleep_forever()
         if not life.is_dead and trio.current_time() >= self.calm_from + RECONNECT_SECONDS:
@@ -138,6 +146,7 @@ class Workers:
         kind = job.value.rpartition(" ")[0]
         call = self.calls[job.value][job.lease_id] = Call(life)
         self.counts[f"call by a {'worker' if life.concurrency else 'taker'}: {kind}"] += 1
+        self.note_begin(life, job)
         try:
             durations = (0.2,) if kind == "probe" else self.choices.durations if kind in SOUND else (0, 0.005, 0.2)
             await trio.sleep(self.draw.choice(durations))
@@ -145,19 +154,30 @@ class Workers:
         except trio.Cancelled:
             call.was_stopped_in_order = life.scope.cancel_called and life.concurrency and not job.lost.is_set()
             raise
+        finally:
+            life.running.pop(job.id, None)
         call.has_returned = not life.is_dead
         with suppress(LeaseLost):
             job.check()
             call.returned = trio.current_time() if call.has_returned else None
 
+    def note_begin(self, life, job):
+        now = trio.current_time()
+        if job.id in life.running:
+            self.problems["not twice"] = f"{life.host} runs {job.value} twice at {now}"
+        within_limit = sum(now < began + self.time_limit for began in life.running.values())
+        if within_limit >= max(life.concurrency, 1):
+            self.problems["concurrency"] = f"{life.host} begins {job.value} beside {life.running} at {now}"
+        life.running[job.id] = now
+
     async def behave(self, kind, life, store, job):
         if kind == "writes":
             await store.commit([Add(f"written/{job.value}")], finish=job)
         elif kind == "raises":
-            raise ConnectionError
+            raise self.draw.choice([*odd_errors.CHEAP])() if life.concurrency else ConnectionError
         elif kind == "ignores cancel":
             with trio.CancelScope(shield=True):
-                await trio.sleep(TIME_LIMIT + 3)
+                await trio.sleep((self.time_limit if life.concurrency else TIME_LIMIT) + 3)
             raise ConnectionError
         elif kind == "kills" and not life.is_dead:
             life.killed_at = trio.current_time()
@@ -316,6 +336,7 @@ class Workers:
             if call.life.concurrency and call.returned is not None and call.returned < call.life.heard_until:
                 self.problems["returned"] = story
         used = {lease for lease, call in calls.items() if not call.was_stopped_in_order}
+        used |= self.waits_for_earlier_calls & charges.keys()
         # To the store, a process is dead if it can never speak of the delivery again.  A taker never can.
         used |= {lease for lease, life in lives.items() if not life.concurrency or life.heard_until < charges[lease]}
         if len(used) < self.attempts:
@@ -339,6 +360,8 @@ def run_seed(seed, **choices):
     def noting_after_attempt(leases, lease, job, outcome, error):
         if outcome != outcomes.CANCELLED:
             workers.charges[v1.as_text(job.id)].setdefault(lease.id, trio.current_time())
+        if b"an earlier call still runs" in error:
+            workers.waits_for_earlier_calls.add(lease.id)
         return after_attempt(leases, lease, job, outcome, error)
 
     with (

@@ -21,6 +21,7 @@ import trio
 
 from trio_raft._bridge.thread import Block, Bridge, BridgedCall, bridge_for, refuse_green_threads
 from trio_raft._errors import TimedOutUnsent, is_in_doubt
+from trio_raft._types.ending import Ending, Finish
 
 T = TypeVar("T")
 ValueT = TypeVar("ValueT")
@@ -55,17 +56,24 @@ def call_now(bridge: Bridge, function: Callable[[], T]) -> T:
     return function() if threading.current_thread() is bridge else call(bridge, run)
 
 
-def start_thread(
-    context: contextvars.Context, function: Callable[[], object], finish: Callable[[BaseException | None], object]
-) -> None:
-    """Call a function in a daemon thread.  Threads are used again, so a connection that belongs to one is, too."""
+def start_thread(context: contextvars.Context, function: Callable[[], object], finish: Finish) -> None:
+    """Call a function in a daemon thread.  Raises RuntimeError if the system allows no further thread.
 
-    def run() -> None:
-        if inspect.iscoroutine(result := context.copy().run(function)):
-            result.close()
-            raise TypeError("the function has returned a coroutine, which nothing awaits here. Use trio_raft.aio")
+    Threads are used again, so a connection that belongs to one is, too.
+    """
 
-    trio.lowlevel.start_thread_soon(run, lambda outcome: finish(getattr(outcome, "error", None)), "trio_raft function")
+    def run() -> tuple[Ending, BaseException | None]:
+        try:
+            result = context.copy().run(function)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError("the function has returned a coroutine, which nothing awaits here. Use trio_raft.aio")
+        except BaseException as error:
+            return Ending.RAISED, error  # Nothing cancels a thread, and Ctrl-C goes to the main thread.
+        return Ending.RETURNED, None
+
+    # Trio delivers the result when the thread is idle again, so the next call finds it.
+    trio.lowlevel.start_thread_soon(run, lambda result: finish(*result.unwrap()), "trio_raft function")
 
 
 async def within(

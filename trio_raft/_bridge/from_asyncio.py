@@ -22,6 +22,7 @@ import trio
 
 from trio_raft._bridge.blocking import call_now
 from trio_raft._bridge.thread import Block, BridgedCall, bridge_for
+from trio_raft._types.ending import Ending, Finish
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -91,12 +92,9 @@ class Portal:
         return asyncio.current_task(self._loop)
 
     def start_task(
-        self, context: contextvars.Context, call: Callable[[], object], finish: Callable[[BaseException | None], object]
+        self, context: contextvars.Context, call: Callable[[], object], finish: Finish
     ) -> Callable[[], None]:
-        """From Trio's thread, await ``call()`` in a new task.  Returns a function that cancels the task.
-
-        ``finish`` gets CancelledError only if the task was asked to end: by that function, or by the program.
-        """
+        """From Trio's thread, await ``call()`` in a new task.  Returns a function that cancels the task."""
         tasks: list[asyncio.Task[None]] = []
         was_cancelled = False
 
@@ -110,15 +108,10 @@ class Portal:
 
         def end(task: "asyncio.Task[None]") -> None:
             tasks.clear()
-            if not task.cancelled():
-                error = task.exception() or (asyncio.CancelledError() if was_cancelled else None)
-            elif task.cancelling():
-                error = asyncio.CancelledError()
-            else:
-                error = RuntimeError("the function ended with CancelledError")
+            ending, error = _ending_of(task, was_cancelled=was_cancelled)
             if not self._for_trio:
                 self._loop.call_soon(self._flush_to_trio)
-            self._for_trio.append(partial(finish, error))
+            self._for_trio.append(partial(finish, ending, error))
 
         def cancel() -> None:
             nonlocal was_cancelled
@@ -265,6 +258,21 @@ class _Body:
         if is_outside and error is not None:
             return error.__context__ if isinstance(error.__context__, asyncio.CancelledError) else None
         return None
+
+
+def _ending_of(task: "asyncio.Task[None]", *, was_cancelled: bool) -> tuple[Ending, BaseException | None]:
+    """``was_cancelled``: by the store.  Then a function that returns has not done its work."""
+    if task.cancelled():
+        if task.cancelling():
+            return Ending.CANCELLED, None
+        # Nobody has asked this task to end.  It has awaited something that was cancelled.
+        return Ending.RAISED, RuntimeError("the function ended with CancelledError")
+    error = task.exception()
+    if error is None:
+        return Ending.CANCELLED if was_cancelled else Ending.RETURNED, None
+    if isinstance(error, KeyboardInterrupt | SystemExit):  # asyncio ends its event loop for these two.
+        return Ending.EXITED, error
+    return Ending.RAISED, error
 
 
 def _call_each(functions: list[Callable[[], object]]) -> None:

@@ -34,7 +34,7 @@ from trio_raft.store import (
     QueueInfo,
     Usage,
 )
-from trio_raft.store._background.tasks import UserFunction
+from trio_raft.store._background.function import UserFunction
 from trio_raft.store._client.blocks import AsyncBlocks, for_other_thread, received
 from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT

@@ -151,7 +151,8 @@ async def use_store(
         nursery.cancel_scope.shield = True
         await holding.close()
         if holding.aborted_by is not None:
-            holding.aborted_by.__context__ = body_error or holding.aborted_by.__context__
+            if body_error is not None:
+                object.__setattr__(holding.aborted_by, "__context__", body_error)  # It may be frozen.
             body_error = holding.aborted_by
     if body_error is not None:
         raise body_error

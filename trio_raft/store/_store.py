@@ -18,12 +18,12 @@ import trio
 import trio_raft
 from trio_raft import Client, PermissionDenied, StateMachine
 from trio_raft._errors import note_in_doubt
-from trio_raft.store._background.call import as_user_function
+from trio_raft.store._background.function import as_user_function, check_function
 from trio_raft.store._background.job_type import annotated_value_type
 from trio_raft.store._background.mirror import Mirror, MirrorTask, Publish
 from trio_raft.store._background.process import Process
 from trio_raft.store._background.singleton import Singleton
-from trio_raft.store._background.tasks import Background, check_function
+from trio_raft.store._background.tasks import Background
 from trio_raft.store._background.timetable import rule_of
 from trio_raft.store._background.worker import Options, Worker
 from trio_raft.store._client.blocks import AsyncBlocks, must_be_entered
@@ -429,9 +429,9 @@ class Store(Generic[OwnT_co]):
         async def run() -> AsyncIterator[None]:
             background = Background(self._holding, f"the singleton {name!r}")
             singleton = Singleton(
-                self._patient, self._holding.calls, background, name, user_function, rule, seconds, limit
+                self._patient, self._holding.calls, background, name, user_function, rule, ttl=seconds, time_limit=limit
             )
-            with self._process.block(user_function.owner, lambda: None) as shutdown:
+            with self._process.block(user_function.owner) as shutdown:
                 async with background.run(singleton.run, grace=grace, shutdown=shutdown):
                     yield
 

@@ -17,8 +17,8 @@ import attrs
 
 from trio_raft._cli.parser import closest
 from trio_raft.store import InvalidArgument
+from trio_raft.store._background.function import check_function
 from trio_raft.store._background.job_type import annotated_value_type
-from trio_raft.store._background.tasks import check_function
 from trio_raft.store._typed.values import check_value_type
 
 _OF_TRIO = ("trio.", "trio_raft.store.connect_store.")

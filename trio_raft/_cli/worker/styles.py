@@ -12,7 +12,7 @@ import trio
 from trio_raft import aio, store, sync
 from trio_raft._cli.worker.stop import Stop, logger
 from trio_raft._errors import leaves
-from trio_raft.store._background.tasks import NO_GENERATOR
+from trio_raft.store._background.function import NO_GENERATOR
 
 WAKE_SECONDS = 1.0
 """Python runs a signal's handler in the main thread, but does not wake that if another thread got the signal."""

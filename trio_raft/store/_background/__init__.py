@@ -1,6 +1,7 @@
 """What runs beside the program for as long as a block lasts.  It is built from the calls of a ``Store``.
 
-Reading order: ``tasks`` (trying again and stopping, for Trio, asyncio and plain Python), ``process`` and ``shutdown``
-(what the blocks of one store share), ``mirror``, ``call`` (one call of a user's function), ``singleton`` with
-``timetable``, ``cron`` and ``period_keys``, ``worker`` with ``long_jobs`` and ``job_type``.
+Reading order: ``tasks`` and ``trouble`` (trying again, and stopping); ``mirror``; ``function`` and ``call`` (a user's
+function on Trio, on asyncio or in a thread); ``singleton`` with ``run``, ``timetable``, ``cron`` and ``period_keys``;
+``worker`` with ``attempt``, ``long_jobs`` and ``job_type``; ``process`` with ``shutdown`` and ``isolation`` (what the
+blocks of one store share).
 """

@@ -1,133 +1,184 @@
-"""One call of a user's function, in a task or thread of its own.  So its worker or singleton can go on without it."""
+"""Calls of a user's function: their time limit, interruption and abandonment, for workers and singletons alike.
 
-import contextvars
+Each call has a task or thread of its own, so its caller can go on without it.
+
+    state         is left by                                                     for
+    running       the function's end                                             ended
+                  ``interrupt``                                                  interrupted
+    interrupted   the function's end                                             ended
+                  a second beyond its time limit, ``abandon_after``, or          abandoned
+                  the end of the store
+    abandoned     the function's end, which may never come                       ended
+
+House rule: nothing that the function raises or returns is raised here.
+"""
+
 import inspect
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, cast
 
+import attrs
 import trio
 
-from trio_raft._errors import leaves
-from trio_raft.store._background.tasks import NO_GENERATOR, Finish, UserFunction
+from trio_raft._errors import forget_tracebacks
+from trio_raft._types.ending import Ending
+from trio_raft.store._background.function import NO_GENERATOR, UserFunction
 from trio_raft.store._client.leases import Lease
-from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._errors import LeaseLost
-from trio_raft.store._log import logger
+from trio_raft.store._log import log_error
 
 ABANDON_SECONDS = 1.0
-"""A call that was told to stop keeps its place for so long."""
+"""An interrupted call has so long to end beyond its time limit."""
+
 FEWEST_ABANDONED = 16
 """A singleton stops while it has so many abandoned calls.  So does a worker, or at twice its concurrency."""
 
 
-class FunctionCall:
-    """It starts at once."""
+@attrs.define(eq=False)
+class Caller:
+    """What the calls of one worker or singleton have in common."""
 
-    def __init__(self, function: UserFunction, lease: Lease, note_begin: Callable[[], object] = bool) -> None:
-        self._function, self._lease, self._note_begin = function.function, lease, note_begin
-        self.has_begun = False
-        self._token, self._thread = trio.lowlevel.current_trio_token(), threading.get_ident()
+    name: str
+    """Begins each line of the log."""
+    function: UserFunction
+    time_limit: float
+    """Seconds; infinite if there is none."""
+    most_abandoned: int
+    nursery: trio.Nursery
+    """Of the store."""
+    abandoned: set["FunctionCall"] = attrs.field(factory=set["FunctionCall"], init=False)
+    """Until they end."""
+
+    @property
+    def is_at_bound(self) -> bool:
+        """Then it must make no further call."""
+        return len(self.abandoned) >= self.most_abandoned
+
+
+class FunctionCall:
+    """See the top of this module.  It starts at once, or raises RuntimeError if the system has no thread for it."""
+
+    def __init__(self, caller: Caller, lease: Lease, note_begin: Callable[[], object] | None = None) -> None:
+        self._caller = caller
+        self._lease = lease
+        self._note_begin = note_begin
+        self._token = trio.lowlevel.current_trio_token()
+        self._trio_thread = threading.get_ident()
         self._now = trio.lowlevel.current_clock().current_time  # For any thread.
+        self.has_begun = False
         self.began = self._now()
         """When the function did, if it has.  A busy event loop starts it late."""
-        self.ended = trio.Event()
+        self.ending: Ending | None = None
+        """This and the next two are final once ``ended`` is set."""
         self.error: BaseException | None = None
         self.was_in_time = False
         """Has it ended while its lease certainly lasted, and before ``lease.lost`` was set?"""
-        self._first, self._name = threading.Lock(), ""
-        """Taken once: by the function when it ends, or by ``abandon``."""
-        self.cancel = function.start(partial(self._run, lease), self._finish)
-        """None for a thread."""
+        self.ended = trio.Event()
+        self.was_abandoned = False
+        self.released = trio.Event()
+        """Set when it has ended or was abandoned."""
+        self._patience = trio.CancelScope()
+        """Around the wait for an interrupted call."""
+        self._last_word = threading.Lock()
+        """Decides whether the function ends first, or is abandoned first."""
+        self._cancel = caller.function.start(partial(self._run, lease), self._finish)
+
+    @property
+    def is_thread(self) -> bool:
+        return self._cancel is None
+
+    @property
+    def deadline(self) -> float:
+        """The end of its time limit, on Trio's clock."""
+        return self.began + self._caller.time_limit
+
+    @property
+    def is_overdue(self) -> bool:
+        return self._now() >= self.deadline
+
+    async def wait(self) -> None:
+        """Until it has ended, or is overdue."""
+        while not self.ended.is_set() and not self.is_overdue:  # The deadline moves when the function begins.
+            with trio.move_on_at(self.deadline):
+                await self.ended.wait()
+
+    # ------------------------------------------------------------------------------------ interruption
+
+    def interrupt(self) -> None:
+        """Tell the function to stop.  Within its time limit, a task may still use its lease to clean up."""
+        if self.is_thread or self.is_overdue:
+            self._lease.lost.set()  # A thread has no other sign that it must stop.
+        if self._cancel is not None:
+            self._cancel()
+        self.abandon_after(max(self.deadline - self._now(), 0) + ABANDON_SECONDS)
+        self._caller.nursery.start_soon(self._abandon_unless_it_ends)
+
+    def abandon_after(self, seconds: float) -> None:
+        """Once it is interrupted, wait no longer than this from now."""
+        self._patience.deadline = min(self._patience.deadline, self._now() + seconds)
+
+    @trio.lowlevel.enable_ki_protection
+    async def _abandon_unless_it_ends(self) -> None:
+        try:
+            with self._patience:
+                await self.ended.wait()
+        finally:  # Also when the store ends.
+            with self._last_word:
+                self.was_abandoned = self.ending is None
+            if self.was_abandoned:
+                self._lease.lost.set()  # So a function that has not begun never will.
+                self._caller.abandoned.add(self)
+                self.released.set()
+            else:
+                self._note_end()  # The message of its thread may still be on its way.
+
+    # ------------------------------------------------------------------------------------ in the function's thread
 
     def _run(self, lease: Lease) -> object:
         lease.check()
-        self.began, self.has_begun = self._now(), True
-        self._note_begin()
-        if inspect.isgenerator(result := self._function(lease)) or inspect.isasyncgen(result):
+        self.began = self._now()
+        self.has_begun = True
+        if self._note_begin is not None:
+            self._note_begin()
+        result = self._caller.function.function(lease)
+        if inspect.isgenerator(result) or inspect.isasyncgen(result):
             raise TypeError(NO_GENERATOR)
         return result
 
-    def _finish(self, error: BaseException | None) -> None:
+    def _finish(self, ending: Ending, error: BaseException | None) -> None:
         self.error = error
         with suppress(LeaseLost):
             self._lease.check()
             self.was_in_time = True
-        if not self._first.acquire(blocking=False):
-            self._log_late_error()
-        if threading.get_ident() == self._thread:
-            self.ended.set()
-        else:
-            with suppress(trio.RunFinishedError):
-                self._token.run_sync_soon(self.ended.set)
+        with self._last_word:
+            self.ending = ending
+            is_late = self.was_abandoned
+        if is_late:
+            self.log_late_error()  # The store may be closed by now.
+        if threading.get_ident() == self._trio_thread:
+            self._note_end()
+            return
+        with suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(self._note_end)
 
-    def has_lasted(self, seconds: float) -> bool:
-        return self._now() >= self.began + seconds
+    # ------------------------------------------------------------------------------------ after its end
 
-    async def wait(self, seconds: float) -> None:
-        with trio.move_on_after(seconds):
-            await self.ended.wait()
+    def _note_end(self) -> None:
+        self._caller.abandoned.discard(self)
+        self.ended.set()
+        self.released.set()
 
-    def abandon(self, name: str) -> None:
-        """Nobody waits for it any more.  It logs its own error, because the store may be closed by then."""
-        self._name = name
-        if not self._first.acquire(blocking=False):
-            self._log_late_error()
+    def log_late_error(self) -> None:
+        """For a call that has ended after its outcome was decided."""
+        has_failed = self.ending is Ending.RAISED and not isinstance(self.error, LeaseLost)
+        if has_failed and self.error is not None:
+            log_error(self.error, "%s: its function has raised an exception after it was stopped", self._caller.name)
+        self.forget_error()
 
-    def _log_late_error(self) -> None:
-        if isinstance(self.error, Exception) and not isinstance(self.error, LeaseLost):
-            text = "%s: its function has raised an exception after it was stopped"
-            logger.error(text, self._name, exc_info=self.error)
-        self.free()
-
-    @property
-    def was_interrupted(self) -> bool:
-        """Has a task ended by a cancel, Ctrl-C or ``sys.exit``?  In a thread, only the function itself raises these."""
-        is_stop = isinstance(self.error, trio.Cancelled | KeyboardInterrupt | SystemExit)
-        return self.cancel is not None and (is_stop or type(self.error).__name__ == "CancelledError")
-
-    def free(self) -> None:
-        """Let go of the error's traceback.  Its variables may be large, and often refer to the error."""
-        errors, seen, self.error = [self.error], set[int](), None
-        while errors:
-            if (error := errors.pop()) is not None and id(error) not in seen:
-                seen.add(id(error))
-                error.__traceback__ = None
-                errors += [error.__cause__, error.__context__, *getattr(error, "exceptions", ())]
-
-
-def as_user_function(function: Callable[[Any], object] | UserFunction, holding: HeldLeases) -> UserFunction:
-    """On Trio, each call gets a new task of the store, with a copy of the present context."""
-    if isinstance(function, UserFunction):
-        return function
-    context, nursery = contextvars.copy_context(), holding.calls.nursery
-
-    def start(call: Callable[[], object], finish: Finish) -> Callable[[], object]:
-        context.run(nursery.start_soon, run_on_trio, call, scope := trio.CancelScope(), finish, holding.abort)
-        return scope.cancel
-
-    return UserFunction(function, start, trio.lowlevel.current_task() if trio.lowlevel.in_trio_task() else None)
-
-
-async def run_on_trio(
-    call: Callable[[], object], scope: trio.CancelScope, finish: Finish, abort: Callable[[BaseException], object]
-) -> None:
-    """The task of one call.  It raises nothing.  ``abort`` ends the block of the store."""
-    with scope:
-        try:
-            if inspect.isawaitable(result := call()):
-                await result
-        except BaseException as error:
-            causes = [each for each in leaves(error) if not isinstance(each, trio.Cancelled)]
-            if exits := [each for each in causes if isinstance(each, KeyboardInterrupt | SystemExit)]:
-                abort(exits[0])  # Ctrl-C and a signal handler's exit arrive in whatever task runs.
-            if exits or not causes:
-                finish((exits or leaves(error))[0])
-            elif isinstance(error, BaseExceptionGroup):
-                finish(cast("BaseExceptionGroup[BaseException]", error).split(trio.Cancelled)[1])
-            else:
-                finish(error)
-        else:
-            finish(None)
+    def forget_error(self) -> None:
+        """The variables of its traceback may be large, and often refer to the error."""
+        if self.ending is Ending.RAISED and self.error is not None:
+            forget_tracebacks(self.error)
+        self.error = None

@@ -18,7 +18,7 @@ from typing import Any, ForwardRef, TypeVar, Union, cast, get_args
 from trio_raft._values.annotations import evaluated_signature
 from trio_raft._values.classes import type_of
 from trio_raft._values.hints import Hint, is_alias
-from trio_raft.store._background.tasks import UserFunction
+from trio_raft.store._background.function import UserFunction
 from trio_raft.store._client.leases import Job
 from trio_raft.store._log import logger
 from trio_raft.store._typed.kinds import name_of, origin_of, resolve

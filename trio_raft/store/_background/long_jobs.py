@@ -1,55 +1,85 @@
-"""Without a time limit, a job that hangs looks like one that works.  So the log names those that take long."""
+"""A job that hangs looks like one that works.  So the log names a worker's oldest job if that takes long.
 
-from collections.abc import Callable, Mapping
+    the oldest job is named                                    after
+    if the worker has no free place, and other jobs wait       one minute without a new job
+    otherwise, unless the worker has a time limit              ten minutes
+
+It is named again whenever its age has doubled.
+"""
+
+import math
+from collections.abc import Callable, Collection
 from contextlib import suppress
 
 import trio
 
 from trio_raft import RaftError
+from trio_raft.store._background.attempt import Attempt
+from trio_raft.store._background.call import Caller
 from trio_raft.store._client.calls import Calls
-from trio_raft.store._client.deliveries import Delivery
+from trio_raft.store._client.deliveries import Demand
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._log import logger
 
-STALL_SECONDS, LONG_SECONDS = 60.0, 600.0
-"""When a job is reported if others wait for its place, and if not.  It is reported again at twice its age."""
+STALL_SECONDS = 60.0
+LONG_SECONDS = 600.0
 
 
 class LongJobs:
-    """``running`` has the worker's jobs, oldest first, with the time at which each came."""
+    """``attempts`` has those that take a place of the worker, oldest first."""
 
     def __init__(
-        self,
-        calls: Calls,
-        name: str,
-        queue: str,
-        running: Mapping[Delivery, float],
-        demand: Callable[[], tuple[int, bool]],
+        self, calls: Calls, caller: Caller, queue: str, attempts: Collection[Attempt], demand: Callable[[], Demand]
     ) -> None:
-        self._calls, self._name, self._queue, self._running, self._demand = calls, name, queue, running, demand
-        self.scope, self.has_begun = trio.CancelScope(), trio.Event()
+        self._calls = calls
+        self._caller = caller
+        self._queue = queue
+        self._attempts = attempts
+        self._demand = demand
+        self._scope = trio.CancelScope()
+        self._has_job = trio.Event()
+        self._named: Attempt | None = None
+        """The last that the log has named."""
+        self._next_age = 0.0
+        """At which that is named again."""
 
-    async def report(self) -> None:
-        """Runs until ``scope`` is cancelled."""
-        reported, next_age = "", 0.0
-        with self.scope:
+    def note_job(self) -> None:
+        self._has_job.set()
+
+    def stop(self) -> None:
+        self._scope.cancel()
+
+    async def run(self) -> None:
+        """Until ``stop``."""
+        with self._scope:
             while True:
-                if not self._running:
-                    self.has_begun = trio.Event()
-                    await self.has_begun.wait()
+                if not self._attempts:
+                    self._has_job = trio.Event()
+                    await self._has_job.wait()
                 await trio.sleep(STALL_SECONDS / 2)
-                if not (began := [*self._running.values()]):
-                    continue
-                job_id, age = next(iter(self._running)).job.id, trio.current_time() - began[0]
-                is_stalled = not self._demand()[0] and trio.current_time() - began[-1] >= STALL_SECONDS
-                if job_id == reported and age < next_age:
-                    await trio.sleep(min(next_age - age, LONG_SECONDS))
-                elif age >= LONG_SECONDS or (is_stalled and await self._do_jobs_wait()):
-                    reported, next_age = job_id, 2 * age
-                    text = "%s has worked on the job %s for %.0f s, and has %d free places. If it hangs, set time_limit"
-                    logger.warning(text, self._name, job_id, age, self._demand()[0])
+                if self._attempts:
+                    await self._look_at(next(iter(self._attempts)))
 
-    async def _do_jobs_wait(self) -> bool:
+    async def _look_at(self, oldest: Attempt) -> None:
+        age = trio.current_time() - oldest.came
+        has_limit = self._caller.time_limit < math.inf
+        if oldest is self._named and age < self._next_age:
+            await trio.sleep(min(self._next_age - age, LONG_SECONDS))
+            return
+        is_long = age >= LONG_SECONDS and not has_limit
+        if not is_long and not await self._is_stalled():
+            return
+        self._named = oldest
+        self._next_age = 2 * age
+        advice = f"Its time_limit is {self._caller.time_limit:g} s" if has_limit else "If it hangs, set time_limit"
+        text = "%s has worked on the job %s for %.0f s, and has %d free places. %s"
+        logger.warning(text, self._caller.name, oldest.job.id, age, self._demand().room, advice)
+
+    async def _is_stalled(self) -> bool:
+        last_came = max(attempt.came for attempt in self._attempts)
+        if self._demand().room or trio.current_time() - last_came < STALL_SECONDS:
+            return False
         with suppress(RaftError, trio.ClosedResourceError):
-            return bool((await self._calls.query(v1.StoreLengthV1(self._queue)))[0])
+            [waiting] = await self._calls.query(v1.StoreLengthV1(self._queue))
+            return bool(waiting)
         return False

@@ -9,6 +9,8 @@ from typing import Protocol
 
 import trio
 
+from trio_raft.store._background.call import FunctionCall
+from trio_raft.store._background.isolation import Isolator
 from trio_raft.store._background.shutdown import Shutdown
 
 
@@ -17,41 +19,58 @@ class Neighbour(Protocol):
 
     @property
     def leases(self) -> int:
-        """Its jobs whose outcome the store has not confirmed."""
+        """Its jobs that run, or whose outcome the store has not confirmed."""
         ...
 
-    def wake(self) -> None: ...
+    def wake(self) -> None:
+        """Its demand may have changed."""
 
 
 class Process:
     """A death ends all workers of a store together, so a job is isolated from all of them."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
-        self._nursery, self.id = nursery, secrets.token_hex(8)
-        self.workers: list[Neighbour] = []
-        self.isolation = 0
-        """Of the one isolated job that runs here, if there is one."""
-        self.changed = trio.lowlevel.ParkingLot()
+        self._nursery = nursery
+        self.id = secrets.token_hex(8)
+        self.workers: dict[Neighbour, None] = {}
+        self.calls: dict[str, FunctionCall] = {}
+        """By the id of their job, until they end.  They may outlast their worker."""
+        self.isolator = Isolator(nursery, self._wake_workers)
         self.shutdowns: dict[object, Shutdown] = {}
         """By the task or thread that has made the blocks."""
+        self._changed = trio.lowlevel.ParkingLot()
 
-    def isolate(self, isolation: int) -> None:
-        self.isolation = isolation
-        for worker in self.workers:
-            worker.wake()
+    @property
+    def leases(self) -> int:
+        return sum(worker.leases for worker in self.workers)
+
+    async def wait_until(self, condition: Callable[[], bool]) -> None:
+        """For a job that may not begin yet.  The condition is checked after each ``note_change``."""
+        while not condition():
+            await self._changed.park()
+
+    def note_change(self) -> None:
+        self._changed.unpark_all()
 
     @contextmanager
-    def block(self, owner: object, resume: Callable[[], None]) -> Iterator[Shutdown]:
-        """Around a whole block, with its end."""
-        shutdown = self.shutdowns.setdefault(owner, Shutdown(self._nursery))
-        shutdown.resume()  # The program goes on.
-        shutdown.resumers.append(resume)
+    def block(self, owner: object, wake: Callable[[], object] | None = None) -> Iterator[Shutdown]:
+        """Around a whole block, with its end.  ``wake``: of a worker."""
+        if owner not in self.shutdowns:
+            self.shutdowns[owner] = Shutdown(self._nursery)
+        shutdown = self.shutdowns[owner]
+        shutdown.resume()
+        block = object()
+        shutdown.blocks[block] = wake
         try:
             yield shutdown
         finally:
-            shutdown.resumers.remove(resume)
-            if not shutdown.resumers:
+            del shutdown.blocks[block]
+            if not shutdown.blocks:
                 del self.shutdowns[owner]
+
+    def _wake_workers(self) -> None:
+        for worker in self.workers:
+            worker.wake()
 
 
 def this_process() -> dict[str, str | int] | None:
@@ -59,7 +78,8 @@ def this_process() -> dict[str, str | int] | None:
 
     None on a mock clock: a simulated network's timing depends on the size of a message, and a seed must repeat its run.
     """
-    if hasattr(trio.lowlevel.current_clock(), "autojump_threshold"):  # It reads no time.
+    if hasattr(trio.lowlevel.current_clock(), "autojump_threshold"):  # Its class would import Trio's test tools.
         return None
     # A host's name may have any bytes, but a value must be valid Unicode.
-    return {"host": socket.gethostname().encode(errors="replace").decode()[:90], "pid": os.getpid()}
+    host = socket.gethostname().encode(errors="replace").decode()
+    return {"host": host[:90], "pid": os.getpid()}

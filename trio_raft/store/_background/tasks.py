@@ -1,24 +1,21 @@
-"""The tasks behind ``mirror`` and ``singleton``: they try again for ever, and stop in order.
+"""The task behind a ``mirror`` or a ``singleton``: it tries again for ever, and stops in order.
 
-They run in the store's nursery, not in one around the caller's block.  So a cancel of the block leaves running work its
+It runs in the store's nursery, not in one around the caller's block.  So a cancel of the block leaves running work its
 grace period, and a function that ignores its cancel keeps its lock, but does not keep the block from ending.
 
-House rule: every error is logged.  Trouble with the store takes one line when it begins, and one when it ends.
+    when its block ends, a task that is   is cancelled                                     and then has, to end
+    idle                                  at once                                          ``grace`` and two seconds
+    busy                                  when it is idle again, or after ``grace``        two seconds
 """
 
-import inspect
-import math
-import textwrap
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext
-from typing import Any
+from contextlib import asynccontextmanager, contextmanager
 
-import attrs
 import trio
 
-from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
-from trio_raft._values.annotations import signature_of
-from trio_raft.store._background.shutdown import Shutdown
+from trio_raft import RaftError, Rejected
+from trio_raft.store._background.shutdown import LAST_SECONDS, Shutdown
+from trio_raft.store._background.trouble import TroubleLog
 from trio_raft.store._client.calls import OUTAGE_PAUSE, REFUSAL_PAUSE
 from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._errors import LeaseLost
@@ -27,58 +24,37 @@ from trio_raft.store._log import logger
 ECHO_SECONDS = 2.0
 """For so long after the end of an outage, an error is still about that outage."""
 
-REASON_CHARACTERS = 500
-"""In the log.  Enough for the first cause, even behind a long host name.  The whole reason may name every member."""
-
-LAST_SECONDS = 2.0
-"""After the grace period, leaving waits so long for cancelled functions and for the release of their leases."""
-
-NO_GENERATOR = "the function is a generator, so a call would not run its code. Remove its yield"
-
-Finish = Callable[[BaseException | None], object]
+Step = Callable[[], Awaitable[object]]
 
 
-@attrs.frozen
-class UserFunction:
-    """Stands for a function that runs outside Trio: in an asyncio task, or in a thread."""
-
-    function: Callable[[Any], object]
-    start: Callable[[Callable[[], object], Finish], Callable[[], object] | None]
-    """Begins a call, and returns what cancels it, if anything can.  Any thread may report its end."""
-    owner: object = None
-    """The task or thread that has passed the function."""
-
-
-class Background:
-    """The task of one block.  ``name`` begins each line of its log."""
+class Background(TroubleLog):
+    """See the top of this module."""
 
     def __init__(self, holding: HeldLeases, name: str) -> None:
-        self.name = name
+        super().__init__(holding.calls, name)
         self._holding = holding
-        self._scope, self._ended = trio.CancelScope(), trio.Event()
+        self._nursery = holding.calls.nursery
+        self._scope = trio.CancelScope()
+        self._ended = trio.Event()
         self._busy_since: float | None = None
+        """None while it is idle."""
         self.is_stopping = False
-        self._trouble_began: float | None = None
-        self._trouble_ended = -math.inf
         self._errors = 0
-
-    # ------------------------------------------------------------------------------------ tasks
+        """Of all attempts so far."""
 
     @asynccontextmanager
-    async def run(
-        self, function: Callable[[], Awaitable[object]], *, grace: float, shutdown: Shutdown | None = None
-    ) -> AsyncIterator[None]:
+    async def run(self, function: Step, *, grace: float, shutdown: Shutdown | None = None) -> AsyncIterator[None]:
         """Run the function in a task during a block."""
         await trio.lowlevel.checkpoint_if_cancelled()
         self._holding.check_open()
-        self._holding.calls.nursery.start_soon(self._task, function, name=self.name)
+        self._nursery.start_soon(self._task, function, name=self.name)
         try:
             yield
         finally:
-            with nullcontext(trio.current_time()) if shutdown is None else shutdown.ending() as began:
-                await self._stop(grace, max(began, self._busy_since or began))
+            with (shutdown or Shutdown(self._nursery)).ending() as shutdown_began:
+                await self._stop(grace, shutdown_began)
 
-    async def _task(self, function: Callable[[], Awaitable[object]]) -> None:
+    async def _task(self, function: Step) -> None:
         try:
             with self._scope:
                 if not self.is_stopping:
@@ -86,7 +62,7 @@ class Background:
         except trio.ClosedResourceError:
             pass  # The store was closed before the block ended.
         except BaseException as error:  # Such as Ctrl-C, which arrives in whatever task runs.
-            if self._holding.calls.nursery.cancel_scope.cancel_called:
+            if self._nursery.cancel_scope.cancel_called:
                 raise
             self._holding.abort(error)
         finally:
@@ -103,12 +79,15 @@ class Background:
             if self.is_stopping:
                 self._scope.cancel()
 
-    async def _stop(self, grace: float, began: float) -> None:
+    async def _stop(self, grace: float, shutdown_began: float) -> None:
         self.is_stopping = True
         if self._busy_since is None:
             self._scope.cancel()
+            grace_began = trio.current_time()  # Its function learns only now that it must clean up.
+        else:
+            grace_began = max(shutdown_began, self._busy_since)
         try:
-            with trio.move_on_at(began + grace, shield=True):
+            with trio.move_on_at(grace_began + grace, shield=True):
                 await self._ended.wait()
         finally:  # Also after Ctrl-C.
             self._scope.cancel()
@@ -117,11 +96,9 @@ class Background:
         if not self._ended.is_set():
             logger.warning("%s was stopped, but its function still runs, and keeps its lease", self.name)
 
-    # ------------------------------------------------------------------------------------ trouble
+    # ------------------------------------------------------------------------------------ trying again
 
-    async def keep_trying(
-        self, attempt: Callable[[], Awaitable[object]], probe: Callable[[], Awaitable[object]]
-    ) -> None:
+    async def keep_trying(self, attempt: Step, probe: Step) -> None:
         """Repeat an attempt that may wait for ever.  After an error, a quick ``probe`` shows that the store is back."""
         step = attempt
         while True:
@@ -129,19 +106,27 @@ class Background:
                 await step()
             except Exception as error:
                 self._holding.check_open()
-                if trio.current_time() > self._trouble_ended + ECHO_SECONDS or not _is_outage(error):
-                    self.begin_trouble(error)
                 self._errors += 1
                 if _is_outage(error):
-                    step, pause = probe, OUTAGE_PAUSE
+                    self._note_outage(error)
+                    step = probe
+                    await trio.sleep(OUTAGE_PAUSE)
                 else:
-                    step, pause = attempt, REFUSAL_PAUSE
-                    self._holding.calls.nursery.start_soon(self._end_unless_refused_again, self._errors)
-                await trio.sleep(pause)
+                    self._note_refusal(error)
+                    step = attempt
+                    await trio.sleep(REFUSAL_PAUSE)
             else:
                 if step is probe:
                     self.end_trouble()
                 step = attempt
+
+    def _note_outage(self, error: Exception) -> None:
+        if trio.current_time() > self.trouble_ended + ECHO_SECONDS:
+            self.begin_trouble(error)
+
+    def _note_refusal(self, error: Exception) -> None:
+        self.begin_trouble(error)
+        self._nursery.start_soon(self._end_unless_refused_again, self._errors)
 
     async def _end_unless_refused_again(self, errors: int) -> None:
         """No probe shows that a refusal has ended, and an attempt that is accepted may wait for ever."""
@@ -149,52 +134,9 @@ class Background:
         if self._errors == errors and not self.is_stopping:
             self.end_trouble()
 
-    @property
-    def has_trouble(self) -> bool:
-        return self._trouble_began is not None
-
-    def begin_trouble(self, error: Exception, why: str = "") -> None:
-        if self._trouble_began is None:
-            self._trouble_began = trio.current_time()
-            text, is_bug = "%s is interrupted, and keeps trying. %s: %s", not isinstance(error, RaftError)
-            logger.warning(text, self.name, type(error).__name__, why or _reason(error), exc_info=is_bug)
-
-    def begin_outage(self, consequence: str) -> None:
-        """Before a call has failed."""
-        error = NoLeader(0, self._holding.calls.why_not_connected() or "the store has not answered yet")
-        self.begin_trouble(error, f"{consequence}: {_reason(error)}")
-
-    def end_trouble(self) -> None:
-        if self._trouble_began is not None:
-            self._trouble_ended = now = trio.current_time()
-            logger.warning("%s has resumed, %.1f s after it was interrupted", self.name, now - self._trouble_began)
-            self._trouble_began = None
-
-
-def _reason(error: Exception) -> str:
-    """Without the advice for a caller: there is none."""
-    text = error.why if isinstance(error, NoLeader) else error.reason if isinstance(error, OutcomeUnknown) else error
-    return textwrap.shorten(str(text), REASON_CHARACTERS, placeholder=" ...")
-
 
 def _is_outage(error: Exception) -> bool:
     """Has it ended when the store answers again?  A refusal, such as StoreFull, may last."""
-    return isinstance(error, LeaseLost) or (isinstance(error, RaftError) and not isinstance(error, Rejected))
-
-
-def check_function(function: object) -> None:
-    """Raises TypeError unless it can be called with one argument."""
-    inner = function.function if isinstance(function, UserFunction) else function
-    if not callable(inner):
-        raise TypeError(f"the function must be callable, not {type(inner).__name__}: pass it without calling it")
-    for each in inner, type(inner).__call__:
-        if inspect.isgeneratorfunction(each) or inspect.isasyncgenfunction(each):
-            raise TypeError(NO_GENERATOR)
-    try:
-        signature = signature_of(inner, follow_wrapped=False)
-    except (TypeError, ValueError):
-        return  # Some built-in functions and mocks have none.
-    try:
-        signature.bind(None)
-    except TypeError as error:
-        raise TypeError(f"the function must take one argument, the lock or job: {error}") from None
+    if isinstance(error, LeaseLost):
+        return True
+    return isinstance(error, RaftError) and not isinstance(error, Rejected)

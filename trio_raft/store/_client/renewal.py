@@ -8,7 +8,6 @@ is released only after the store's earlier writes, and is renewed until then.
 """
 
 import math
-import traceback
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -27,7 +26,7 @@ from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.outcomes import Outcome
 from trio_raft.store._format.results import GrantResult, unpack_grant
-from trio_raft.store._log import log_failure, logger
+from trio_raft.store._log import error_text, log_failure, logger
 
 RELEASE_SECONDS = 1.0
 """Leaving a block waits this long for its release, which then goes on in the background."""
@@ -138,7 +137,7 @@ class HeldLeases:
             return Outcome.UNUSED, ""
         for cause in causes:
             if isinstance(cause, Exception):
-                return Outcome.FAILED, "".join(traceback.format_exception_only(cause)).strip()
+                return Outcome.FAILED, error_text(cause)
         if lease.lost.is_set():
             return Outcome.FAILED, "the worker lost its lease"
         if any(isinstance(cause, trio.Cancelled) and cause.source == "deadline" for cause in causes):
@@ -157,7 +156,8 @@ class HeldLeases:
 
     def abort(self, error: BaseException) -> None:
         """Cancel the store's block, which then closes in order and raises this."""
-        self.aborted_by = self.aborted_by or error
+        if self.aborted_by is None:
+            self.aborted_by = error
         self.body.cancel()
 
     async def close(self) -> None:

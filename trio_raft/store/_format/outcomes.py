@@ -6,7 +6,7 @@ House rule: commands and snapshots hold these as plain integers, so the numbers 
 from enum import IntEnum
 
 
-class Outcome(IntEnum):
+class JobOutcome(IntEnum):
     """Of the work on a job, or of a schedule's run."""
 
     UNUSED = 0
@@ -17,6 +17,9 @@ class Outcome(IntEnum):
     LOST = 3
     """Its process died, or stood still until the lease had ended."""
     DONE = 4
+
+
+Outcome = JobOutcome
 
 
 class Isolation(IntEnum):

@@ -19,18 +19,15 @@ import trio.testing
 
 from trio_raft import aio
 from trio_raft._bridge.thread import Block, Bridge, BridgedCall
+from trio_raft._types.ending import Finish
 from trio_raft.store import Store
-from trio_raft.store._background.call import run_on_trio
-from trio_raft.store._background.tasks import Finish
+from trio_raft.store._background.function import run_on_trio
 from trio_raft.store._client.blocks import AsyncBlocks
 from trio_raft.testing._store.host import Guest, Host
 from trio_raft.testing._store.settling import TICK
 from trio_raft.testing._store.skipping import ROUNDING
 
 T = TypeVar("T")
-
-LEAVING_SECONDS = 5.0
-"""On ``autojump_clock``, functions may sleep so long while their block ends: the default grace period."""
 
 
 def run_now(bridge: Bridge, function: Callable[[], Awaitable[T]]) -> T:
@@ -61,7 +58,7 @@ class TrioPortal:
         self._bridge.submit([call])
         self._let_host_work()
         try:
-            await (wait_for_host(self._host, ended, LEAVING_SECONDS) if leaves else ended.wait())
+            await (wait_for_host(self._host, ended) if leaves else ended.wait())
         except trio.Cancelled:
             self._bridge.cancel(call)
             self._let_host_work()
@@ -187,16 +184,26 @@ async def connect(host: Host, open_one: Callable[[], AbstractAsyncContextManager
 
 
 async def wait_for_host(host: Host, event: trio.Event, seconds: float = 0) -> None:
-    """Meanwhile, ``autojump_clock`` jumps only for the sleeps of functions, and by so many seconds in all."""
+    """Meanwhile, ``autojump_clock`` jumps only for the sleeps of functions.
+
+    It jumps by so many seconds in all, or by the grace period of a block that is ending.
+    """
     clock = trio.lowlevel.current_clock()
-    limit = min(trio.current_time() + seconds, trio.current_effective_deadline() - ROUNDING)
+    began = trio.current_time()
+    deadline = trio.current_effective_deadline() - ROUNDING
 
     async def keep_clock(clock: trio.testing.MockClock) -> None:
         while True:
             await trio.testing.wait_all_tasks_blocked(TICK)  # Trio does not jump while a task waits here.
             jump = trio.lowlevel.current_statistics().seconds_to_next_deadline
+            graces = host.settling.graces
+            longest = max([seconds, *(grace.sleep_seconds for grace in graces)])
+            limit = min(began + longest, deadline)
             if host.settling.functions and trio.current_time() + jump <= limit:
                 clock.jump(max(jump, 0))
+                continue
+            for grace in graces:
+                grace.awaited_until = 0  # This clock has said that it is over.
 
     if not isinstance(clock, trio.testing.MockClock) or clock.autojump_threshold == math.inf:
         await event.wait()

@@ -7,7 +7,7 @@ import asyncio
 import math
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, cast
@@ -19,11 +19,14 @@ from trio_raft._bridge.blocking import real_timeout
 from trio_raft._bridge.thread import Bridge, BridgedCall
 from trio_raft._errors import NoLeader, TimedOutUnsent
 from trio_raft.store import Store, Timeouts, use_store
-from trio_raft.store._background.tasks import UserFunction
+from trio_raft.store._background.function import UserFunction
+from trio_raft.store._background.shutdown import GAP_SECONDS
+from trio_raft.store._client.blocks import AsyncBlocks
+from trio_raft.store._client.values import as_seconds
 from trio_raft.testing._store.connection import Connection
 from trio_raft.testing._store.server import Server
 from trio_raft.testing._store.settling import TICK, Ping, Settling
-from trio_raft.testing._store.skipping import ROUNDING, hold_mirrors, next_event, resume_workers, skip
+from trio_raft.testing._store.skipping import ROUNDING, hold_mirrors, next_event, shutdowns, skip
 
 MOST_TURNS = 50
 """Of an asyncio loop that always has a ready task, before it answers a ping."""
@@ -71,10 +74,25 @@ class Host(Bridge):
             connection.is_closed = True
             server.wake_all()
 
-    def _watched(self, method: Callable[..., object], name: str, function: UserFunction, **options: Any) -> object:
+    def _watched(
+        self, method: Callable[..., AsyncBlocks[None]], name: str, function: UserFunction, **options: Any
+    ) -> AsyncBlocks[None]:
         should_end = options.get("every", "a job") is not None or options["cron"] is not None
         watched = self.settling.watched(function, should_end=should_end, has_limit=options["time_limit"] is not None)
-        return method(name, watched, **options)
+        inner = method(name, watched, **options)
+
+        @asynccontextmanager
+        async def run() -> AsyncIterator[None]:
+            with ExitStack() as ending:
+                async with inner:
+                    try:
+                        yield
+                    finally:
+                        ending.enter_context(self.settling.grace(function, as_seconds(options["grace"])))
+
+        blocks = AsyncBlocks(run, trio.lowlevel.current_task)
+        blocks.note_entered = inner.note_entered
+        return blocks
 
     # ------------------------------------------------------------------------------------ the store's time
 
@@ -87,7 +105,8 @@ class Host(Bridge):
         """Let the application settle, call each of ``first``, and go through the events up to the goal."""
         async with self._moving:
             self.settling.begin()
-            resume_workers(self.server)
+            for shutdown in shutdowns(self.server):
+                shutdown.resume()  # The test goes on, so no further block ends with the last one.
             await self.settling.settle()
             for action in first:
                 action()
@@ -133,6 +152,9 @@ class Host(Bridge):
     async def _keep_ticking(self, nursery: trio.Nursery) -> None:
         while True:
             await self.settling.tick()
+            for shutdown in shutdowns(self.server):
+                if shutdown.gap is not None:  # The test may wait for a paused worker, and never advance.
+                    self._timeouts.setdefault(shutdown.gap, self.settling.ticks + GAP_SECONDS / TICK)
             for scope, tick in self._timeouts.items():
                 if tick < self.settling.ticks:
                     scope.cancel()

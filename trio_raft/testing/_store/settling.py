@@ -5,8 +5,8 @@ not seconds: a machine that stalls makes no ticks.
 """
 
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, cast
 
@@ -14,8 +14,10 @@ import attrs
 import trio
 import trio.testing
 
+from trio_raft._types.ending import Ending, Finish
 from trio_raft.store import Lease
-from trio_raft.store._background.tasks import Finish, UserFunction
+from trio_raft.store._background.function import UserFunction
+from trio_raft.store._background.shutdown import LAST_SECONDS
 
 TICK = 0.005
 """Real seconds, at least."""
@@ -30,6 +32,9 @@ LIMITED_FACTOR = 5
 LOOP_PATIENCE, MOST_TICKS = 600, 6000
 """Ticks for which an event loop may be blocked, and for which functions may keep following each other."""
 
+LONGEST_GRACE = 30.0
+"""Seconds.  At the end of its block, a function gets ``PATIENCE`` for each second of its grace period, up to this."""
+
 MOST_ROUNDS = 1000
 """Turns of the store and the application in which no function ends."""
 
@@ -38,7 +43,25 @@ Ping = Callable[[Callable[[], None]], bool]
 
 
 @attrs.define(eq=False)
+class Grace:
+    """Of a block that is ending."""
+
+    source: UserFunction
+    awaited_until: float
+    """A tick."""
+    seconds: float
+    is_extended: bool = False
+    """By the time that a function has after its cancel."""
+
+    @property
+    def sleep_seconds(self) -> float:
+        """For how long its functions may sleep, on the clock of a Trio test."""
+        return self.seconds + LAST_SECONDS if self.is_extended else self.seconds
+
+
+@attrs.define(eq=False)
 class _Function:
+    source: UserFunction
     awaited_until: int
     """A tick."""
     lease: Lease | None
@@ -56,6 +79,7 @@ class Settling:
         """Has the application made a call, or finished a function, in this round?"""
         self.functions: dict[object, _Function] = {}
         """Those that run now."""
+        self.graces: tuple[Grace, ...] = ()
         self._unanswered: dict[Ping, int] = {}
         """The tick until which each ping is awaited."""
         self._changed = trio.lowlevel.ParkingLot()
@@ -66,12 +90,12 @@ class Settling:
         self.ticks += 1
         self._changed.unpark_all()
 
-    def watched(self, foreign: UserFunction, *, should_end: bool, has_limit: bool) -> UserFunction:
+    def watched(self, source: UserFunction, *, should_end: bool, has_limit: bool) -> UserFunction:
         """The same function, which ``settle`` waits for."""
 
         def start(call: Any, finish: Finish) -> Callable[[], object] | None:
             patience = PATIENCE * (LIMITED_FACTOR if has_limit else 1)
-            function = self.functions[call] = _Function(self.ticks + patience, call.args[0])
+            function = _Function(source, self.ticks + patience, call.args[0])
             token = trio.lowlevel.current_trio_token()
 
             def run() -> object:
@@ -79,18 +103,31 @@ class Settling:
                     function.awaited_until = self.ticks + LATER_PATIENCE
                 return call()
 
-            def note_end(error: BaseException | None) -> None:
-                finish(error)
+            def note_end(ending: Ending, error: BaseException | None) -> None:
+                finish(ending, error)
                 _soon(token, lambda: self._end(call))
 
             def note_cancel() -> None:
                 function.awaited_until = self.ticks + PATIENCE
+                for grace in self.graces:
+                    grace.is_extended |= grace.source is source
                 cast("Callable[[], object]", cancel)()
 
-            cancel = foreign.start(run, note_end)
+            cancel = source.start(run, note_end)
+            self.functions[call] = function
             return None if cancel is None else note_cancel
 
-        return attrs.evolve(foreign, start=start)
+        return attrs.evolve(source, start=start)
+
+    @contextmanager
+    def grace(self, source: UserFunction, seconds: float) -> Iterator[None]:
+        """Around the end of this function's block.  Its calls get their grace period in real time."""
+        grace = Grace(source, self.ticks + PATIENCE * min(seconds, LONGEST_GRACE), seconds)
+        self.graces += (grace,)
+        try:
+            yield
+        finally:
+            self.graces = tuple(each for each in self.graces if each is not grace)
 
     def begin(self) -> None:
         """The test makes a new call."""
@@ -122,8 +159,11 @@ class Settling:
             if function.lease is not None and function.lease.lost.is_set():
                 function.lease, function.awaited_until = None, self.ticks + PATIENCE
         # A loop may end without an answer, but only after its connection.
-        ticks = [self._unanswered.get(ping, 0) for ping in self._pings()]
-        return self.ticks < max([*ticks, *(function.awaited_until for function in self.functions.values())], default=0)
+        ticks: list[float] = [self._unanswered.get(ping, 0) for ping in self._pings()]
+        for function in self.functions.values():
+            ticks.append(function.awaited_until)
+            ticks += [grace.awaited_until for grace in self.graces if grace.source is function.source]
+        return self.ticks < max(ticks, default=0)
 
     def _ping(self, ping: Ping) -> None:
         def note_answer() -> None:

@@ -13,6 +13,7 @@ import math
 import trio
 import trio.testing
 
+from trio_raft.store._background.shutdown import Shutdown
 from trio_raft.store._client.renewal import LeaseRenewer
 from trio_raft.store._client.worker_session import WorkerSession
 from trio_raft.testing._store.server import Server
@@ -99,14 +100,14 @@ def renew_all(server: Server) -> None:
 
 
 def tell_holder(server: Server, lease_id: str) -> None:
-    """The holder of this lease, whose id has its prefix, learns now that it has ended."""
+    """The holder of this lease, whose id has its prefix, learns now that it has expired."""
     for renewer in _renewers(server):
         if _stored(renewer, renewer._lease.lease_id) == lease_id:
-            renewer.note_end()
+            renewer.stop()
     for session in _sessions(server):
         for delivery in session.held.values():
             if _stored(session, delivery.job.lease_id) == lease_id:
-                delivery.note_end()
+                delivery.lose()
 
 
 def tell_former_holders(server: Server) -> None:
@@ -116,11 +117,8 @@ def tell_former_holders(server: Server) -> None:
             renewer.note_end()
 
 
-def resume_workers(server: Server) -> None:
-    """The test goes on, so no further block ends with the last one."""
-    for connection in server.connections:
-        for shutdown in connection.process.shutdowns.values():
-            shutdown.resume()
+def shutdowns(server: Server) -> list[Shutdown]:
+    return [each for connection in server.connections for each in connection.process.shutdowns.values()]
 
 
 def _stored(renewer: LeaseRenewer | WorkerSession, lease_id: str) -> str:

@@ -1,0 +1,124 @@
+"""Every block gets the grace period that it asked for: around another block, and on the fixture."""
+
+import threading
+import time
+from contextlib import AsyncExitStack
+
+import pytest
+import trio
+
+import trio_raft.store
+from tests.store.driving import one_store
+from tests.store.styles import PATIENCE
+from tests.store.test_background import Runs
+from trio_raft.testing._store import settling
+
+
+class CleansUp:
+    """Runs until it is cancelled, and then needs so many seconds."""
+
+    def __init__(self, seconds):
+        self.seconds = seconds
+        self.is_clean = False
+
+    async def __call__(self, _):
+        try:
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(self.seconds)
+            self.is_clean = True
+
+
+@pytest.mark.parametrize(("block", "seconds"), [("singleton", 9), ("worker", 1.5)])
+async def test_a_function_can_clean_up_after_an_inner_block_has_used_all_its_time(raft_cluster, block, seconds):
+    function = CleansUp(seconds)
+    async with one_store(raft_cluster) as store:
+        await store.push("outer", 1)
+        await store.push("inner", 1)
+        async with getattr(store, block)("outer", function, grace=10), store.worker("inner", CleansUp(5), grace=20):
+            await trio.sleep(2)
+        assert function.is_clean
+
+
+async def test_a_longer_grace_period_outlasts_that_of_an_inner_block(raft_cluster):
+    outer = Runs(25)
+    async with one_store(raft_cluster) as store:
+        await store.push("outer", 1)
+        await store.push("inner", 1)
+        async with store.worker("outer", outer, grace=30), store.worker("inner", Runs(100), grace=10):
+            await trio.sleep(1)
+    assert outer.ends == ["done"]
+
+
+async def test_a_block_that_ends_later_gets_a_whole_grace_period(raft_cluster):
+    outer = Runs(21)
+    async with one_store(raft_cluster) as store:
+        await store.push("outer", 1)
+        await store.push("inner", 1)
+        async with store.worker("outer", outer, grace=10):
+            async with store.worker("inner", Runs(100), grace=10):
+                await trio.sleep(1)
+            await trio.sleep(2)
+    assert outer.ends == ["done"]
+
+
+async def test_stopping_a_worker_takes_as_many_steps_among_many(raft_cluster):
+    class Steps(trio.abc.Instrument):
+        count = 0
+
+        def before_task_step(self, task):
+            self.count += 1
+
+    async def steps_for_each(workers):
+        async with AsyncExitStack() as blocks:
+            for tenant in range(workers):
+                await blocks.enter_async_context(store.worker(f"mail/{tenant}", Runs()))
+            await trio.sleep(1)
+            trio.lowlevel.add_instrument(steps := Steps())
+        trio.lowlevel.remove_instrument(steps)
+        return steps.count / workers
+
+    async with one_store(raft_cluster) as store:
+        assert await steps_for_each(80) < 1.2 * await steps_for_each(10)
+
+
+# ---------------------------------------------------------------------------------------- the fixture
+
+
+@pytest.mark.parametrize(("grace", "seconds", "end"), [(60, 50, "done"), (1, 2, "cancelled")])
+@pytest.mark.parametrize("block", ["worker", "singleton"])
+async def test_the_autojump_clock_runs_for_the_grace_period(raft_store, autojump_clock, block, grace, seconds, end):
+    function = Runs(seconds)
+    options = {"every": "1h"} if block == "singleton" else {}
+    raft_store.push("mail", 1)
+    async with (
+        trio_raft.store.connect_store() as store,
+        getattr(store, block)("mail", function, grace=grace, **options),
+    ):
+        await raft_store.advance(0)
+    assert function.ends == [end]
+
+
+def test_a_slow_thread_gets_its_grace_period_in_real_time(raft_store, monkeypatch):
+    def send(_):
+        has_begun.set()
+        time.sleep(0.3)
+
+    monkeypatch.setattr(settling, "PATIENCE", 20)  # A tenth of a second.
+    monkeypatch.setattr(settling, "LATER_PATIENCE", 1)
+    monkeypatch.setattr(settling, "LONGEST_GRACE", 1000)
+    has_begun = threading.Event()
+    job_id = raft_store.push("mail", 1)
+    with raft_store.worker("mail", send, grace=1000):
+        has_begun.wait()
+    assert raft_store.get_job(job_id) is None
+
+
+def test_a_worker_goes_on_after_an_inner_block_although_the_clock_stands_still(raft_store):
+    was_sent = threading.Event()
+    with raft_store.worker("mail", lambda _: was_sent.set()):
+        with raft_store.singleton("report", print, cron="@daily"):
+            pass
+        raft_store.push("mail", 1)
+        assert was_sent.wait(PATIENCE)

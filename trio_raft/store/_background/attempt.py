@@ -1,0 +1,309 @@
+"""One job in a worker: calling the function, and deciding what the call's end means.
+
+The first line that is true gives the outcome:
+
+    the call                                                    outcome
+    has finished the job, or has returned within its lease      DONE
+    has never begun, or was stopped with its worker             UNUSED
+    has lost its lease, because its process stood still         LOST
+    has lost its lease otherwise, or exceeded its time limit    FAILED
+    has raised an exception                                     FAILED
+    has met Ctrl-C, or was cancelled as its worker stops        UNUSED
+    was cancelled by other code, or has ended the program       CANCELLED
+
+A call that must stop is interrupted.  Its attempt is then over, and its place free, when it has ended or is abandoned:
+
+    why it must stop   its outcome is reported                  it is abandoned
+    SHUTDOWN           when the attempt is over                 a thread at once, a task after its time limit
+    TIME_LIMIT         when the attempt is over                 after a second
+    TAKEN_AWAY         when the attempt is over                 after a second
+    EXPIRED, PAUSED    when it has ended, or after a second     after its time limit
+
+House rule: a process runs no job twice at once, unless an operator has taken the job from its first call.
+"""
+
+from enum import Enum, auto
+from typing import Any, NamedTuple, Protocol
+
+import trio
+
+from trio_raft._types.ending import Ending
+from trio_raft.store._background.call import ABANDON_SECONDS, Caller, FunctionCall
+from trio_raft.store._background.process import Process
+from trio_raft.store._client.calls import REFUSAL_PAUSE
+from trio_raft.store._client.deliveries import Delivery
+from trio_raft.store._client.renewal import HeldLeases
+from trio_raft.store._errors import LeaseLost
+from trio_raft.store._format.outcomes import Isolation, Outcome
+from trio_raft.store._log import error_text, log_error, logger
+from trio_raft.store._typed.values import from_plain
+
+BLOCKED_SECONDS = 0.25
+"""If the end of a lease is noticed so late, this process has stood still."""
+
+STOPPING_SECONDS = 0.25
+"""The end of ``asyncio.run`` cancels a call, and its worker's block within so long."""
+
+
+class Report(NamedTuple):
+    outcome: Outcome
+    error: str = ""
+
+
+DONE = Report(Outcome.DONE)
+UNUSED = Report(Outcome.UNUSED)
+
+
+class Stop(Enum):
+    """Why a call must stop."""
+
+    SHUTDOWN = auto()
+    TIME_LIMIT = auto()
+    TAKEN_AWAY = auto()
+    """An operator has deleted or requeued the job."""
+    EXPIRED = auto()
+    """The lease was not renewed in time, or the store was restored."""
+    PAUSED = auto()
+    """Likewise, because this process stood still."""
+
+
+class Workplace(Protocol):
+    """A worker, as its attempts see it."""
+
+    holding: HeldLeases
+    process: Process
+    caller: Caller
+    value_type: Any
+    stopping: trio.Event
+
+    @property
+    def may_begin(self) -> bool: ...
+    def now(self) -> float:
+        """On the clock of leases."""
+        ...
+
+    def note_trouble(self, error: Exception) -> None: ...
+    def note_no_thread(self, error: Exception) -> None: ...
+
+
+class Attempt:
+    """See the top of this module.  Await ``run``, ``wait_for_release`` and ``wait_for_end``, in turn."""
+
+    def __init__(self, worker: Workplace, delivery: Delivery) -> None:
+        self._worker = worker
+        self._process = worker.process
+        self._name = worker.caller.name
+        self._time_limit = worker.caller.time_limit
+        self.delivery = delivery
+        self.job = delivery.job
+        self.came = trio.current_time()
+        self._call: FunctionCall | None = None
+        self._is_cut_off = False
+        self._after_finish: trio.CancelScope | None = None
+        """Around the wait for a call that has finished its job, and so needs no lease any more."""
+        self._stop: Stop | None = None
+
+    @property
+    def is_running(self) -> bool:
+        """Does its call still take a place?"""
+        return self._call is not None and not self._call.released.is_set()
+
+    @property
+    def was_abandoned(self) -> bool:
+        return self._call is not None and self._call.was_abandoned
+
+    def cut_off(self) -> None:
+        """The grace period has ended, or the store closes."""
+        self._is_cut_off = True
+        self.delivery.scope.cancel()
+        if self._after_finish is not None:
+            self._after_finish.cancel()
+        if self._call is None:
+            return
+        if self._call.is_thread:
+            self._call.abandon_after(0)
+        elif self._worker.holding.is_closed:
+            self._call.abandon_after(ABANDON_SECONDS)
+
+    async def run(self) -> Report:
+        """Returns when the outcome is known.  The call may still run."""
+        try:
+            self.job.value = from_plain(self.job.value, self._worker.value_type, f"the job {self.job.id}")
+        except BaseException as error:  # The value's class may raise anything.  No cancel arrives here.
+            return self._failure(error)
+        with self.delivery.scope:
+            if not await self._wait_for_earlier_call():
+                return self._failure_to_wait()
+            await self._start()
+            if self._call is not None:
+                await self._call.wait()
+        if self._call is None:
+            return UNUSED
+        if self.job.is_finished and not self._is_cut_off:
+            with trio.CancelScope() as self._after_finish:
+                await self._call.wait()
+        return await self._conclude(self._call)
+
+    async def wait_for_release(self) -> None:
+        """Until its place is free.  An error of a call that has outlasted its report is logged now."""
+        if self._call is None:
+            return
+        if self.is_running:
+            await self._call.released.wait()
+        if not self._call.was_abandoned:
+            self._call.log_late_error()
+
+    async def wait_for_end(self) -> None:
+        """Until its call has ended, if it ever does.  Then the process may run the job again."""
+        if self._call is None:
+            return
+        if not self._call.ended.is_set():
+            if self._stop is Stop.TAKEN_AWAY:
+                self._forget_call()
+            await self._call.ended.wait()
+        self._forget_call()
+
+    def _forget_call(self) -> None:
+        if self._process.calls.get(self.job.id) is self._call:
+            del self._process.calls[self.job.id]
+            self._process.note_change()
+
+    # ------------------------------------------------------------------------------------ before the call
+
+    async def _wait_for_earlier_call(self) -> bool:
+        """False if this process still runs the job after a whole time limit."""
+
+        def is_over() -> bool:
+            return self.job.id not in self._process.calls or not self._worker.may_begin
+
+        if is_over():
+            return True
+        if not self._process.calls[self.job.id].ended.is_set():
+            text = "%s: attempt %d at the job %s waits for an earlier call, which still runs in this process"
+            logger.warning(text, self._name, self.job.attempt, self.job.id)
+        with trio.move_on_after(self._time_limit):
+            await self._process.wait_until(is_over)
+        return is_over()
+
+    def _failure_to_wait(self) -> Report:
+        why = f"has exceeded its time limit of {self._time_limit:g} s, because an earlier call still runs"
+        logger.error("%s: attempt %d at the job %s %s", self._name, self.job.attempt, self.job.id, why)
+        return Report(Outcome.FAILED, f"the job {why}")
+
+    async def _start(self) -> None:
+        """Makes the call, unless the job must go back."""
+        worker = self._worker
+        if self.delivery.isolation == Isolation.ALONE:
+            await self._process.isolator.run_alone(self._wait_for_others)
+        if not worker.may_begin or self.delivery.scope.cancel_called or self.job.id in self._process.calls:
+            return
+        try:
+            self._call = FunctionCall(worker.caller, self.job, self._note_begin)
+        except (RuntimeError, MemoryError) as error:
+            worker.note_no_thread(error)
+            with trio.move_on_after(REFUSAL_PAUSE):  # Or the job would come back at once.
+                await worker.stopping.wait()
+        else:
+            self._process.calls[self.job.id] = self._call
+
+    async def _wait_for_others(self) -> None:
+        await self._process.wait_until(lambda: self._process.leases <= 1 or not self._worker.may_begin)
+
+    def _note_begin(self) -> None:
+        self.delivery.has_begun = True
+
+    # ------------------------------------------------------------------------------------ after the call
+
+    async def _conclude(self, call: FunctionCall) -> Report:
+        """The call has ended, or must."""
+        stopped = None
+        if not (call.ended.is_set() and (call.was_in_time or self.job.is_finished)):
+            self._stop = self._why_stopped(call)
+            stopped = self._note_stop(self._stop)
+            await self._interrupt(call, self._stop)
+        ending = call.ending if call.released.is_set() and not call.was_abandoned else None
+        failure = None
+        if ending is Ending.RAISED and call.error is not None:
+            is_answer_to_stop = stopped is not None and isinstance(call.error, LeaseLost)
+            if not is_answer_to_stop:
+                failure = self._failure(call.error)
+        is_ctrl_c = ending is Ending.EXITED and isinstance(call.error, KeyboardInterrupt)
+        if ending is not None:
+            call.forget_error()
+
+        # The table at the top of this module.
+        if self.job.is_finished or (ending is Ending.RETURNED and call.was_in_time):
+            return DONE
+        if stopped is not None:
+            return stopped if self.delivery.has_begun else UNUSED
+        if failure is not None:
+            return failure
+        if is_ctrl_c or (ending is Ending.CANCELLED and await self._is_worker_stopping()):
+            return UNUSED
+        return Report(
+            Outcome.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout or sys.exit"
+        )
+
+    def _why_stopped(self, call: FunctionCall) -> Stop:
+        late = self._worker.now() - self.job._safe_until  # noqa: SLF001
+        if self.job.is_finished:
+            return Stop.TIME_LIMIT if call.is_overdue else Stop.SHUTDOWN
+        if self._is_cut_off and late < 0:
+            return Stop.SHUTDOWN
+        if late > BLOCKED_SECONDS:
+            return Stop.PAUSED
+        if self.delivery.was_taken_away:
+            return Stop.TAKEN_AWAY
+        if late >= 0 or self.job.lost.is_set() or self.delivery.scope.cancel_called:
+            return Stop.EXPIRED
+        return Stop.TIME_LIMIT
+
+    def _note_stop(self, stop: Stop) -> Report:
+        job = self.job
+        match stop:
+            case Stop.SHUTDOWN:
+                return UNUSED
+            case Stop.TIME_LIMIT:
+                why = f"has exceeded its time limit of {self._time_limit:g} s"
+                hint = ""
+                if self._worker.holding.calls.why_not_connected():
+                    hint = ". It may be waiting for the store, which does not answer"
+                logger.error("%s: attempt %d at the job %s %s%s", self._name, job.attempt, job.id, why, hint)
+                return Report(Outcome.FAILED, f"the job {why}")
+            case Stop.TAKEN_AWAY:
+                self._worker.note_trouble(LeaseLost(f"the job {job.id} is stopped: it was deleted or requeued"))
+                return Report(Outcome.FAILED, "the worker lost its lease")
+            case Stop.EXPIRED:
+                why = "its lease was not renewed in time, or was lost in a restore"
+                self._worker.note_trouble(LeaseLost(f"the job {job.id} is stopped: {why}"))
+                return Report(Outcome.FAILED, "the worker lost its lease")
+            case Stop.PAUSED:
+                text = (
+                    "%s has lost the job %s, because this process was paused or blocked beyond its ttl of %g s. "
+                    "A call that keeps the GIL, or blocks Trio's event loop, stops the renewals. "
+                    "Raise ttl, or use a subprocess"
+                )
+                logger.warning(text, self._name, job.id, job.ttl)
+                return Report(Outcome.LOST, "the worker lost its lease, because its process was paused or blocked")
+
+    async def _interrupt(self, call: FunctionCall, stop: Stop) -> None:
+        """Returns when the outcome must be reported."""
+        if stop is not Stop.SHUTDOWN:
+            self.job.lost.set()
+        call.interrupt()
+        if stop is Stop.TAKEN_AWAY:
+            call.abandon_after(ABANDON_SECONDS)
+        if stop in (Stop.EXPIRED, Stop.PAUSED):
+            with trio.move_on_after(ABANDON_SECONDS):
+                await call.released.wait()
+        else:
+            await call.released.wait()
+
+    async def _is_worker_stopping(self) -> bool:
+        with trio.move_on_after(STOPPING_SECONDS):
+            await self._worker.stopping.wait()
+        return not self._worker.may_begin
+
+    def _failure(self, error: BaseException) -> Report:
+        log_error(error, "%s: attempt %d at the job %s has failed", self._name, self.job.attempt, self.job.id)
+        return Report(Outcome.FAILED, error_text(error))

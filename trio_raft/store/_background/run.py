@@ -1,0 +1,134 @@
+"""One run of a singleton: calling the function, and deciding what the call's end means.
+
+The first line that is true gives the outcome:
+
+    the call                                            outcome
+    has never begun                                     UNUSED
+    has exceeded its time limit                         FAILED
+    has lost its lock                                   LOST
+    was stopped with its block                          CANCELLED
+    has raised an exception                             FAILED
+    was cancelled by other code, or ends the program    CANCELLED
+    has returned                                        DONE
+"""
+
+import math
+from typing import NamedTuple
+
+import trio
+
+from trio_raft._types.ending import Ending
+from trio_raft.store._background.call import Caller, FunctionCall
+from trio_raft.store._background.tasks import Background
+from trio_raft.store._background.timetable import Timetable
+from trio_raft.store._client.leases import Lock
+from trio_raft.store._errors import LeaseLost
+from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._log import error_text, log_error, logger
+
+
+class _Stop(NamedTuple):
+    """Of a call that has not ended by itself."""
+
+    outcome: Outcome
+    why: str
+    """Follows the words "the run"."""
+
+
+_LOST = _Stop(Outcome.LOST, "has lost its lock")
+_SHUTDOWN = _Stop(Outcome.CANCELLED, "was cancelled by a stop")
+
+
+class Run:
+    """What became of the call is in its attributes, because a cancel would keep it from being returned."""
+
+    def __init__(self, caller: Caller, background: Background, timetable: Timetable | None = None) -> None:
+        self._caller = caller
+        self._background = background
+        self._timetable = timetable
+        self.outlook = ""
+        """Ends each line of the log.  Empty without a schedule."""
+        self.outcome = Outcome.UNUSED
+        self.error = ""
+        self.began: float | None = None
+        """When the function did, on Trio's clock."""
+
+    async def make(self, lock: Lock) -> None:
+        """Raises LeaseLost.  Cancelled: so is the function, and it has ended or was abandoned."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        lock.check()
+        call = FunctionCall(self._caller, lock)
+        stop = None
+        try:
+            await self._watch(call)
+            if not call.ended.is_set():
+                stop = _Stop(Outcome.FAILED, f"has exceeded its time limit of {self._caller.time_limit:g} s")
+        except trio.Cancelled:
+            if not (call.ended.is_set() and call.was_in_time):
+                is_lost = lock.lost.is_set() and not self._background.is_stopping
+                stop = _LOST if is_lost else _SHUTDOWN
+            raise
+        finally:
+            if stop is not None:
+                self._log_stop(call, stop)
+                await self._interrupt(call)
+            self._judge(call, stop)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if stop is None:
+            lock.check()  # The function may have noticed that first.
+
+    async def _watch(self, call: FunctionCall) -> None:
+        """Wait for its end or its time limit.  A run that delays the next is logged, at growing intervals."""
+        if self._timetable is None:
+            await call.wait()
+            return
+        warn_at = self._timetable.next_at
+        while True:
+            with trio.move_on_at(warn_at):
+                await call.wait()
+                return
+            if call.ended.is_set():
+                return
+            age = trio.current_time() - call.began
+            text = f"its run has lasted {age:.0f} s, and delays the one due at {self._timetable.next_text}"
+            if self._caller.time_limit == math.inf:
+                text += ". To end such runs, pass time_limit"
+            self._timetable.warn("long", text)
+            warn_at = trio.current_time() + max(age, 1.0)
+
+    async def _interrupt(self, call: FunctionCall) -> None:
+        call.interrupt()
+        with trio.CancelScope(shield=True):  # The end of the store abandons the call, and so ends this wait.
+            await call.released.wait()
+        if call.was_abandoned and not self._background.is_stopping:
+            text = "%s abandons its call, which has not ended, and may overlap with the next run"
+            logger.warning(text, self._caller.name)
+
+    def _log_stop(self, call: FunctionCall, stop: _Stop) -> None:
+        if stop.outcome is Outcome.FAILED:
+            logger.error("%s: its run %s%s", self._caller.name, stop.why, self.outlook)
+        elif self.outlook and call.has_begun:
+            logger.warning("%s: its run %s%s", self._caller.name, stop.why, self.outlook)
+
+    def _judge(self, call: FunctionCall, stop: _Stop | None) -> None:
+        if not call.has_begun:
+            return
+        self.began = call.began
+        ending = None if call.was_abandoned else call.ending
+        if ending is Ending.RAISED and isinstance(call.error, LeaseLost) and not call.was_in_time:
+            if stop is None:
+                stop = _LOST
+                self._log_stop(call, stop)
+        elif ending is Ending.RAISED and call.error is not None:
+            log_error(call.error, "%s: its function has raised an exception%s", self._caller.name, self.outlook)
+            self.outcome = Outcome.FAILED
+            self.error = error_text(call.error)
+        elif ending is Ending.RETURNED:
+            self.outcome = Outcome.DONE
+        elif stop is None:
+            cause = "a cancel" if ending is Ending.CANCELLED else type(call.error).__name__
+            stop = _Stop(Outcome.CANCELLED, f"was ended by {cause}")
+            logger.warning("%s: its run %s%s", self._caller.name, stop.why, self.outlook)
+        if stop is not None:
+            self.outcome = stop.outcome
+            self.error = f"the run {stop.why}"
