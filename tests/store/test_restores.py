@@ -172,6 +172,28 @@ async def test_application_resumes(autojump_clock, open_site, caplog, how):
     assert not logged(caplog, "restart this program")
 
 
+@pytest.mark.parametrize("rule", [{"every": 60}, {"cron": "* * * * *"}])
+async def test_a_singleton_remembers_a_run_that_the_backup_lacks(autojump_clock, open_site, rule):
+    async def report(lock):
+        dues.append(lock.due)
+        has_run.release()
+
+    dues = []
+    has_run = trio.Semaphore(0)
+    async with open_site() as site:
+        await site.found("n1")
+        async with site.connect() as store, store.singleton("report", report, **rule):
+            await has_run.acquire()
+            await trio.sleep(1)
+            backup = await site.backup()
+            await has_run.acquire()
+            await trio.sleep(1)
+            await site.stop()
+            await site.restore(backup, "store-2")
+            await has_run.acquire()
+    assert [round((later - earlier).total_seconds()) for earlier, later in itertools.pairwise(dues)] == [60, 60]
+
+
 async def test_several_restores(autojump_clock, open_site):
     """Of a cluster without its founder, of a restored one, and of one backup twice; with each former id (O5)."""
 
