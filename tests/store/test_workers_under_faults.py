@@ -32,7 +32,7 @@ SCENES = {
 
 @pytest.mark.parametrize("seed", [*seeds(1, 7), 7])
 def test_seed_keeps_the_promises(seed):
-    """With one member and with three (X11, X12, X13)."""
+    """With one member and with three (X11, X12, X13, X14)."""
     assert run_seed(seed, strikes=(2,))["jobs in the failed queue"]
 
 

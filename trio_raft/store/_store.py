@@ -457,7 +457,8 @@ class Store(Generic[OwnT_co]):
         ``value_type``.  If the function's parameter is annotated as ``Job[Mail]``, that type defaults to ``Mail``.
 
         A call that lasts longer than ``time_limit`` is cancelled, and uses an attempt.  If it has not ended a second
-        later, the worker abandons it.
+        later, the worker abandons it.  Until then it counts towards ``concurrency``, even without its lease.  A job
+        that comes again waits for its earlier call.
 
         Leaving the block lets running jobs finish for ``grace``, also when cancelled.  Then it cancels them and gives
         them back, which uses no attempt.  Nested blocks share that time, and take no job during it.

@@ -19,7 +19,7 @@ A call that must stop is interrupted.  Its attempt is then over, and its place f
     TAKEN_AWAY         when the attempt is over                 after a second
     EXPIRED, PAUSED    when it has ended, or after a second     after its time limit
 
-House rule: a process runs no job twice at once, unless an operator has taken the job from its first call.
+House rule: a process runs no job twice at once, unless an operator has taken the job from its first call (X14).
 """
 
 from enum import Enum, auto
