@@ -19,7 +19,8 @@ import trio
 from sample import SMALL_FILES, OwnLedger, Pay, free_address, without_owner
 
 import trio_raft
-from trio_raft.store import LeaseLost, open_store, raw
+from trio_raft.store import LeaseLost, open_store, raw, use_store
+from trio_raft.store._format.commands_v3 import StoreWorkV3
 
 LONG = 1e9
 """Seconds; the longest ttl."""
@@ -54,6 +55,7 @@ async def write_part(store, part, held, nursery):
     return {
         "next": next(each.id for each in leases if (each.name, each.value) == (part, b"\xa4next")),
         "format 2": await write_format_2(store, f"2/{part}"),
+        "format 3": await write_format_3(store, f"3-{part}", held),
         "revisions": {item.key: item.revision for item in (await store.list(part)).items},
         "token": lock.token,
         "jobs": jobs,
@@ -95,6 +97,48 @@ async def write_format_2(store, part):
     await plain.announce(part, "https://a.example:2379")
     [record] = (await plain.run(raw.Read(key))).records
     return {"jobs": jobs, "lease": lease, "created": record.created, "modified": record.modified}
+
+
+async def write_format_3(whole, namespace, held):
+    """What format 2 cannot store.  It is all in a namespace."""
+    store = await held.enter_async_context(use_store(whole.node, namespace=namespace))
+
+    async def work(job):
+        if job.value != "running":
+            raise KeyError(job.value)
+        await trio.sleep_forever()
+
+    async def wait_for_state(value, state):
+        while (await store.get_job(jobs[value])).state != state:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+
+    await store.put("key", namespace)
+    jobs = {value: await store.push("q", value) for value in ("failed", "requeued", "running")}
+    await held.enter_async_context(store.worker("q", work, ttl=LONG, attempts=1, grace=0))
+    await wait_for_state("running", "running")
+    await store.requeue_job(jobs["requeued"])
+
+    # A process dies with two jobs.
+    jobs |= {value: await store.push("deaths", value) for value in ("isolated", "company")}
+    dead = StoreWorkV3(f"{namespace}/dead-1", f"{namespace}/deaths", 5.0, 1, 0.0, b"\xa4dead", 0, 2, True, [], [], [])
+    first_delivery = (await whole.node.propose(dead))[3]
+    await wait_for_state("company", "waiting")
+
+    async def run(lock):
+        began.append(name)
+        if name == "failed":
+            raise KeyError(name)
+        if name == "running":
+            await trio.sleep_forever()
+
+    began = []
+    async with store.singleton("cron", run, cron="0 3 29 2 *", zone="UTC"):
+        for name in ("done", "failed", "running"):
+            await held.enter_async_context(store.singleton(name, run, every=LONG, ttl=LONG, grace=0))
+            await trio.sleep(0.5)
+    assert began == ["done", "failed", "running"]
+    running = await store.get_job(jobs["running"])
+    return {"jobs": jobs, "dead delivery": first_delivery, "holder": running.holder, "since": running.since}
 
 
 async def fill(root, running, own):

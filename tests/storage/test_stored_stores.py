@@ -7,11 +7,16 @@ from tests.golden.sample import SMALL_FILES, OwnLedger, Pay
 from tests.support.samples import ARCHIVES, unpack
 from trio_raft import Config, open_node, recovery
 from trio_raft.store import Conflict, StoreMachine, raw, use_store
+from trio_raft.store._client.schedules import list_schedules
 from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format.schedules import OUTCOMES
 from trio_raft.testing._world.network import MemoryNetwork
 
 STORES = ARCHIVES.with_name("stores")
 VALUES = {"plain": {"list": [1, 2.5, None, True, b"\xff", "é"]}, "ttl": "long", "leased": "here", "count": 7}
+LATER_FORMATS = ("2/", "3-", "trio_raft/started/")
+"""The prefixes of their keys."""
 
 
 async def check_part(store, part, facts):
@@ -68,10 +73,60 @@ async def check_format_2(store, part, facts):
     assert await store.get(key) is None
 
 
+async def check_jobs_of_format_3(node, store, namespace, facts):
+    jobs = {value: await store.get_job(job_id) for value, job_id in facts["jobs"].items()}
+    assert {each.value: (each.queue, each.state, each.attempts) for each in jobs.values()} == {
+        "failed": ("q/failed", "failed", 1),
+        "requeued": ("q", "waiting", 0),
+        "running": ("q", "running", 0),
+        "isolated": ("deaths", "waiting", 1),
+        "company": ("deaths", "waiting", 1),
+    }
+    assert (jobs["running"].holder, jobs["running"].since) == (facts["holder"], facts["since"])
+    assert (jobs["failed"].holder, jobs["failed"].error) == (facts["holder"], "KeyError: 'failed'")
+    assert jobs["isolated"].holder == "dead"
+
+    def work(worker, *, room, seen=0, takes_isolated=False, done=()):
+        settings = f"{namespace}/{worker}", f"{namespace}/deaths", 60.0, 1, 0.0, b"\xc0"
+        return node.propose(v3.StoreWorkV3(*settings, seen, room, takes_isolated, [], [*done], []))
+
+    async def states():
+        return [(await store.get_job(facts["jobs"][value])).state for value in ("isolated", "company")]
+
+    await work("new-1", room=2)
+    assert await states() == ["waiting", "waiting"]
+    await work("new-1", room=2, takes_isolated=True)
+    assert await states() == ["running", "waiting"]
+
+    # The job still remembers the delivery that has expired.
+    await work("dead-1", room=-1, seen=1 << 30, done=[facts["dead delivery"]])
+    assert await store.get_job(facts["jobs"]["isolated"]) is None
+
+
+async def check_schedules(store, namespace):
+    pages = [page async for page in list_schedules(store._calls, f"{namespace}/")]
+    found = {each.schedule.name.removeprefix(f"{namespace}/"): each.schedule for page in pages for each in page}
+    assert {name: (each.cron, each.period, OUTCOMES[each.last.outcome]) for name, each in found.items()} == {
+        "cron": ("0 3 29 2 * UTC", 0, ""),
+        "done": ("", 1e9, "done"),
+        "failed": ("", 1e9, "failed"),
+        "running": ("", 1e9, "running"),
+    }
+    assert found["failed"].last.error == b"KeyError: 'failed'"
+    assert found["done"].next == found["done"].base + 1e9
+
+
+async def check_format_3(whole, namespace, facts):
+    async with use_store(whole.node, namespace=namespace) as store:
+        assert (await store.get("key")).value == namespace
+        await check_jobs_of_format_3(whole.node, store, namespace, facts)
+    await check_schedules(whole, namespace)
+
+
 @pytest.mark.parametrize("source", ["snapshot and log", "log", "backup"])
 @pytest.mark.parametrize("name", sorted(path.name.removesuffix(".tar.xz") for path in STORES.iterdir()))
 async def test_opens_whole(name, source, tmp_path):
-    """Keys, leases, locks with their waiters, and taken and waiting jobs are there, and go on working."""
+    """Keys, leases, locks with their waiters, jobs in every state, and schedules are there, and go on working."""
     facts, directory, cluster_id = unpack(name, tmp_path, STORES), tmp_path / "n1", "store"
     [snapshot] = directory.glob("*.snapshot")
     if source == "log":
@@ -87,12 +142,14 @@ async def test_opens_whole(name, source, tmp_path):
     own = OwnLedger() if name.endswith("_own") else None
     with trio.fail_after(60):
         async with open_node(config, StoreMachine(own), transport=transport) as node, use_store(node) as store:
-            keys = [item.key for item in (await store.list()).items if not item.key.startswith("2/")]
+            keys = [item.key for item in (await store.list()).items if not item.key.startswith(LATER_FORMATS)]
             assert len(keys) == len(facts) * len(VALUES)
             for part, known in facts.items():
                 await check_part(store, part, known)
                 if "format 2" in known:
                     await check_format_2(store, f"2/{part}", known["format 2"])
+                if "format 3" in known:
+                    await check_format_3(store, f"3-{part}", known["format 3"])
             if own:
                 assert [command for command, _ in own.lines] == [repr(Pay(len(part))) for part in facts]
                 assert await store.propose(Pay(1)) == Pay(1)
