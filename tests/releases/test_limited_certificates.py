@@ -28,7 +28,8 @@ from trio_raft._types.rights import Rights
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store._format.commands_v1 import AddV1, StoreCommitV1
 
-LATEST = "8f1b4dd2"
+WITHOUT_LIMITS = "8f1b4dd2"
+"""0.4.0, the last release that knows no limited certificates."""
 SHOP = Rights("shop", may_write=True).uri
 
 MEMBER = """
@@ -62,7 +63,7 @@ async def is_certificate_refused(authority, address, name, sender, purpose):
     return False
 
 
-@pytest.mark.parametrize("release", ["abc1bd2", "4e4a419", LATEST])
+@pytest.mark.parametrize("release", ["abc1bd2", "4e4a419", WITHOUT_LIMITS])
 def test_old_member_refuses_a_limited_certificate(tmp_path, python_of, release):
     """Also if the namespace has the name of a member, or that of all clients."""
     authority, options = Authority(tmp_path), python_of(release)
@@ -127,7 +128,7 @@ def test_rolling_upgrade(tmp_path, python_of):
             command = [*TOOL, "serve", f"--node-id={name}", f"--data-directory={tmp_path / name}", f"--tls={files}"]
             command += [f"--members={','.join(map('='.join, addresses.items()))}", f"--etcd=127.0.0.1:{port}"]
             servers[name] = Server(name, command, port, tmp_path)
-            start(name, None if name == "n3" else LATEST)
+            start(name, None if name == "n3" else WITHOUT_LIMITS)
         for server in servers.values():
             wait_for(lambda server=server: status_at_gateway(server, full) == 200)
         assert [status_at_gateway(each, shop) for each in servers.values()] == [403, 403, 200]
@@ -143,7 +144,7 @@ def test_rolling_upgrade(tmp_path, python_of):
         tool("n3", "backup", tmp_path / "backup")
         # First it is sent the snapshot, and then it starts with it.
         for _ in range(2):
-            start("n2", LATEST)
+            start("n2", WITHOUT_LIMITS)
             wait_for(lambda: status_at_gateway(servers["n2"], full) == 200)
             trio.run(add_with, key := key.next())
             tool("n3", "verify")

@@ -118,7 +118,7 @@ async def test_rolling_upgrade_loses_nothing(cluster, old):
     await cluster.check_nothing_is_lost()
 
 
-@pytest.mark.parametrize("old", ["8f1b4dd2"])
+@pytest.mark.parametrize("old", ["8f1b4dd2", pytest.param("3f7d2314", marks=pytest.mark.soak)])
 async def test_elections_finish_membership_changes_during_an_upgrade(cluster, old):
     """A leader of each version dies in the middle of a change.  The next one needs a vote of the other version."""
     addresses = cluster.addresses

@@ -63,6 +63,14 @@ class StoreCluster(Cluster):
         await self.start(name, release)
         await self.check_working()
 
+    async def return_by_snapshot(self, name, release, leader):
+        await self.kill(name)
+        await self.check_working()
+        await self.call(leader, "snapshot")
+        await self.start(name, release)
+        await self.check_working()
+        assert "installed snapshot" in self.log_of(name).read_text()
+
     @property
     def members(self):
         return [name for name in FOUNDERS if name in self.processes]
@@ -219,19 +227,11 @@ async def test_format_2_works_throughout_an_upgrade_and_back(cluster, old):
         assert sorted(counts) == [*range(1, 21)]
         assert await cluster.call(leader, "verify") == [list(FOUNDERS), [], []]
 
-    async def return_by_snapshot(name, release, leader):
-        await cluster.kill(name)
-        await cluster.check_working()
-        await cluster.call(leader, "snapshot")
-        await cluster.start(name, release)
-        await cluster.check_working()
-        assert "installed snapshot" in cluster.log_of(name).read_text()
-
     for name in (*FOUNDERS, *APPLICATIONS):
         await cluster.start(name, NEW if name == "new client" else old)
     tokens = {name: [await cluster.call(name, "begin", name)] for name in APPLICATIONS}
     await cluster.call("n3", "lead")
-    await return_by_snapshot("n1", NEW, leader="n3")
+    await cluster.return_by_snapshot("n1", NEW, leader="n3")
     await check_under("n3")
     await check_under("n1")
     for release, name in ((old, "n1"), (NEW, "n3")):
@@ -242,7 +242,7 @@ async def test_format_2_works_throughout_an_upgrade_and_back(cluster, old):
     for name in ("n2", "n3"):
         await cluster.restart(name, NEW)
     await cluster.call("n2", "snapshot")
-    await return_by_snapshot("n2", old, leader="n1")
+    await cluster.return_by_snapshot("n2", old, leader="n1")
     await check_under("n2")
 
     await cluster.check_that_workers_share(*APPLICATIONS, store_format=2)
@@ -253,6 +253,46 @@ async def test_format_2_works_throughout_an_upgrade_and_back(cluster, old):
     await cluster.call("n2", "lead")
     await cluster.check_that_workers_share("n2", store_format=3)
     assert await cluster.call("n2", "verify") == [list(FOUNDERS), [], []]
+    await cluster.end_applications(tokens)
+    for name in list(cluster.processes):
+        await cluster.kill(name)
+
+
+@pytest.mark.parametrize("old", ["3f7d2314"])
+async def test_format_3_works_throughout_an_upgrade_and_back(cluster, old):
+    """Each version leads and installs the other's snapshot, and the states stay equal.
+
+    Workers of both versions share a queue, and singletons a period.
+    """
+
+    async def check_under(leader, *new_workers):
+        await cluster.call(leader, "lead")
+        await cluster.check_that_workers_share(*new_workers, store_format=3)
+        assert await cluster.call(leader, "verify") == [list(FOUNDERS), [], []]
+
+    cluster.program = "tests.releases.schedule_user"
+    async with trio.open_nursery() as nursery:
+        for name in (*FOUNDERS, *APPLICATIONS):
+            nursery.start_soon(cluster.start, name, NEW if name in ("n3", "new client") else old)
+    tokens = {name: [await cluster.call(name, "begin", name)] for name in APPLICATIONS}
+    await cluster.call("old client", "enter", "hourly", {"every": 3600})
+    await cluster.call("old client", "runs", "hourly", 1)
+    await check_under("n2", "old client")
+
+    await cluster.return_by_snapshot("n1", NEW, leader="n2")
+    await check_under("n1")
+
+    await cluster.restart("n2", NEW)
+    await cluster.return_by_snapshot("n2", old, leader="n1")
+    await check_under("n1", "new client")
+
+    await cluster.call("old client", "exit", "hourly")
+    await cluster.call("new client", "enter", "hourly", {"every": 3600})
+    await check_under("n2")
+    assert await cluster.call("new client", "runs", "hourly") == []
+    await cluster.call("old client", "run_now", "hourly")
+    await cluster.call("new client", "runs", "hourly", 1)
+
     await cluster.end_applications(tokens)
     for name in list(cluster.processes):
         await cluster.kill(name)
