@@ -42,7 +42,7 @@ LIMITS = {
         "REVISION_BYTES": 5 << 20,
     },
     "_machine.leases": {"MOST_LEASES": 20_000, "ANSWER_SECONDS": 3, "ANSWERS_PER_SECOND": 2000},
-    "_machine.jobs": {"FREE_CANCELS": 20, "LONGEST_BACKOFF": 3600, "SPARE_ATTEMPTS": 2, "MOST_EXPIRED": 4},
+    "_machine.attempts": {"FREE_CANCELS": 20, "LONGEST_BACKOFF": 3600, "SPARE_ATTEMPTS": 2, "MOST_EXPIRED": 4},
     "_machine.numbered_leases": {"MOST_NUMBERED": 20_000, "OUTAGE_SECONDS": 3, "GRACE_SECONDS": 60},
     "_format.operations": {"DEEPEST": 32},
     "_format.records": {"NUMBERS_PER_TERM": 1_000_000, "EPOCH": 1_750_000_000, "NUMBERS_PER_SECOND": 100_000},

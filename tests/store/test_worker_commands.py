@@ -258,7 +258,7 @@ def test_result_fits_a_frame_of_64_kib_and_the_worker_comes_for_the_rest():
 
 
 def test_one_command_refunds_a_bounded_number_of_deliveries(monkeypatch):
-    monkeypatch.setattr(workers, "MOST_ITEMS", 3)
+    monkeypatch.setattr("trio_raft.store._machine.jobs.MOST_ITEMS", 3)
     driver = Driver()
     jobs = push(driver, *[b"1"] * 5)
     driver.apply(work(room=5))

@@ -31,12 +31,14 @@ _FIND_SCHEDULE = (
 
 
 def figures_of(state: State, time: float) -> Iterator[Figure]:
-    leases, jobs = state.leases, state.jobs
+    leases = state.leases
+    jobs = state.jobs
+    schedules = state.schedules
     meaning = "Bytes of keys and jobs, as the quota counts them"
     yield Figure("store_size_bytes", state.size, meaning, state.quota, _is_full(state, time), _MORE_BYTES)
     yield Figure("store_keys", len(state.keys.records), "Keys")
     meaning = "Leases; each held lock, running job, worker and waiter has one"
-    yield Figure("store_leases", leases.count, meaning, MOST_LEASES, len(leases.by_id) >= MOST_LEASES, _FEWER_LEASES)
+    yield Figure("store_leases", leases.count, meaning, MOST_LEASES, leases.is_full, _FEWER_LEASES)
     yield Figure("store_waiters", leases.waiters, "Requests that wait for a lock or a job")
     yield Figure("store_jobs", len(jobs), "Jobs in all queues, also delayed, running and failed ones")
     yield Figure("store_failed_jobs", jobs.failed, "Jobs that have used all their attempts")
@@ -44,10 +46,10 @@ def figures_of(state: State, time: float) -> Iterator[Figure]:
         meaning = "Leases by id, such as those of etcd's clients"
         yield Figure("store_numbered_leases", numbered, meaning, MOST_NUMBERED, numbered >= MOST_NUMBERED, _REVOKE)
     # Format 1 notes no times.
-    if state.format > 1 or len(jobs) == jobs.failed:
+    if state.format >= 2 or len(jobs) == jobs.failed:
         meaning = "Time since the oldest unfinished job became due, without failed jobs"
         yield Figure("store_oldest_job_seconds", round(jobs.age_of_oldest(time), 3), meaning)
-    if (schedules := state.schedules).by_name:
+    if schedules.by_name:
         yield Figure("store_schedules", len(schedules.by_name), "Schedules of singletons and of lock --every")
         meaning = "Schedules whose run should have started over a minute ago"
         yield Figure("store_overdue_schedules", schedules.overdue(time), meaning, remedy=_FIND_SCHEDULE)
@@ -60,7 +62,11 @@ def _is_full(state: State, time: float) -> bool:
     With much room left, that write was too large, and says little about the others.
     """
     room = state.quota - state.size
-    if (is_full := room < _SMALLEST_KEY + state.keys.frame_bytes) or state.refused is None:
-        return is_full
-    growth, refused_at = state.refused
-    return room < growth and room <= state.quota / (2 if time - refused_at < REFUSAL_SECONDS else 10)
+    if room < _SMALLEST_KEY + state.keys.frame_bytes:
+        return True
+    refused = state.refused
+    if refused is None or room >= refused.growth:
+        return False
+    if time - refused.time < REFUSAL_SECONDS:
+        return room <= state.quota / 2
+    return room <= state.quota / 10

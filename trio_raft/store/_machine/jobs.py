@@ -1,43 +1,44 @@
-"""The jobs of all queues, and what becomes of one that fails.
+"""The jobs of all queues.
 
 A queue is no object: it is a range of one sorted list, so a million queues cost no more than a million jobs.  A job
 comes in the order of the log time at which it is *due*.  Delays and the pauses between attempts only set that time, so
 nothing has to move when it comes.  In format 1 it is always 0, and the id gives the order.
+
+Each job is in one of three lists::
+
+    state       it is there after                   it goes to
+    waiting     ``add``                             the first in the queue's line, when it is due
+    isolated    ``add``, if it has an isolation     the first in that line who takes such a job, when it is due
+    taken       ``take``                            nobody else
+
+A stored job never changes: it is removed, and added again (``attempts.py``).  A failed job is an ordinary job, in a
+queue whose name ends with ``/failed``.
 """
 
 from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Iterable, Iterator
-from itertools import starmap, takewhile
+from collections.abc import Iterator
+from itertools import islice, starmap, takewhile
 from typing import Any, NamedTuple
 
 from sortedcontainers import SortedList
 
-from trio_raft.store._format.commands_v1 import FAILED, as_text
-from trio_raft.store._format.outcomes import Isolation, Outcome
-from trio_raft.store._log import log_failure
+from trio_raft.store._format.commands_v1 import FAILED, MOST_ITEMS
+from trio_raft.store._format.outcomes import Isolation
 from trio_raft.store._machine.keys import size_of
 
-FREE_CANCELS = 20
-"""A cancel may be a deploy or a timeout.  After so many, each uses an attempt, so that the job fails in the end."""
-
-LONGEST_BACKOFF = 3600.0
-"""Seconds.  Doubling ends here."""
-
-SPARE_ATTEMPTS = 2
-"""For a job that dies beside others.  Any of them may have been the cause."""
-
-MOST_EXPIRED = 4
-"""Deliveries that a job remembers."""
+DELIVERY_BYTES = 200
+"""What a remembered delivery counts towards the quota."""
 
 
 class JobState(NamedTuple):
-    """Its fields are part of the snapshot format."""
+    """Its fields are part of the snapshot format.  Jobs sort by the first three."""
 
     queue: str
     due: float
+    """Log time."""
     id: bytes
     value: bytes
     attempts: int = 0
@@ -48,6 +49,7 @@ class JobState(NamedTuple):
     """Why the last attempt failed, in UTF-8."""
     # Format 3 adds these.  They are stored only if one is set.
     isolation: int = int(Isolation.TOGETHER)
+    """An ``Isolation``."""
     holder: bytes = b""
     """Of the last attempt."""
     used: int = 0
@@ -56,62 +58,47 @@ class JobState(NamedTuple):
     """Worker and number of deliveries that have expired without an outcome."""
 
 
-_FIELDS_IN_FORMAT_2 = 7
-_NOTHING_ADDED = JobState("", 0, b"", b"")[_FIELDS_IN_FORMAT_2:]
+class ExpiredDelivery(NamedTuple):
+    """One that a job remembers."""
+
+    worker: str
+    number: int
+    job_id: bytes
 
 
-def after_attempt(
-    job: JobState, outcome: Outcome, error: bytes, *, time: float, attempts: int, backoff: float | None
-) -> JobState:
-    """What becomes of a job whose worker has not finished it.  ``attempts`` and ``backoff`` are the worker's."""
-    if outcome == Outcome.CANCELLED and job.cancels < FREE_CANCELS:
-        return job._replace(cancels=job.cancels + 1)
-    job = job._replace(attempts=job.attempts + 1, error=error or job.error)
-    if job.attempts >= attempts and not job.queue.endswith(FAILED):
-        log_failure(as_text(job.id), job.queue, job.attempts)
-        return job._replace(queue=job.queue + FAILED, due=job.due and time, attempts=0, cancels=0)
-    if backoff is None:
-        return job
-    pause = min(backoff * 2 ** min(job.attempts - 1, 64), max(backoff, LONGEST_BACKOFF))
-    return job._replace(due=time + pause)
-
-
-def isolated(job: JobState, attempts: int) -> JobState:
-    """Before ``after_attempt``, for a job whose process has died.  Its last attempt must show if it is to blame."""
-    is_next_the_last = job.attempts + 2 >= attempts
-    return job._replace(isolation=int(Isolation.ALONE if job.isolation or is_next_the_last else Isolation.APART))
-
-
-def corrected(job: JobState, queue: str, outcome: Outcome, error: bytes, time: float) -> JobState:
-    """The worker of this queue has lived, and says how a delivery ended that has expired."""
-    if outcome != Outcome.LOST:
-        job = job._replace(isolation=job.isolation - 1 if job.expired and job.isolation else int(Isolation.TOGETHER))
-    if outcome in (Outcome.FAILED, Outcome.LOST):
-        return job._replace(error=error or job.error)
-    attempts = max((job.attempts if job.queue == queue else job.used) - 1, 0)
-    used = job.used if job.queue == queue else 0
-    error = job.error if attempts or used else b""
-    return job._replace(queue=queue, due=min(job.due, time), attempts=attempts, used=used, error=error)
+def size_of_job(job: JobState) -> int:
+    """Bytes, for the quota."""
+    return size_of(job.queue, job.value) + len(job.error) + len(job.holder) + DELIVERY_BYTES * len(job.expired)
 
 
 _Stored = tuple[Any, ...]
 """The fields of a job.  The garbage collector skips plain tuples, but would visit each of a million ``JobState``s."""
+
+_QUEUE = JobState._fields.index("queue")
+_ISOLATION = JobState._fields.index("isolation")
+
+_FIELDS_IN_FORMAT_2 = 7
+_NOTHING_ADDED = JobState("", 0, b"", b"")[_FIELDS_IN_FORMAT_2:]
 
 
 class Jobs:
     """See the top of this module."""
 
     def __init__(self) -> None:
-        self._waiting, self._taken = SortedList[_Stored](), SortedList[_Stored]()
+        self._waiting = SortedList[_Stored]()
         self._isolated = SortedList[_Stored]()
-        """These wait, too, but not every worker takes one."""
+        self._taken = SortedList[_Stored]()
         # The rest follows from the above.
-        self._by_id: dict[bytes, _Stored] = {}
         self.takers: dict[bytes, str] = {}
         """The lease that has each taken job."""
+        self.size = 0
+        """Bytes, for the quota."""
+        self.failed = 0
+        """Jobs in failed queues."""
+        self._lists = self._waiting, self._isolated, self._taken
+        self._by_id: dict[bytes, _Stored] = {}
         self._expired = SortedList[tuple[Any, ...]]()
-        """Worker and number of each delivery that a job remembers, and that job."""
-        self.size = self.failed = 0
+        """The fields of each ``ExpiredDelivery``."""
         self._dues = SortedList[float]()
         """Of all jobs but the failed ones."""
         self._undated_since: float | None = None
@@ -127,12 +114,19 @@ class Jobs:
     def first(self, queue: str, *, isolated: bool = False) -> JobState | None:
         """The waiting job that is due first, of those that are isolated or of the others."""
         jobs = self._isolated if isolated else self._waiting
-        stored = next(jobs.irange((queue,)), None) if jobs else None
-        return JobState(*stored) if stored is not None and stored[0] == queue else None
+        if not jobs:
+            return None
+        stored = next(jobs.irange((queue,)), None)
+        if stored is None or stored[_QUEUE] != queue:
+            return None
+        return JobState(*stored)
 
-    def expired(self, worker: str, start: int, end: float = math.inf) -> Iterator[tuple[str, int, bytes]]:
-        """Worker, number and job of the remembered deliveries whose numbers are in this range."""
-        return self._expired.irange((worker, start), (worker, end))
+    def expired(self, worker: str, start: int, end: float = math.inf) -> list[ExpiredDelivery]:
+        """The remembered deliveries to this worker whose numbers are in this range; at most ``MOST_ITEMS``."""
+        if not self._expired:
+            return []
+        found = self._expired.irange((worker, start), (worker, end))
+        return list(starmap(ExpiredDelivery, islice(found, MOST_ITEMS)))
 
     def count(self, queue: str, *, taken: bool = False) -> int:
         lists = [self._taken] if taken else [self._waiting, self._isolated]
@@ -145,31 +139,35 @@ class Jobs:
 
     def queues(self, start: str) -> Iterator[str]:
         """The names of the queues that have a job, in order."""
-        while following := [job[0] for jobs in self._lists if (job := next(jobs.irange((start,)), ()))]:
-            yield (name := min(following))
+        while (name := self._first_queue(start)) is not None:
+            yield name
             start = name + "\0"
+
+    def _first_queue(self, start: str) -> str | None:
+        firsts = [next(jobs.irange((start,)), None) for jobs in self._lists]
+        return min((stored[_QUEUE] for stored in firsts if stored is not None), default=None)
 
     def age_of_oldest(self, time: float) -> float:
         """Seconds since the first job became due, failed ones aside.  For a job of format 1, a lower bound."""
-        since = next(self._dues.irange(math.ulp(0.0)), time)
-        if self._dues and not self._dues[0]:
+        after_zero = math.ulp(0.0)
+        since = next(self._dues.irange(after_zero), time)
+        has_undated = bool(self._dues) and self._dues[0] == 0
+        if has_undated:
             self._undated_since = self._undated_since or time
             since = min(since, self._undated_since)
         return max(time - since, 0.0)
 
     def capture(self) -> list[_Stored]:
+        """The taken jobs come last."""
         return [*self._waiting, *self._isolated, *self._taken]
 
-    @property
-    def _lists(self) -> Iterable[SortedList[_Stored]]:
-        return self._waiting, self._isolated, self._taken
-
-    def _list_for(self, stored: _Stored) -> SortedList[_Stored]:
-        """While it waits."""
-        return self._isolated if len(stored) > _FIELDS_IN_FORMAT_2 and stored[_FIELDS_IN_FORMAT_2] else self._waiting
+    # ------------------------------------------------------------------------------------ changes
 
     def add(self, job: JobState) -> None:
-        stored = job[:_FIELDS_IN_FORMAT_2] if job[_FIELDS_IN_FORMAT_2:] == _NOTHING_ADDED else tuple(job)
+        if job[_FIELDS_IN_FORMAT_2:] == _NOTHING_ADDED:
+            stored = job[:_FIELDS_IN_FORMAT_2]
+        else:
+            stored = tuple(job)
         self._by_id[job.id] = stored
         self._list_for(stored).add(stored)
         for worker, number in job.expired:
@@ -181,13 +179,19 @@ class Jobs:
             self._dues.add(job.due)
 
     def take(self, job_id: bytes, lease: str) -> None:
-        self._list_for(stored := self._by_id[job_id]).remove(stored)
+        stored = self._by_id[job_id]
+        self._list_for(stored).remove(stored)
         self._taken.add(stored)
         self.takers[job_id] = lease
 
     def remove(self, job_id: bytes) -> JobState:
-        job = JobState(*(stored := self._by_id.pop(job_id)))
-        (self._list_for(stored) if self.takers.pop(job_id, None) is None else self._taken).remove(stored)
+        stored = self._by_id.pop(job_id)
+        job = JobState(*stored)
+        if job_id in self.takers:
+            del self.takers[job_id]
+            self._taken.remove(stored)
+        else:
+            self._list_for(stored).remove(stored)
         for worker, number in job.expired:
             self._expired.remove((worker, number, job.id))
         self.size -= size_of_job(job)
@@ -197,6 +201,8 @@ class Jobs:
             self._dues.remove(job.due)
         return job
 
-
-def size_of_job(job: JobState) -> int:
-    return size_of(job.queue, job.value) + len(job.error) + len(job.holder) + 200 * len(job.expired)
+    def _list_for(self, stored: _Stored) -> SortedList[_Stored]:
+        """While it waits."""
+        if len(stored) > _ISOLATION and stored[_ISOLATION]:
+            return self._isolated
+        return self._waiting

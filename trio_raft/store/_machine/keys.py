@@ -4,7 +4,12 @@ Each key has a record (``records.py``).  The change to format 2 rewrites none, b
 record stands for a key that its revision has created.
 
 A key may have an *owner*: a lease, or the tick of log time at which it expires.  A million keys may end together, and
-removing them at once would cost an election.  So they are hidden at once, and removed in portions.
+removing them at once would cost an election.  So they are hidden at once, and removed in portions::
+
+    state       in ``records``    its owner                                   ``get`` finds it
+    present     yes               is none, a lease that lasts, a later tick   yes
+    hidden      yes               is an ended lease, or a tick that is past   no
+    absent      no                                                            no
 """
 
 import heapq
@@ -32,6 +37,7 @@ Staged = dict[str, tuple[bytes, Owner | None] | None]
 """What a command makes of its keys: a packed value and an owner, or None for one that is deleted."""
 
 _NEVER = b"\xff" * (STAMP.size + 1)
+"""After every revision.  A record begins with its revision, so the two compare as bytes."""
 _TAIL_START = -TAIL.size
 _WITHOUT_TAIL = slice(_TAIL_START)
 
@@ -51,7 +57,9 @@ class Keys:
 
     def __init__(self) -> None:
         self.records: dict[str, bytes] = {}
+        """By key, also the hidden ones."""
         self.owners: dict[str, Owner] = {}
+        """Of the keys that have one."""
         self.ended_leases: dict[str | bytes, None] = {}
         """Those that still own keys."""
         self.time = 0.0
@@ -60,11 +68,15 @@ class Keys:
         """The records of this revision and of later ones have a tail."""
         # The rest follows from the above.
         self.size = 0
+        """Bytes, for the quota."""
         self.frame_bytes = STAMP.size
         """What each record counts beside its value."""
         self._order = SortedList[str]()
+        """All keys."""
         self._owned: dict[Owner, dict[str, None]] = {}
+        """The keys of each owner, as an ordered set."""
         self._ticks = SortedList[int]()
+        """The owners that are ticks."""
 
     def get(self, key: str) -> bytes | None:
         """The record, unless the key is absent or hidden."""
@@ -72,7 +84,9 @@ class Keys:
 
     def get_plain(self, key: str) -> bytes:
         """The record without its tail, or nothing."""
-        record = b"" if key in self.owners and self.is_hidden(key) else self.records.get(key, b"")
+        if key in self.owners and self.is_hidden(key):
+            return b""
+        record = self.records.get(key, b"")
         return record[_WITHOUT_TAIL] if record >= self.tails_from else record
 
     def is_hidden(self, key: str) -> bool:
@@ -96,10 +110,11 @@ class Keys:
     def put(self, key: str, revision: bytes, value: bytes, owner: Owner | None) -> tuple[bytes, bytes]:
         """Returns the new record, and the old one or nothing."""
         old = self.records.get(key, b"")
-        self.records[key] = record = self.successor(old, revision, value, owner)
+        record = self.successor(old, revision, value, owner)
+        self.records[key] = record
         if old >= self.tails_from:
             self.size += len(record) - len(old)
-        elif old:
+        elif old:  # It has no tail, so its size counts that of the new record already.
             self.size += len(value) + STAMP.size - len(old)
         else:
             self._order.add(key)
@@ -112,18 +127,21 @@ class Keys:
 
     def restore(self, items: Iterable[tuple[str, bytes]]) -> None:
         """Add new keys with their records.  Sorting them first takes half as long as a ``put`` for each."""
-        items, runs = iter(items), list[list[str]]()
+        items = iter(items)
+        runs: list[list[str]] = []
         while records := dict(islice(items, SORTED_AT_ONCE)):
             self.records.update(records)
             self.size += sum(map(size_of, records, records.values()))
-            self.size += (self.frame_bytes - STAMP.size) * sum(map(self.tails_from.__gt__, records.values()))
+            without_tail = [record for record in records.values() if record < self.tails_from]
+            self.size += len(without_tail) * (self.frame_bytes - STAMP.size)
             runs.append(sorted(records))
         for key in heapq.merge(*runs):
             self._order.add(key)
 
     def remove(self, key: str) -> bytes:
         """Returns its record."""
-        self.size -= self.size_of(key, record := self.records.pop(key))
+        record = self.records.pop(key)
+        self.size -= self.size_of(key, record)
         self._order.remove(key)
         if key in self.owners:
             self._disown(key)
@@ -133,22 +151,29 @@ class Keys:
 
     def begin_tails(self, revision: bytes) -> None:
         """Change to format 2.  Older records count as if they had a tail, so that replacing one needs no room."""
-        self.tails_from, self.frame_bytes = revision, STAMP.size + TAIL.size
+        self.tails_from = revision
+        self.frame_bytes = STAMP.size + TAIL.size
         self.size += TAIL.size * len(self.records)
 
     def size_of(self, key: str, record: bytes) -> int:
-        return size_of(key, record) + (0 if record >= self.tails_from else self.frame_bytes - STAMP.size)
+        if record >= self.tails_from:
+            return size_of(key, record)
+        return size_of(key, record) + self.frame_bytes - STAMP.size
 
     def successor(self, old: bytes, revision: bytes, value: bytes, owner: Owner | None) -> bytes:
         """The record that replaces ``old``, which is empty for a new key."""
         if old >= self.tails_from:
             created, version, _ = TAIL.unpack_from(old, _TAIL_START)
-        elif revision < self.tails_from:
+        elif revision < self.tails_from:  # Format 1.
             return revision + value
+        elif old:  # Format 1 wrote it.
+            created = number_of(old)
+            version = 1
         else:
-            created, version = number_of(old or revision), 1 if old else 0
-        lease = int.from_bytes(owner, signed=True) if type(owner) is bytes else 0
-        return revision + value + TAIL.pack(created, version + 1, lease)
+            created = number_of(revision)
+            version = 0
+        numbered_lease = int.from_bytes(owner, signed=True) if type(owner) is bytes else 0
+        return revision + value + TAIL.pack(created, version + 1, numbered_lease)
 
     def with_tail(self, record: bytes) -> bytes:
         return record if record >= self.tails_from else record + TAIL.pack(number_of(record), 1, 0)
@@ -186,8 +211,12 @@ class Keys:
 
     def next_expiry(self) -> float:
         """While hidden keys are left, that is the very next log time."""
-        first = -math.inf if self.ended_leases else self._ticks[0] / TICKS_PER_SECOND if self._ticks else math.inf
-        return max(first, math.nextafter(self.time, math.inf))
+        very_next = math.nextafter(self.time, math.inf)
+        if self.ended_leases:
+            return very_next
+        if self._ticks:
+            return max(self._ticks[0] / TICKS_PER_SECOND, very_next)
+        return math.inf
 
     def has_hidden(self) -> bool:
         return next(self.hidden(), None) is not None

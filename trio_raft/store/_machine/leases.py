@@ -10,13 +10,27 @@ all others in its line are asked at once, so that many dead waiters cost no more
 In format 3 a worker waits with one lease for several jobs (``workers.py``).  It gets one, and goes to the end of the
 line.  So a burst is spread over all that wait.
 
+The states of a lease for a lock or a job::
+
+    state       waits   grant   asked_in    what follows
+    waiting     yes     None    0           its turn: served.  One before it stays silent: asked
+    asked       yes     None    a term      it renews: waiting.  Its turn: served
+    served      no      set     a term      it renews: holding.  If it ends, its job has used no attempt
+    holding     no      set     0           if it ends, its lock is free, or ``attempts.py`` decides on its job
+    finished    no      None    0           nothing: a commit has finished its job
+
+A lease may end in each state, by a release or by expiry.  A plain lease is always holding, and a request of format 1
+is never asked.  A worker's own lease never has a grant, and waits while the worker has room.  Each of its jobs gets a
+new lease, a *delivery*, which begins as served.
+
 House rule: ``end`` serves nobody; ``serve`` does.  So when several leases end together, none of them is served.
 """
 
 import math
 from collections import OrderedDict
 from collections.abc import Callable
-from itertools import takewhile
+from enum import IntEnum
+from typing import NamedTuple
 
 import attrs
 from sortedcontainers import SortedList
@@ -26,38 +40,57 @@ from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED, SHORTEST_LEASE, Grant
 from trio_raft.store._format.outcomes import Outcome
-from trio_raft.store._machine.jobs import MOST_EXPIRED, SPARE_ATTEMPTS, Jobs, JobState, after_attempt, isolated
+from trio_raft.store._machine.attempts import SPARE_ATTEMPTS, after_attempt, isolated, with_delivery
+from trio_raft.store._machine.jobs import Jobs, JobState
 
 MOST_LEASES = 20_000
 """All of them may end in one step, after an outage."""
 
-ANSWER_SECONDS, ANSWERS_PER_SECOND = 3.0, 2000
-"""A waiter that is asked has so long to renew its lease, and longer if many before it are asked, too."""
+ANSWER_SECONDS = 3.0
+"""A waiter that is asked has so long to renew its lease."""
+ANSWERS_PER_SECOND = 2000
+"""It has a second more for each so many before it that are asked, too."""
 
-PLAIN, LOCK, TAKE, RELEASED = range(4)
-"""Kinds of leases.  RELEASED only keeps the id from being granted."""
 
-LineName = tuple[int, str]
+class LeaseKind(IntEnum):
+    """Snapshots hold these as plain integers, so the numbers never change."""
+
+    PLAIN = 0
+    LOCK = 1
+    TAKE = 2
+    """For a job.  Also a worker's own lease, and its deliveries."""
+    RELEASED = 3
+    """It was released before its grant, and only keeps the id from being granted."""
+
+
+# Each job passes these many times, and Python 3.11 is slow to find a member through its enum.
+PLAIN = LeaseKind.PLAIN
+LOCK = LeaseKind.LOCK
+TAKE = LeaseKind.TAKE
+RELEASED = LeaseKind.RELEASED
+
+LineName = tuple[LeaseKind, str]
 """LOCK or TAKE, and the name of the lock or queue."""
 
 
 @attrs.define
 class LeaseState:
-    """Its fields are part of the snapshot format."""
+    """Its fields are part of the snapshot format.  All times are log time."""
 
     id: str
     ttl: float
     ends: float
-    kind: int
+    kind: LeaseKind
     name: str = ""
     """Of its lock or queue."""
     limit: int = 0
-    """Of a worker: how many more jobs it takes."""
+    """Of a lock: how many may hold it.  Of a worker: how many more jobs it takes."""
     value: bytes = b""
     """What the holder of a lock or a worker publishes."""
     grant: Grant | None = None
     """Without the value of a job.  None while it waits, and after its job is finished."""
     waits: bool = False
+    """Is it in its line?"""
     number: int = 0
     """Orders leases that end at the same time.  Their random ids would make simulated runs differ."""
     # Format 2 adds:
@@ -66,12 +99,14 @@ class LeaseState:
     asked_in: int = 0
     """The term in which it was asked to renew; 0 if it has answered."""
     attempts: int = v2.ATTEMPTS
+    """That its caller allows a job."""
     backoff: float | None = None
-    """None: a job that fails keeps its place, as in format 1."""
+    """Seconds.  None: a job that fails keeps its place, as in format 1."""
     # Format 3 adds:
     worker: str = ""
     """Of a worker's own lease, and of its deliveries."""
     takes_isolated: bool = False
+    """Of a worker: may its next job be an isolated one?"""
     since: float = 0.0
     """When it got its job."""
     term: int = 0
@@ -79,9 +114,23 @@ class LeaseState:
     has_company: bool = False
     """Has another delivery to its process been lost?"""
 
+    @property
+    def token(self) -> bytes:
+        """The fencing token of its lock, or the id of its job; empty if it has neither."""
+        if self.grant is None:
+            return b""
+        token, _, _ = self.grant
+        return token
+
+    @property
+    def is_holding(self) -> bool:
+        return self.grant is not None and not self.asked_in
+
 
 @attrs.define
 class Line:
+    """The leases of one lock or queue, by id."""
+
     holders: dict[str, LeaseState] = attrs.field(factory=dict[str, LeaseState])
     """Only of a lock."""
     waiting: OrderedDict[str, LeaseState] = attrs.field(factory=OrderedDict[str, LeaseState])
@@ -100,28 +149,41 @@ class Line:
             leases.pop(lease.id, None)
 
 
+class _Deal(NamedTuple):
+    job: JobState
+    taker: LeaseState
+
+
 class Leases:
     """See the top of this module."""
 
     def __init__(self, notify: Callable[[str], None], new_token: Callable[[], bytes]) -> None:
         """``notify`` gets the id of each lease that is served, is asked, or ends."""
+        self._notify = notify
+        self._new_token = new_token
         self.by_id: dict[str, LeaseState] = {}
         """In the order of their grants; a worker's from when it last entered its line.  So a snapshot has the lines."""
         self.jobs = Jobs()
         self.granted = 0
-        self.has_format_3 = False
-        # The rest follows from the above, and from the entry that is being applied.
-        self.time, self.term = 0.0, 0
+        """The ``number`` of the last lease."""
+        self.format = 1
+        """The store's."""
+        self.time = 0.0
+        """Of the entry that is being applied."""
+        self.term = 0
+        """Likewise."""
+        # The rest follows from the above.
         self.count = 0
-        """Without those that were released before their grant."""
+        """Leases, without those that were released before their grant."""
         self.waiters = 0
+        """Leases that wait in a line."""
         self.lines: dict[LineName, Line] = {}
         self._of_process: dict[str, dict[str, LeaseState]] = {}
         """The deliveries to the workers of each process, in the order of their numbers."""
-        self._notify, self._new_token = notify, new_token
         self._by_end = SortedList[tuple[float, int, str]]()
+        """End, number and id of each lease."""
         self._by_due = SortedList[tuple[float, str]]()
-        """The queues whose workers wait for a job that is not due yet."""
+        """The queues whose workers wait for a job that is not due yet, each after that job's due time."""
 
     def get(self, lease_id: str) -> LeaseState:
         """Raises LeaseLost."""
@@ -139,7 +201,14 @@ class Leases:
         return [] if line is None else list(line.holders.values())
 
     def job_of(self, lease: LeaseState) -> JobState | None:
-        return self.jobs.get(lease.grant[0]) if lease.kind == TAKE and lease.grant is not None else None
+        if lease.kind != TAKE or lease.grant is None:
+            return None
+        job_id, _, _ = lease.grant
+        return self.jobs.get(job_id)
+
+    def taker_of(self, job: JobState) -> LeaseState | None:
+        lease_id = self.jobs.takers.get(job.id)
+        return None if lease_id is None else self.by_id[lease_id]
 
     # ------------------------------------------------------------------------------------ leases
 
@@ -154,9 +223,10 @@ class Leases:
                 raise Conflict(f"the lock {lease.name!r} has the limit {holders[0].limit}, not {lease.limit}")
             if not may_wait and len(holders) == lease.limit:
                 raise Conflict(f"the lock {lease.name!r} is held")
-        if lease.kind == TAKE and not may_wait and self._first_due(lease.name) is None:
+        if lease.kind == TAKE and not may_wait and not self._has_due_job(lease.name):
             raise Conflict(f"the queue {lease.name!r} has no job that is due")
-        self.granted = lease.number = self.granted + 1
+        self.granted += 1
+        lease.number = self.granted
         self.add(lease)
         self.serve(lease.kind, lease.name)
         if lease.asked_in:
@@ -165,23 +235,27 @@ class Leases:
     def add(self, lease: LeaseState) -> None:
         """Also for the leases of a snapshot, after its jobs."""
         self.by_id[lease.id] = lease
-        self.count += lease.kind != RELEASED
-        self.waiters += lease.waits
+        if lease.kind != RELEASED:
+            self.count += 1
         self._by_end.add((lease.ends, lease.number, lease.id))
         if lease.waits:
+            self.waiters += 1
             self._line_of(lease).enter(lease)
         elif lease.kind == LOCK:
             self._line_of(lease).holders[lease.id] = lease
         elif lease.kind == TAKE and lease.grant is not None:
-            self.jobs.take(lease.grant[0], lease.id)
-        if lease.worker not in ("", lease.id):
+            job_id, _, _ = lease.grant
+            self.jobs.take(job_id, lease.id)
+        is_delivery = lease.worker not in ("", lease.id)
+        if is_delivery:
             self._of_process.setdefault(v3.process_of(lease.worker), {})[lease.id] = lease
 
     def renew(self, lease: LeaseState) -> None:
         if lease.worker:
             lease.term = self.term
         if lease.renewed is not None:
-            lease.renewed, lease.asked_in = self.time, 0
+            lease.renewed = self.time
+            lease.asked_in = 0
         self._move_end(lease, self.time + lease.ttl)
 
     def _ask(self, lease: LeaseState, seconds: float = ANSWER_SECONDS) -> None:
@@ -189,9 +263,12 @@ class Leases:
         if lease.renewed is None or lease.asked_in == self.term:
             return
         lease.asked_in = self.term
-        # A client of 0.4.0 may enter a lock before it has answered, and relies on the shortest lease.
-        earliest = lease.renewed + SHORTEST_LEASE * (lease.kind == LOCK)
-        self._move_end(lease, min(max(self.time + seconds, earliest), lease.renewed + lease.ttl))
+        earliest = lease.renewed
+        if lease.kind == LOCK:
+            # A client of 0.4.0 may enter a lock before it has answered, and relies on the shortest lease.
+            earliest += SHORTEST_LEASE
+        latest = lease.renewed + lease.ttl
+        self._move_end(lease, min(max(self.time + seconds, earliest), latest))
         self._notify(lease.id)
 
     def _move_end(self, lease: LeaseState, ends: float) -> None:
@@ -199,42 +276,58 @@ class Leases:
         lease.ends = ends
         self._by_end.add((lease.ends, lease.number, lease.id))
 
-    def end(self, lease: LeaseState, outcome: Outcome, error: bytes) -> list[LineName]:
-        """``outcome`` and ``error`` are for its job.  Returns the lines that may have something to give now."""
+    def end(self, lease: LeaseState, outcome: Outcome, error: bytes) -> LineName | None:
+        """``outcome`` and ``error`` are for its job.  Returns the line that may have something to give now."""
         del self.by_id[lease.id]
-        self.count -= lease.kind != RELEASED
-        self.waiters -= lease.waits
+        if lease.kind != RELEASED:
+            self.count -= 1
+        if lease.waits:
+            self.waiters -= 1
         self._by_end.remove((lease.ends, lease.number, lease.id))
         self._notify(lease.id)
-        if lease.worker not in ("", lease.id):
-            self._end_delivery(lease, is_lost=outcome == Outcome.LOST)
+        is_delivery = lease.worker not in ("", lease.id)
+        if is_delivery:
+            self._end_delivery(lease, outcome)
         if lease.waits or lease.kind == LOCK:
             self._line_of(lease).leave(lease)
-            return [(lease.kind, lease.name)]
-        if (job := self.finish(lease)) is None or outcome == Outcome.DONE:
-            return []
+            return lease.kind, lease.name
+        job = self.finish(lease)
+        if job is None or outcome == Outcome.DONE:
+            return None
         if outcome != Outcome.UNUSED and not lease.asked_in:
             job = self._after_attempt(lease, job, outcome, error)
         self.jobs.add(job)
-        return [(TAKE, job.queue)]
+        return TAKE, job.queue
 
     # ------------------------------------------------------------------------------------ workers
 
     def deliveries_after(self, worker: str, number: int) -> list[LeaseState]:
-        newest_first = reversed(self._of_process.get(v3.process_of(worker), {}).values())
-        later = takewhile(lambda each: each.number > number, newest_first)
-        return [each for each in later if each.worker == worker][::-1]
+        """Those to this worker that have a higher number, in their order."""
+        of_process = self._of_process.get(v3.process_of(worker), {})
+        later: list[LeaseState] = []
+        for delivery in reversed(of_process.values()):
+            if delivery.number <= number:
+                break
+            if delivery.worker == worker:
+                later.append(delivery)
+        return later[::-1]
 
     def set_room(self, worker: LeaseState, room: int, *, takes_isolated: bool = False) -> None:
         """A worker that waits for the same kinds of jobs as before keeps its place.  ``serve`` must follow."""
-        if (bool(room), takes_isolated) != (worker.waits, worker.takes_isolated):
-            (line := self._line_of(worker)).leave(worker)
-            self.waiters += bool(room) - worker.waits
-            worker.waits, worker.takes_isolated = bool(room), takes_isolated
-            if room:
-                self.by_id[worker.id] = self.by_id.pop(worker.id)
-                line.enter(worker)
         worker.limit = room
+        waits = room > 0
+        if waits == worker.waits and takes_isolated == worker.takes_isolated:
+            return
+        line = self._line_of(worker)
+        line.leave(worker)
+        if worker.waits:
+            self.waiters -= 1
+        worker.waits = waits
+        worker.takes_isolated = takes_isolated
+        if waits:
+            self.waiters += 1
+            self.by_id[worker.id] = self.by_id.pop(worker.id)  # To the end, as in its line.
+            line.enter(worker)
 
     def renew_worker(self, worker: LeaseState, *, has_offers: bool) -> None:
         self.renew(worker)
@@ -242,7 +335,9 @@ class Leases:
             self._ask(worker)
 
     def _offer(self, worker: LeaseState, job: JobState) -> None:
-        room, takes_isolated = worker.limit, worker.takes_isolated
+        """The worker goes to the end of its line.  Without room for the delivery's lease, it leaves the line."""
+        room_left = worker.limit - 1
+        takes_isolated = worker.takes_isolated and not job.isolation
         self._ask(worker)
         self.set_room(worker, 0)
         if self.is_full:
@@ -250,125 +345,189 @@ class Leases:
         self.granted += 1
         while (lease_id := v3.lease_of(worker.id, self.granted)) in self.by_id:
             self.granted += 1
-        offer = LeaseState(lease_id, worker.ttl, self.time + ANSWER_SECONDS, TAKE, worker.name, value=worker.value)
-        offer.grant, offer.number, offer.worker = (job.id, b"", job.attempts + 1), self.granted, worker.id
-        offer.renewed, offer.asked_in = self.time, self.term
-        offer.attempts, offer.backoff = worker.attempts, worker.backoff
+        offer = LeaseState(
+            id=lease_id,
+            ttl=worker.ttl,
+            ends=self.time + ANSWER_SECONDS,
+            kind=TAKE,
+            name=worker.name,
+            value=worker.value,
+            grant=(job.id, b"", job.attempts + 1),
+            number=self.granted,
+            renewed=self.time,
+            asked_in=self.term,
+            attempts=worker.attempts,
+            backoff=worker.backoff,
+            worker=worker.id,
+        )
         self.add(offer)
-        self.set_room(worker, room - 1, takes_isolated=takes_isolated and not job.isolation)
+        self.set_room(worker, room_left, takes_isolated=takes_isolated)
 
-    def _end_delivery(self, lease: LeaseState, *, is_lost: bool) -> None:
-        others = self._of_process[process := v3.process_of(lease.worker)]
+    def _end_delivery(self, lease: LeaseState, outcome: Outcome) -> None:
+        process = v3.process_of(lease.worker)
+        others = self._of_process[process]
         del others[lease.id]
         if not others:
             del self._of_process[process]
-        if is_lost and lease.grant is not None and not lease.asked_in and not lease.has_company:
+        # If it has company already, the first delivery that was lost has marked them all.
+        if outcome == Outcome.LOST and lease.is_holding and not lease.has_company:
             for other in others.values():
-                if other.grant is not None and not other.asked_in:
-                    lease.has_company = other.has_company = True
-        if (worker := self.by_id.get(lease.worker)) is not None and worker.worker == worker.id:
+                if other.is_holding:
+                    other.has_company = True
+                    lease.has_company = True
+        worker = self.by_id.get(lease.worker)
+        if worker is not None and worker.worker == worker.id:
             self._ask(worker)  # So it learns at once.
 
     # ------------------------------------------------------------------------------------ jobs
 
     def _after_attempt(self, lease: LeaseState, job: JobState, outcome: Outcome, error: bytes) -> JobState:
-        attempts, before = lease.attempts, job
+        before = job
+        attempts = lease.attempts
         if outcome == Outcome.LOST:
             job = isolated(job, attempts)
-            attempts += SPARE_ATTEMPTS * lease.has_company
+            if lease.has_company:
+                attempts += SPARE_ATTEMPTS
             if lease.worker and lease.ends <= self.time:
-                job = job._replace(expired=(*job.expired, (lease.worker, lease.number))[-MOST_EXPIRED:])
+                job = with_delivery(job, lease.worker, lease.number)
         job = after_attempt(job, outcome, error, time=self.time, attempts=attempts, backoff=lease.backoff)
-        if not self.has_format_3:
+        if self.format < 3:
             return job
-        has_moved = job.queue == before.queue + FAILED
-        return job._replace(holder=lease.value, used=before.attempts + 1 if has_moved else job.used)
+        if job.queue == before.queue + FAILED:
+            job = job._replace(used=before.attempts + 1)
+        return job._replace(holder=lease.value)
 
     def finish(self, lease: LeaseState) -> JobState | None:
         """Remove the job of this lease."""
         if lease.kind != TAKE or lease.grant is None:
             return None
-        job, lease.grant = self.jobs.remove(lease.grant[0]), None
-        return job
+        job_id, _, _ = lease.grant
+        lease.grant = None
+        return self.jobs.remove(job_id)
 
-    def _first_due(self, queue: str) -> JobState | None:
-        jobs = self.jobs.first(queue), self.jobs.first(queue, isolated=True)
-        return next((job for job in jobs if job is not None and job.due <= self.time), None)
+    def _has_due_job(self, queue: str) -> bool:
+        firsts = self.jobs.first(queue), self.jobs.first(queue, isolated=True)
+        return any(job is not None and job.due <= self.time for job in firsts)
 
-    def _next_deal(self, line: Line, queue: str) -> tuple[JobState, LeaseState] | None:
+    def _next_deal(self, line: Line, queue: str) -> _Deal | None:
         """The first job that one in this line takes, due or not, and the first that takes it."""
         if not line.waiting:
             return None
-        job, special = self.jobs.first(queue), self.jobs.first(queue, isolated=True)
-        if special is not None and line.for_isolated and (job is None or special[:3] < job[:3]):
-            return special, next(iter(line.for_isolated.values()))
-        return None if job is None else (job, next(iter(line.waiting.values())))
+        job = self.jobs.first(queue)
+        isolated_job = self.jobs.first(queue, isolated=True) if line.for_isolated else None
+        if isolated_job is not None and (job is None or isolated_job < job):
+            return _Deal(isolated_job, _first_of(line.for_isolated))
+        if job is None:
+            return None
+        return _Deal(job, _first_of(line.waiting))
 
     # ------------------------------------------------------------------------------------ lines
 
-    def serve(self, kind: int, name: str) -> None:
+    def serve(self, kind: LeaseKind, name: str) -> None:
         """Give the first requests in this line what is free."""
-        if (line := self.lines.get((kind, name))) is None:
+        line = self.lines.get((kind, name))
+        if line is None:
             return
-        while line.waiting:
-            lease = next(iter(line.waiting.values()))
-            if kind == LOCK and len(line.holders) < lease.limit:
-                lease.grant, line.holders[lease.id] = (self._new_token(), b"", 0), lease
-            elif kind == TAKE and (deal := self._next_deal(line, name)) is not None and deal[0].due <= self.time:
-                job, lease = deal
-                if lease.worker:
-                    self._offer(lease, job)
-                    continue
-                self.jobs.take(job.id, lease.id)
-                lease.grant, lease.since = (job.id, b"", job.attempts + 1), self.time * self.has_format_3
-            else:
-                break
-            lease.waits = False
-            self.waiters -= 1
-            del line.waiting[lease.id]
-            line.for_isolated.pop(lease.id, None)
-            self._ask(lease)
-            self._notify(lease.id)
-        if kind == TAKE:
-            self.schedule(name)
+        if kind == LOCK:
+            self._serve_lock(line)
+        else:
+            self._serve_queue(line, name)
         if not line.waiting and not line.holders:
             del self.lines[kind, name]
 
-    def schedule(self, queue: str) -> None:
+    def _serve_lock(self, line: Line) -> None:
+        while line.waiting:
+            lease = _first_of(line.waiting)
+            if len(line.holders) >= lease.limit:
+                return
+            self._hand_over(line, lease, (self._new_token(), b"", 0))
+            line.holders[lease.id] = lease
+
+    def _serve_queue(self, line: Line, queue: str) -> None:
+        while (deal := self._next_deal(line, queue)) is not None and deal.job.due <= self.time:
+            job, taker = deal
+            if taker.worker:
+                self._offer(taker, job)
+                continue
+            self.jobs.take(job.id, taker.id)
+            if self.format >= 3:
+                taker.since = self.time
+            self._hand_over(line, taker, (job.id, b"", job.attempts + 1))
+        self._note_due(line, queue, deal)
+
+    def _hand_over(self, line: Line, lease: LeaseState, grant: Grant) -> None:
+        line.leave(lease)
+        self.waiters -= 1
+        lease.waits = False
+        lease.grant = grant
+        self._ask(lease)
+        self._notify(lease.id)
+
+    def note_all_dues(self) -> None:
+        """After the leases of a snapshot were added."""
+        for (kind, name), line in self.lines.items():
+            if kind == TAKE:
+                self._note_due(line, name, self._next_deal(line, name))
+
+    def _note_due(self, line: Line, queue: str, next_deal: _Deal | None) -> None:
         """Note when the workers that wait for this queue can be served."""
-        line = self.lines[TAKE, queue]
         if line.due is not None:
             self._by_due.remove((line.due, queue))
-        deal = self._next_deal(line, queue)
-        line.due = None if deal is None else deal[0].due
+        line.due = None if next_deal is None else next_deal.job.due
         if line.due is not None:
             self._by_due.add((line.due, queue))
 
     def _line_of(self, lease: LeaseState) -> Line:
-        return self.lines.setdefault((lease.kind, lease.name), Line())
+        name = lease.kind, lease.name
+        if name not in self.lines:
+            self.lines[name] = Line()
+        return self.lines[name]
 
     # ------------------------------------------------------------------------------------ expiry
 
     def next_expiry(self) -> float:
-        return min(self._by_end[0][0] if self._by_end else math.inf, self._by_due[0][0] if self._by_due else math.inf)
+        first_end = math.inf
+        first_due = math.inf
+        if self._by_end:
+            first_end, _, _ = self._by_end[0]
+        if self._by_due:
+            first_due, _ = self._by_due[0]
+        return min(first_end, first_due)
 
     def overdue(self) -> list[LeaseState]:
         """The leases that must end now.  First asks the waiters behind a silent one."""
         for lease in self._ending():
-            if lease.asked_in:
-                self._ask(lease)  # If it was asked in an earlier term, an election has taken its time to answer.
-            elif lease.worker and lease.grant is not None and lease.term != self.term:
-                lease.term = self.term  # Likewise.  The worker may have an outcome that it could not send.
-                self._move_end(lease, self.time + ANSWER_SECONDS)
-        silent = [(lease.kind, lease.name) for lease in self._ending() if lease.asked_in and not lease.waits]
-        for name in dict.fromkeys(silent):
-            for place, lease in enumerate(self.lines.get(name, Line()).waiting.values()):
-                self._ask(lease, ANSWER_SECONDS + place // ANSWERS_PER_SECOND)
+            self._allow_for_election(lease)
+        silent = [lease for lease in self._ending() if lease.asked_in and not lease.waits]
+        for name in dict.fromkeys((lease.kind, lease.name) for lease in silent):
+            self._ask_all(name)
         return self._ending()
 
+    def _allow_for_election(self, lease: LeaseState) -> None:
+        """An election may have taken the time in which this lease would have been renewed."""
+        if lease.asked_in:
+            self._ask(lease)  # This does nothing in the term in which it was asked.
+        elif lease.worker and lease.grant is not None and lease.term != self.term:
+            # The worker may have an outcome that it could not send.
+            lease.term = self.term
+            self._move_end(lease, self.time + ANSWER_SECONDS)
+
+    def _ask_all(self, name: LineName) -> None:
+        if name in self.lines:
+            for place, lease in enumerate(self.lines[name].waiting.values()):
+                self._ask(lease, ANSWER_SECONDS + place // ANSWERS_PER_SECOND)
+
     def _ending(self) -> list[LeaseState]:
-        return [self.by_id[each[2]] for each in self._by_end.irange(maximum=(self.time, self.granted + 1, ""))]
+        up_to_now = self._by_end.irange(maximum=(self.time, self.granted + 1, ""))
+        return [self.by_id[lease_id] for _, _, lease_id in up_to_now]
 
     def serve_due_jobs(self) -> None:
-        while self._by_due and self._by_due[0][0] <= self.time:
-            self.serve(TAKE, self._by_due[0][1])
+        while self._by_due:
+            due, queue = self._by_due[0]
+            if due > self.time:
+                return
+            self.serve(TAKE, queue)
+
+
+def _first_of(leases: OrderedDict[str, LeaseState]) -> LeaseState:
+    return next(iter(leases.values()))

@@ -17,7 +17,10 @@ if TYPE_CHECKING:
     OwnT = typing_extensions.TypeVar("OwnT", default=Any)
     OwnT_co = typing_extensions.TypeVar("OwnT_co", default=Any, covariant=True)
 else:
-    OwnT, OwnT_co = TypeVar("OwnT"), TypeVar("OwnT_co", covariant=True)
+    OwnT = TypeVar("OwnT")
+    OwnT_co = TypeVar("OwnT_co", covariant=True)
+
+_DIGEST_VERSION = 2
 
 _classes: dict[type[Any], list[tuple[dict[str, Any], type["StoreMachine"]]]] = {}
 """By the class of the own machine.  The simulator compares only machines of the same class."""
@@ -31,7 +34,7 @@ class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
 
     _clients_follow_restores = True
     """Callers learn what a restore has lost from HistoryGone, LeaseLost and Conflict."""
-    _digest_version = 2
+    _digest_version = _DIGEST_VERSION
     _command_after_restore = v3.StoreRestoredV3()
 
     own: OwnT_co
@@ -48,7 +51,10 @@ class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
         super().__init__()
 
     def _question_after(self, question: Any, answer: Any) -> object:
-        return StoreWatchV1(question.prefix, answer[0], wait=True) if type(question) is StoreWatchV1 else None
+        if type(question) is not StoreWatchV1:
+            return None
+        reached = answer[0]
+        return StoreWatchV1(question.prefix, reached, wait=True)
 
     def _is_plain_store(self) -> bool:
         return type(self) is StoreMachine
@@ -68,19 +74,32 @@ def _subclass(own: type[Any], attributes: dict[str, Any]) -> type[StoreMachine]:
 
 def _class_for(own: StateMachine[Any, Any]) -> type[StoreMachine]:
     """The class of a store beside this machine.  Raises ConfigurationError."""
-    guest, kind = Guest(own), type(own)
-    lacks = [*([] if guest.has_check else ["check"]), *([] if guest.has_snapshots else ["snapshot"])]
-    attributes = _declared(own) | {name: getattr(StateMachine, name) for name in lacks}
+    attributes = _attributes_for(own)
+    known = _classes.setdefault(type(own), [])
+    for its_attributes, made in known:
+        if its_attributes == attributes:
+            return made
+    made = _subclass(type(own), attributes)
+    known.append((attributes, made))
+    return made
+
+
+def _attributes_for(own: StateMachine[Any, Any]) -> dict[str, Any]:
+    """What a node reads from the class of a store beside this machine."""
+    guest = Guest(own)
+    attributes = _declared(own)
+    if not guest.has_check:
+        attributes["check"] = StateMachine.check  # pyright: ignore[reportUnknownMemberType]
+    if not guest.has_snapshots:
+        attributes["snapshot"] = StateMachine.snapshot  # pyright: ignore[reportUnknownMemberType]
     attributes["runs_in_thread"] = own.runs_in_thread
-    # A snapshot has the store's format, from the instance.
-    for name in "state_version", "_digest_version":
-        attributes[name] = 1000 * (guest.latest_version + 1) + getattr(StoreMachine, name)
-    if kind.__eq__ is object.__eq__:
+    # These change with either machine.  A snapshot has the store's format, from the instance.
+    own_part = 1000 * (guest.latest_version + 1)
+    attributes["state_version"] = own_part + StoreMachine.state_version
+    attributes["_digest_version"] = own_part + _DIGEST_VERSION
+    if type(own).__eq__ is object.__eq__:
         attributes["__eq__"] = object.__eq__  # The simulator then compares the attributes of the own machine.
-    known = _classes.setdefault(kind, [])
-    if all(each != attributes for each, _ in known):
-        known.append((attributes, _subclass(kind, attributes)))
-    return next(made for each, made in known if each == attributes)
+    return attributes
 
 
 def class_for_clients(own: object) -> type[StoreMachine]:

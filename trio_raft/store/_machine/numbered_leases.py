@@ -21,7 +21,10 @@ from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 MOST_NUMBERED = 20_000
 """They count apart from the other leases, because some clients never revoke theirs."""
 
-TICK_SECONDS, OUTAGE_SECONDS, GRACE_SECONDS = 1.0, 3.0, 60.0
+TICK_SECONDS = 1.0
+OUTAGE_SECONDS = 3.0
+"""A longer gap between two ticks is an outage.  Only the excess is taken from uptime."""
+GRACE_SECONDS = 60.0
 
 
 @attrs.frozen
@@ -31,6 +34,7 @@ class NumberedLease:
     id: bytes
     """Eight bytes, which sets it apart from the other owners of keys."""
     ttl: int
+    """Seconds."""
     renewed: float
     """Uptime."""
 
@@ -47,18 +51,22 @@ class NumberedLeases:
 
     def __init__(self) -> None:
         self.by_id: dict[bytes, NumberedLease] = {}
-        self._ticked, self._term = 0.0, 0
-        """Log time and term of the last tick."""
+        self._ticked = 0.0
+        """Log time of the last tick."""
+        self._term = 0
+        """Of the last tick."""
         self._downtime = 0.0
         """Log time less uptime."""
         self._resumed = 0.0
         """Uptime at the end of the last outage."""
         # This follows from the above.
         self._by_end = SortedList[tuple[float, bytes]]()
+        """The uptime at which each lease ends, and its id."""
 
     def get(self, number: int) -> NumberedLease:
         """Raises LeaseLost."""
-        if (lease := self.by_id.get(owner_id(number))) is None:
+        lease = self.by_id.get(owner_id(number))
+        if lease is None:
             raise LeaseLost(f"there is no lease {number}: it has expired or was revoked")
         return lease
 
@@ -68,8 +76,11 @@ class NumberedLeases:
             raise Conflict(f"the lease {number} exists")
         if len(self.by_id) >= MOST_NUMBERED:
             raise StoreFull(f"the store has {MOST_NUMBERED} numbered leases. Revoke those that you no longer use")
-        if not self.by_id:
-            self._ticked, self._term, self._downtime, self._resumed = time, term, 0.0, time
+        if not self.by_id:  # There were no ticks, so uptime begins anew.
+            self._ticked = time
+            self._term = term
+            self._downtime = 0.0
+            self._resumed = time
         self.add(NumberedLease(owner_id(number), ttl, time - self._downtime))
 
     def renew(self, lease: NumberedLease, time: float) -> None:
@@ -87,15 +98,24 @@ class NumberedLeases:
     def remaining(self, lease: NumberedLease) -> int:
         """Whole seconds.  A query has no time, and the last tick may be a second old."""
         now = max(self._ticked - self._downtime, lease.renewed)
-        return max(round(self._place_of(lease)[0] - now - TICK_SECONDS), 0)
+        return max(round(self._end_of(lease) - now - TICK_SECONDS), 0)
+
+    def _end_of(self, lease: NumberedLease) -> float:
+        """Uptime."""
+        renewed_or_resumed = max(lease.renewed, self._resumed)
+        return min(renewed_or_resumed, lease.renewed + GRACE_SECONDS) + lease.ttl
 
     def _place_of(self, lease: NumberedLease) -> tuple[float, bytes]:
-        return min(max(lease.renewed, self._resumed), lease.renewed + GRACE_SECONDS) + lease.ttl, lease.id
+        """In ``_by_end``."""
+        return self._end_of(lease), lease.id
 
     # ------------------------------------------------------------------------------------ expiry
 
     def next_expiry(self) -> float:
-        return min(self._ticked + TICK_SECONDS, self._by_end[0][0] + self._downtime) if self.by_id else math.inf
+        if not self.by_id:
+            return math.inf
+        first_end, _ = self._by_end[0]
+        return min(self._ticked + TICK_SECONDS, first_end + self._downtime)
 
     def tick(self, time: float, term: int) -> list[NumberedLease]:
         """Returns the leases that must end now."""
@@ -106,7 +126,8 @@ class NumberedLeases:
             self._downtime += max(missed, 0)
             self._resumed = time - self._downtime
             self._by_end = SortedList(map(self._place_of, self.by_id.values()))
-        self._ticked, self._term = time, max(term, self._term)
+        self._ticked = time
+        self._term = max(term, self._term)
         overdue: list[NumberedLease] = []
         for ends, lease_id in self._by_end:
             if ends + self._downtime > time:
@@ -118,8 +139,10 @@ class NumberedLeases:
 
     def capture(self) -> dict[str, list[Any]]:
         """Sections of a snapshot."""
+        if not self.by_id:
+            return {}
         clock = self._ticked, self._term, self._downtime, self._resumed
-        return {"uptime": [clock], "numbered leases": list(map(_FIELDS, self.by_id.values()))} if self.by_id else {}
+        return {"uptime": [clock], "numbered leases": list(map(_FIELDS, self.by_id.values()))}
 
     def restore_uptime(self, item: Any) -> None:
         """Before the leases."""

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable
-from itertools import islice, takewhile
+from itertools import islice
 from typing import assert_never
 
 import msgpack
@@ -18,6 +18,7 @@ from trio_raft.store._machine.state import State
 from trio_raft.store._machine.transactions import READ_BYTES, Plan
 
 _FIRST_CHANGE = 2
+"""The number of its revision.  An empty store has 1."""
 
 _BATCH_WORK = 0.25
 """The share of one operation's limits after which a batch of reads ends."""
@@ -47,63 +48,93 @@ def _read(state: State, operations: list[bytes]) -> Answer:
     work = 0.0
     for packed in operations:
         try:
-            if may_write(operation := operation_in(packed)):
+            operation = operation_in(packed)
+            if may_write(operation):
                 raise InvalidArgument("an operation that may write is no query")
             plan = Plan(state, operation)
         except InvalidArgument:
             if answer:
-                break
+                break  # The caller sends it again, as the first.
             raise
         answer.append(msgpack.packb(plan.outcome))
-        if (work := work + plan.work + len(packed) / READ_BYTES) >= _BATCH_WORK:
+        work = work + plan.work + len(packed) / READ_BYTES
+        if work >= _BATCH_WORK:
             break
     return answer
 
 
 def _changes(state: State, question: v2.StoreChangesV2, wait_for: Callable[[str], Exception]) -> Answer:
-    history, keys, since = state.history, state.keys, max(question.since, _FIRST_CHANGE)
     if state.format == 1:
         raise InvalidArgument("the store has format 1, which keeps no versions. Write to it once, and try again")
+    history = state.history
+    since = max(question.since, _FIRST_CHANGE)
     present = number_of(history.revision)
     # The changes of format 1 have no versions.
-    if since < (oldest := max(number_of(history.floor) + 1, number_of(keys.tails_from))):
-        return [present, oldest, 1]
-    before, first = history.around(since)
-    following = number_of(first or state.next_revision())
-    if number_of(before) + 1 < since < following:
-        return [present, following, 1]  # A restore has lost this revision.
-
-    room = math.inf if question.at_most is None else question.at_most
-
-    def view(change: KeyChange) -> KeyChange:
-        nonlocal room
-        key, record, kind, previous = change
-        room -= CHANGE_BYTES + len(key) + len(record) + len(previous) * question.previous
-        if room < 0:
-            raise _TooMuch
-        return key, record, kind, keys.with_tail(previous) if previous and question.previous else b""
-
+    oldest = max(number_of(history.floor) + 1, number_of(state.keys.tails_from))
+    if since < oldest:
+        return _head(present=present, next_since=oldest, is_gone=True)
+    around = history.around(since)
+    following = number_of(around.following or state.next_revision())
+    if number_of(around.before) + 1 < since < following:  # A restore has lost this revision.
+        return _head(present=present, next_since=following, is_gone=True)
     try:
-        reached, changes = history.after(before, question.start, question.end, view)
+        reached, changes = history.after(around.before, question.start, question.end, _view_for(state, question))
     except _TooMuch:
-        return [present, question.since, 0]
-    if reached == before and question.wait:
+        return _head(present=present, next_since=question.since)
+    if reached == around.before and question.wait:
         raise wait_for(_common_prefix(question.start, question.end))
-    answer: Answer = [present, max(number_of(reached) + 1 if changes else present + 1, since), 0]
+    complete_to = number_of(reached) if changes else present
+    answer = _head(present=present, next_since=max(complete_to + 1, since))
     for key, record, _, previous in changes:
         answer += key, record, previous
     return answer
 
 
+def _head(*, present: int, next_since: int, is_gone: bool = False) -> Answer:
+    """How the answer to ``StoreChangesV2`` begins.  ``is_gone``: the history lacks what is before ``next_since``."""
+    return [present, next_since, int(is_gone)]
+
+
+def _view_for(state: State, question: v2.StoreChangesV2) -> Callable[[KeyChange], KeyChange]:
+    """What is sent of each change.  The function raises _TooMuch once they exceed ``at_most``."""
+    room = math.inf if question.at_most is None else question.at_most
+
+    def view(change: KeyChange) -> KeyChange:
+        nonlocal room
+        key, record, kind, previous = change
+        if not question.previous:
+            previous = b""
+        room -= CHANGE_BYTES + len(key) + len(record) + len(previous)
+        if room < 0:
+            raise _TooMuch
+        if previous:
+            previous = state.keys.with_tail(previous)
+        return key, record, kind, previous
+
+    return view
+
+
 def _common_prefix(start: str, end: str) -> str:
-    if end.startswith(stem := start[:-1]):  # A key or a prefix, without a loop.
-        return start if end.startswith(start) else stem
-    return "".join(one for one, _ in takewhile(lambda pair: pair[0] == pair[1], zip(start, end, strict=False)))
+    # A key and a prefix need no loop.
+    if end.startswith(start):
+        return start
+    length = len(start) - 1
+    if end.startswith(start[:length]):
+        return start[:length]
+    length = 0
+    for in_start, in_end in zip(start, end, strict=False):
+        if in_start != in_end:
+            break
+        length += 1
+    return start[:length]
 
 
 def _time_to_live(state: State, question: v2.StoreTimeToLiveV2) -> Answer:
     lease = state.numbered.get(question.lease)
-    keys = sorted(islice(state.keys.owned_by(lease.id), MOST_SCANNED + 1)) if question.keys else []
-    if len(keys) > MOST_SCANNED or sum(map(len, map(str.encode, keys))) > READ_BYTES:
+    keys: list[str] = []
+    if question.keys:
+        keys = sorted(islice(state.keys.owned_by(lease.id), MOST_SCANNED + 1))
+    size = sum(len(key.encode()) for key in keys)
+    if len(keys) > MOST_SCANNED or size > READ_BYTES:
         raise InvalidArgument(f"the lease has more than {MOST_SCANNED} keys or {READ_BYTES} bytes of them to list")
     return [lease.ttl, state.numbered.remaining(lease), *keys]

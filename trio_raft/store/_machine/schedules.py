@@ -3,12 +3,28 @@
 The machine decides by log time alone, so no caller's clock counts.  It evaluates no cron expression, because members
 may have different databases of zones: the caller names the instants, and the machine gives each to one caller.
 
+The states of a schedule::
+
+    state       ``is_due``    it ends when                                    then
+    waiting     no            ``next`` comes, or an operator asks for a run   due, and ``when_due`` answers
+    due         yes           a claim gets the run                            waiting, with a new last run
+
+A claim by period also gets the run up to ``lead`` seconds early.  The states of the last run::
+
+    state       ``outcome``           it ends when                            then
+    running     RUNNING               its caller reports an outcome           ended
+                                      its caller gives it back, as UNUSED     all is as it was ``before`` the claim
+                                      its lease ends                          lost
+    lost        RUNNING, shown LOST   its caller reports after all            as above
+    ended       the reported one      the next claim gets a run               running
+
 House rule: schedules and their keys do not depend on the quota.  The job that frees a full store must run.
 """
 
 import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from typing import NamedTuple
 
 import msgpack
 from sortedcontainers import SortedList
@@ -31,6 +47,17 @@ _FAILURES = Outcome.FAILED, Outcome.CANCELLED, Outcome.LOST
 Write = Callable[[Staged], None]
 
 
+class _Decision(NamedTuple):
+    """About a claim.  A time of 0 stands for none."""
+
+    schedule: Schedule
+    """As it is before a run."""
+    due: float = 0.0
+    """What the caller's run is for."""
+    missed: float = 0.0
+    """The first instant that gets no run of its own."""
+
+
 def tolerance(period: float) -> float:
     """A run that starts at most so late keeps the rhythm.  A later one begins a new period."""
     return min(period / 2, max(1.0, period / 100))
@@ -40,27 +67,39 @@ class Schedules:
     """See the top of this module.  ``write`` changes keys, as one revision."""
 
     def __init__(self, keys: Keys, leases: Leases, notify: Callable[[tuple[str, str]], None]) -> None:
+        self._keys = keys
+        self._leases = leases
+        self._notify = notify
         self.by_name: dict[str, Schedule] = {}
         # The rest follows from the above.
         self.failed = 0
+        """Schedules whose last run has failed."""
         self.next_expiry = math.inf
-        self._keys, self._leases, self._notify = keys, leases, notify
-        self._waiting, self._by_overdue = SortedList[tuple[float, str]](), SortedList[tuple[float, str]]()
-        """Those that are not due, by the time at which they will be; and all, by the time at which they are overdue."""
+        """When the first of those that wait is due."""
+        self._waiting = SortedList[tuple[float, str]]()
+        """The names of those that are not due, each after the time at which it will be."""
+        self._by_overdue = SortedList[tuple[float, str]]()
+        """All names, each after the time at which it is overdue."""
 
     def overdue(self, time: float) -> int:
         return self._by_overdue.bisect_left((time, ""))
 
     def when_due(self, name: str) -> Answer:
-        if (schedule := self.by_name.get(name)) is not None and not schedule.is_due:
+        schedule = self.by_name.get(name)
+        if schedule is not None and not schedule.is_due:
             raise NotYet((_TOPIC, name))
         return [msgpack.packb(self._leases.time)]
 
     def last_run(self, schedule: Schedule) -> Run:
-        """A run whose process has died reports nothing.  The shell claims before it has a lease."""
-        last, leases = schedule.last, self._leases
-        is_alive = last.lease in leases.by_id if last.lease else (LOCK, schedule.name) in leases.lines
-        return last._replace(outcome=int(Outcome.LOST)) if last.outcome == RUNNING and not is_alive else last
+        """A run whose process has died reports nothing."""
+        last = schedule.last
+        if last.lease:
+            is_alive = last.lease in self._leases.by_id
+        else:  # The shell claims before it has a lease.
+            is_alive = (LOCK, schedule.name) in self._leases.lines
+        if last.outcome == RUNNING and not is_alive:
+            return last._replace(outcome=int(Outcome.LOST))
+        return last
 
     # ------------------------------------------------------------------------------------ runs
 
@@ -73,110 +112,126 @@ class Schedules:
 
     def claim(self, claim: v3.StoreClaimV3, write: Write) -> Claim:
         """Take the caller's rule, and give it the run that is due, if one is."""
-        time, lost = self._leases.time, 0.0
+        time = self._leases.time
         if claim.cron and not claim.instant <= time < claim.following:
             return Claim(time)
         old = self.by_name.get(claim.name) or self._new(claim)
-        if self.last_run(old) != old.last:
-            old, lost = old._replace(last=self.last_run(old)), old.last.started
-        schedule = old._replace(cron=claim.cron, period=claim.period, lead=claim.lead)
-        schedule, due, missed = (_by_cron if claim.cron else _by_period)(schedule, claim, time)
+        last = self.last_run(old)
+        lost = 0.0 if last == old.last else last.started
+        schedule = old._replace(cron=claim.cron, period=claim.period, lead=claim.lead, last=last)
+        decide = _by_cron if claim.cron else _by_period
+        schedule, due, missed = decide(schedule, claim, time)
         if schedule.requested and not due:
             # An operator who has mended the cause of a failure wants the work of that run.
-            due = schedule.base if old.cron == claim.cron != "" and old.last.outcome in _FAILURES else time
+            repeats_instant = bool(claim.cron) and claim.cron == old.cron and last.outcome in _FAILURES
+            due = schedule.base if repeats_instant else time
         if due:
-            schedule = schedule._replace(
-                base=due,
-                next=claim.following if claim.cron else due + claim.period,
-                requested=0.0,
-                last=Run(claim.run, claim.lease, claim.holder, time, 0.0, RUNNING),
-                before=(schedule.base, schedule.next, schedule.requested, schedule.last),
-                blocked=(schedule.blocked or time) * (not claim.lease and schedule.last.outcome == RUNNING),
-            )
+            schedule = _with_new_run(schedule, claim, due=due, time=time)
         if due or schedule.period != old.period:
             self._write_key(schedule, write)
         self.put(schedule)
         return Claim(time, due, schedule.next, missed, lost)
 
     def end_run(self, end: v3.StoreEndRunV3, write: Write) -> None:
-        schedule, time = self.by_name.get(end.name), self._leases.time
-        if schedule is not None and schedule.blocked and end.outcome != Outcome.UNUSED:
-            self.put(schedule := schedule._replace(blocked=0.0))
-        if schedule is None or schedule.last.id != end.run:
+        schedule = self.by_name.get(end.name)
+        if schedule is None:
             return
-        # A run is the last one again when the shell gives back a later claim.  It still owes its outcome.
-        if schedule.before is None and (end.outcome == Outcome.UNUSED or schedule.last.outcome != RUNNING):
+        is_given_back = end.outcome == Outcome.UNUSED
+        if schedule.blocked and not is_given_back:
+            schedule = schedule._replace(blocked=0.0)
+            self.put(schedule)
+        if schedule.last.id != end.run:
             return
-        if schedule.before is not None and end.outcome == Outcome.UNUSED:
-            base, due, requested, last = schedule.before
-            due = due if schedule.cron or not base else base + schedule.period
-            new = schedule._replace(base=base, next=due, requested=requested or schedule.requested, last=last)
+        if is_given_back:
+            new = _before_claim(schedule)
+        elif schedule.before is not None or schedule.last.outcome == RUNNING:
+            # A run is the last one again when the shell gives back a later claim.  It still owes its outcome.
+            new = _with_outcome(schedule, end, self._leases.time)
         else:
-            # The function may have begun long after its claim.  Neither estimate is too early.
-            started = max(min(schedule.last.started + end.delay, time - end.seconds), schedule.last.started)
-            last = schedule.last._replace(started=started, ended=time, outcome=end.outcome, error=end.error)
-            new = schedule._replace(last=last)
-            if schedule.period and started > schedule.base + tolerance(schedule.period):
-                new = new._replace(base=started, next=started + schedule.period)
+            new = None
+        if new is None:
+            return
         if new.base != schedule.base:
             self._write_key(new, write)
         self.put(new._replace(before=None))
 
     def repair(self, repair: v3.StoreRepairScheduleV3, write: Write) -> None:
         """Raises Conflict."""
-        if (schedule := self.by_name.get(name := repair.name)) is None:
+        name = repair.name
+        schedule = self.by_name.get(name)
+        if schedule is None:
             raise Conflict(f"there is no schedule {name!r}")
         if not repair.remove:
             self._request(schedule)
-        elif self._leases.holders(name):
+            return
+        if self._leases.holders(name):
             raise Conflict(f"a process still runs the schedule {name!r}, and would create it again. Stop that first")
-        else:
-            self._remove(name)
-            if self._keys.get(STARTED + name) is not None:
-                write({STARTED + name: None})
+        self._remove(name)
+        if self._keys.get(STARTED + name) is not None:
+            write({STARTED + name: None})
 
     def expire(self) -> None:
         while self.next_expiry <= self._leases.time:
-            self.put(self.by_name[self._waiting[0][1]])
+            _, name = self._waiting[0]
+            self.put(self.by_name[name])
 
     # ------------------------------------------------------------------------------------ the keys of 0.4.0
 
     def note_keys(self, staged: Staged) -> None:
         """To put a schedule's key is to start a run, as 0.4.0 does.  To delete it is to end the period."""
         for key, new in staged.items():
-            if key.startswith(STARTED) and (schedule := self.by_name.get(key.removeprefix(STARTED))) is not None:
-                time = self._leases.time
-                if new is not None:
-                    due = schedule.next if schedule.cron else time + (_period_in(new[0]) or schedule.period)
-                    self.put(Schedule(*schedule[:4], base=time, next=due, last=Run(started=time)))
-                elif not schedule.cron and self._keys.get(key) is not None:
-                    self._request(schedule)
+            if not key.startswith(STARTED):
+                continue
+            schedule = self.by_name.get(key.removeprefix(STARTED))
+            if schedule is None:
+                continue
+            if new is not None:
+                value, _ = new
+                self._note_start(schedule, period=_period_in(value) or schedule.period)
+            elif not schedule.cron and self._keys.get(key) is not None:
+                self._request(schedule)
+
+    def _note_start(self, old: Schedule, period: float) -> None:
+        time = self._leases.time
+        due = old.next if old.cron else time + period
+        self.put(Schedule(old.name, old.cron, old.period, old.lead, base=time, next=due, last=Run(started=time)))
 
     def _write_key(self, schedule: Schedule, write: Write) -> None:
         """A ``put`` of the schedule must follow, which replaces what ``note_keys`` makes of this."""
-        key, ends = STARTED + schedule.name, schedule.next - schedule.lead
         if schedule.cron:
             return
+        key = STARTED + schedule.name
+        ends = schedule.next - schedule.lead
         if ends > self._leases.time:
             write({key: (msgpack.packb(schedule.period), tick_at(ends))})
         elif self._keys.get(key) is not None:
             write({key: None})
 
     def _new(self, claim: v3.StoreClaimV3) -> Schedule:
-        """With the period that 0.4.0 has begun, if there is one."""
         if len(self.by_name) >= MOST_SCHEDULES and (name := self._forgettable()) is not None:
             self._remove(name)
-        key, time, base = STARTED + claim.name, self._leases.time, 0.0
-        if (record := self._keys.get_plain(key)) and isinstance(tick := self._keys.owners.get(key), int):
-            share = 1 - claim.lead / claim.period if claim.period else 1
-            base = max(min(tick / TICKS_PER_SECOND - share * _period_in(record[STAMP.size :]), time), 0.0)
-        due = claim.following if claim.cron else time
+        base = self._start_by_key(claim)
+        due = claim.following if claim.cron else self._leases.time
         return Schedule(claim.name, claim.cron, claim.period, claim.lead, base, due, last=Run(started=base))
+
+    def _start_by_key(self, claim: v3.StoreClaimV3) -> float:
+        """When 0.4.0 has begun the present period; 0 if it has not."""
+        key = STARTED + claim.name
+        record = self._keys.get_plain(key)
+        tick = self._keys.owners.get(key)
+        if not record or not isinstance(tick, int):
+            return 0.0
+        # The key's ttl was its period, less the lead.
+        share = 1 - claim.lead / claim.period if claim.period else 1
+        ttl = share * _period_in(record[STAMP.size :])
+        started = tick / TICKS_PER_SECOND - ttl
+        return max(min(started, self._leases.time), 0.0)
 
     # ------------------------------------------------------------------------------------ the table
 
     def put(self, schedule: Schedule) -> None:
-        self._list(schedule._replace(is_due=(is_due := schedule.due <= self._leases.time)))
+        is_due = schedule.due <= self._leases.time
+        self._list(schedule._replace(is_due=is_due))
         if is_due:
             self._notify((_TOPIC, schedule.name))
 
@@ -184,59 +239,112 @@ class Schedules:
         for schedule in schedules:
             self._list(schedule)
 
-    def _list(self, schedule: Schedule) -> None:
-        self._unlist(schedule.name)
-        self.by_name[schedule.name] = schedule
-        self.failed += schedule.last.outcome in _FAILURES
-        self._by_overdue.add((schedule.overdue, schedule.name))
-        if not schedule.is_due:
-            self._waiting.add((schedule.due, schedule.name))
-        self.next_expiry = self._waiting[0][0] if self._waiting else math.inf
-
     def _request(self, schedule: Schedule) -> None:
         self.put(schedule._replace(requested=schedule.requested or self._leases.time))
 
     def _forgettable(self) -> str | None:
         """One whose period has ended, and that nobody runs.  Its next start would be the same without it."""
-        due = (each for _, name in self._by_overdue if (each := self.by_name[name]).is_due and each.period)
-        return next((each.name for each in due if not self._leases.holders(each.name)), None)
+        for _, name in self._by_overdue:
+            schedule = self.by_name[name]
+            if schedule.is_due and schedule.period and not self._leases.holders(name):
+                return name
+        return None
 
     def _remove(self, name: str) -> None:
         self._unlist(name)
         del self.by_name[name]
         self._notify((_TOPIC, name))
-        self.next_expiry = self._waiting[0][0] if self._waiting else math.inf
+        self._note_next_expiry()
+
+    def _list(self, schedule: Schedule) -> None:
+        self._unlist(schedule.name)
+        self.by_name[schedule.name] = schedule
+        if schedule.last.outcome in _FAILURES:
+            self.failed += 1
+        self._by_overdue.add((schedule.overdue, schedule.name))
+        if not schedule.is_due:
+            self._waiting.add((schedule.due, schedule.name))
+        self._note_next_expiry()
 
     def _unlist(self, name: str) -> None:
-        if (old := self.by_name.get(name)) is not None:
-            self.failed -= old.last.outcome in _FAILURES
-            self._by_overdue.remove((old.overdue, name))
-            if not old.is_due:
-                self._waiting.remove((old.due, name))
+        old = self.by_name.get(name)
+        if old is None:
+            return
+        if old.last.outcome in _FAILURES:
+            self.failed -= 1
+        self._by_overdue.remove((old.overdue, name))
+        if not old.is_due:
+            self._waiting.remove((old.due, name))
+
+    def _note_next_expiry(self) -> None:
+        if self._waiting:
+            self.next_expiry, _ = self._waiting[0]
+        else:
+            self.next_expiry = math.inf
 
 
-def _by_cron(schedule: Schedule, claim: v3.StoreClaimV3, time: float) -> tuple[Schedule, float, float]:
-    """The schedule before a run, the instant that is due, and the first that is missed.
+# ---------------------------------------------------------------------------------------------- decisions
 
-    Only an instant of the caller's expression is due, and none from before the one that the schedule has waited for.
+
+def _by_cron(schedule: Schedule, claim: v3.StoreClaimV3, time: float) -> _Decision:
+    """Only an instant of the caller's expression is due, and none from before the one that the schedule has waited for.
+
     So a new or changed expression counts from now.
     """
     owed = schedule.next if schedule.next <= time else 0.0
     if 0 < owed <= claim.instant and claim.instant > claim.last:
-        return schedule, claim.instant, owed * (owed < claim.instant)
-    return schedule._replace(next=claim.following), 0.0, owed * (owed > claim.last)
+        missed = owed if owed < claim.instant else 0.0
+        return _Decision(schedule, due=claim.instant, missed=missed)
+    missed = owed if owed > claim.last else 0.0
+    return _Decision(schedule._replace(next=claim.following), missed=missed)
 
 
-def _by_period(schedule: Schedule, claim: v3.StoreClaimV3, time: float) -> tuple[Schedule, float, float]:
-    """Likewise."""
+def _by_period(schedule: Schedule, claim: v3.StoreClaimV3, time: float) -> _Decision:
+    """A run is due one period after the last.  The caller may know a later one than a restored store does."""
     base = max(schedule.base, min(claim.last, time))
     due = base + claim.period if base else min(schedule.next, time)
-    missed = max(due, schedule.next)
+    owed = max(due, schedule.next)
     schedule = schedule._replace(base=base, next=due)
     if time < due - claim.lead:
-        return schedule, 0.0, 0.0
+        return _Decision(schedule)
+    missed = owed if owed + claim.period <= time else 0.0
     keeps_rhythm = due <= time <= due + tolerance(claim.period)
-    return schedule, due if keeps_rhythm else time, missed * (missed + claim.period <= time)
+    return _Decision(schedule, due=due if keeps_rhythm else time, missed=missed)
+
+
+def _with_new_run(schedule: Schedule, claim: v3.StoreClaimV3, *, due: float, time: float) -> Schedule:
+    blocked = 0.0
+    if not claim.lease and schedule.last.outcome == RUNNING:  # The shell will wait for that run's lock.
+        blocked = schedule.blocked or time
+    return schedule._replace(
+        base=due,
+        next=claim.following if claim.cron else due + claim.period,
+        requested=0.0,
+        last=Run(claim.run, claim.lease, claim.holder, started=time, outcome=RUNNING),
+        before=(schedule.base, schedule.next, schedule.requested, schedule.last),
+        blocked=blocked,
+    )
+
+
+def _before_claim(schedule: Schedule) -> Schedule | None:
+    """None if the last claim can no longer be given back."""
+    if schedule.before is None:
+        return None
+    base, due, requested, last = schedule.before
+    if base and not schedule.cron:
+        due = base + schedule.period  # The period may have changed since.
+    return schedule._replace(base=base, next=due, requested=requested or schedule.requested, last=last)
+
+
+def _with_outcome(schedule: Schedule, end: v3.StoreEndRunV3, time: float) -> Schedule:
+    claimed = schedule.last.started
+    # The function may have begun long after its claim.  Neither estimate is too early.
+    estimate = min(claimed + end.delay, time - end.seconds)
+    started = max(estimate, claimed)
+    last = schedule.last._replace(started=started, ended=time, outcome=end.outcome, error=end.error)
+    if schedule.period and started > schedule.base + tolerance(schedule.period):
+        return schedule._replace(last=last, base=started, next=started + schedule.period)
+    return schedule._replace(last=last)
 
 
 def _period_in(value: bytes) -> float:

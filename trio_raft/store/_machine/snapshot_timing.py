@@ -26,7 +26,9 @@ def with_store_thresholds(given: Snapshots) -> Snapshots:
 
 def replay_seconds(given: Snapshots) -> float:
     """A snapshot is due when the entries since the last one took so long to apply."""
-    return REPLAY_SECONDS if _thresholds(with_store_thresholds(given)) == _thresholds(SNAPSHOTS) else math.inf
+    if _thresholds(with_store_thresholds(given)) == _thresholds(SNAPSHOTS):
+        return REPLAY_SECONDS
+    return math.inf
 
 
 def _thresholds(settings: Snapshots) -> tuple[int, int]:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, groupby, starmap
 from operator import attrgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 import attrs
 import msgpack
@@ -19,22 +19,27 @@ from trio_raft import SavedState
 from trio_raft.store._format.commands_v1 import STAMP
 from trio_raft.store._format.records import revision_after, revision_of
 from trio_raft.store._format.schedules import schedule_in
-from trio_raft.store._machine.history import KeyHistory
+from trio_raft.store._machine.history import KeyChange, KeyHistory
 from trio_raft.store._machine.jobs import JobState
 from trio_raft.store._machine.keys import Keys
-from trio_raft.store._machine.leases import TAKE, Leases, LeaseState
+from trio_raft.store._machine.leases import TAKE, LeaseKind, Leases, LeaseState
 from trio_raft.store._machine.numbered_leases import NumberedLease, NumberedLeases
 from trio_raft.store._machine.schedules import Schedules
 
 DEFAULT_QUOTA = 512 << 20
 
-OWNER_BYTES, JOB_BYTES = 160, 110
-"""What a key with a ttl or a lease, and a job, count beyond ``ITEM_BYTES`` in format 2."""
+OWNER_BYTES = 160
+"""What a key with a ttl or a lease counts beyond ``ITEM_BYTES``, from format 2 on."""
+JOB_BYTES = 110
+"""Likewise, a job."""
+
+LARGEST_QUOTA = (1 << 63) - 1
 
 MOST_URLS = 256
 """The machine does not know who is a member.  One whose URL is displaced must announce it again."""
 
-CHUNK_ITEMS, CHUNK_BYTES = 64, 1 << 20
+CHUNK_ITEMS = 64
+CHUNK_BYTES = 1 << 20
 """A chunk of a snapshot ends at either.  No other thread runs while one is copied or unpacked."""
 
 OWN = "own machine"
@@ -45,11 +50,27 @@ NOT_A_STORE = (
     "propose its contents to a new store"
 )
 
-_FIELDS_OF_LEASE = attrgetter(*attrs.fields_dict(LeaseState))
-_FIELDS_IN_FORMAT_2 = attrgetter(*[*attrs.fields_dict(LeaseState)][:14])
-_FIELDS_IN_FORMAT_1 = 10
+_LEASE_FIELDS = ["kind._value_" if name == "kind" else name for name in attrs.fields_dict(LeaseState)]
+"""A digest needs the kind as a plain integer.  ``_value_`` gives that without a call, unlike ``value``."""
 
-_Section = tuple[str, str, Iterable[Any]]
+_LEASE_IN_FORMAT_1 = attrgetter(*_LEASE_FIELDS[:10])
+_LEASE_IN_FORMAT_2 = attrgetter(*_LEASE_FIELDS[:14])
+_LEASE_IN_FORMAT_3 = attrgetter(*_LEASE_FIELDS)
+
+
+class _Section(NamedTuple):
+    kind: str
+    name: str
+    items: Iterable[Any]
+
+
+class Refusal(NamedTuple):
+    """Of a write, by the quota.  Its fields are part of the snapshot format."""
+
+    growth: int
+    """The bytes that the write would have added."""
+    time: float
+    """Log time."""
 
 
 class State:
@@ -58,15 +79,18 @@ class State:
     def __init__(self, notify: Callable[[Hashable], None]) -> None:
         self.format = 1
         """A store keeps its format until all members know the next, so that they can read each other's snapshots."""
-        self.keys, self.history, self.leases = Keys(), KeyHistory(bytes(STAMP.size)), Leases(notify, self.new_token)
+        self.keys = Keys()
+        self.history = KeyHistory(floor=bytes(STAMP.size))
+        self.leases = Leases(notify, self.new_token)
         self.jobs = self.leases.jobs
         self.numbered = NumberedLeases()
         self.schedules = Schedules(self.keys, self.leases, notify)
         self.urls: dict[str, str] = {}
         """By member, in the order of their announcements."""
         self.quota = DEFAULT_QUOTA
-        self.refused: tuple[int, float] | None = None
-        """The bytes and the log time of the last write that the quota refused.  Only the figures depend on it."""
+        """Bytes."""
+        self.refused: Refusal | None = None
+        """The last one, until that write would fit.  Only the figures depend on it."""
         self._tokens = 0
         """Fencing tokens and ids of jobs so far."""
         self.watched_lengths: set[int] = set()
@@ -75,24 +99,40 @@ class State:
     @property
     def size(self) -> int:
         """Bytes, as the quota counts them."""
-        return self.keys.size + self.jobs.size + self.overhead(len(self.keys.owners), len(self.jobs))
+        return self.keys.size + self.jobs.size + self.overhead(owned_keys=len(self.keys.owners), jobs=len(self.jobs))
 
-    def overhead(self, owned_keys: int, jobs: int) -> int:
-        return 0 if self.format == 1 else owned_keys * OWNER_BYTES + jobs * JOB_BYTES
+    def overhead(self, *, owned_keys: int, jobs: int) -> int:
+        """Bytes that so many of each count beyond their own sizes."""
+        if self.format == 1:
+            return 0
+        return owned_keys * OWNER_BYTES + jobs * JOB_BYTES
 
-    def upgrade(self) -> None:
-        """Change to format 2.  The quota grows by as much as the size, so that the store has the same room left."""
-        size, self.format, self.refused = self.size, 2, None
+    def upgrade(self, to: int) -> None:
+        """Change to a later format."""
+        if self.format == 1:
+            self._begin_format_2()
+        self._set_format(to)
+
+    def _begin_format_2(self) -> None:
+        """The quota grows by as much as the size, so that the store has the same room left."""
+        size_before = self.size
+        self._set_format(2)
+        self.refused = None
         term, count = STAMP.unpack(self.history.revision)
         self.keys.begin_tails(STAMP.pack(term, count + 1))
-        self.quota = min(self.quota + self.size - size, (1 << 63) - 1)
+        self.quota = min(self.quota + self.size - size_before, LARGEST_QUOTA)
+
+    def _set_format(self, number: int) -> None:
+        self.format = number
+        self.leases.format = number
 
     def announce(self, member: str, url: str) -> None:
         self.urls.pop(member, None)
         if url:
             self.urls[member] = url
         if len(self.urls) > MOST_URLS:
-            del self.urls[next(iter(self.urls))]
+            oldest = next(iter(self.urls))
+            del self.urls[oldest]
 
     def new_token(self) -> bytes:
         # After a recovery the term is higher than ever, so no stamp comes again.
@@ -100,46 +140,51 @@ class State:
         return STAMP.pack(self.leases.term, self._tokens)
 
     def next_revision(self) -> bytes:
-        if self.format > 2:
+        if self.format >= 3:
             return revision_after(self.history.revision, self.leases.term)
-        return STAMP.pack(self.leases.term, STAMP.unpack(self.history.revision)[1] + 1)
+        _, count = STAMP.unpack(self.history.revision)
+        return STAMP.pack(self.leases.term, count + 1)
 
     # ------------------------------------------------------------------------------------ snapshots
 
     def capture(self) -> dict[str, Collection[Any]]:
-        """The sections of formats 2 and 3."""
-        keys, leases = self.keys, self.leases
-        return {
+        """The items of each section, by its kind.  A store of format 1 has those of format 2 here."""
+        keys = self.keys
+        leases = self.leases
+        fields_of_lease = _LEASE_IN_FORMAT_3 if self.format >= 3 else _LEASE_IN_FORMAT_2
+        captured: dict[str, Collection[Any]] = {
             "store": [(self.quota, self._tokens, leases.granted, keys.time, self.history.floor, keys.tails_from)],
             "keys": keys.records.copy(),
             "owners": keys.owners.copy(),
             "ended leases": list(keys.ended_leases),
             "history": self.history.changes(),
             "jobs": self.jobs.capture(),
-            "leases": list(map(_FIELDS_OF_LEASE if self.format > 2 else _FIELDS_IN_FORMAT_2, leases.by_id.values())),
+            "leases": list(map(fields_of_lease, leases.by_id.values())),
             **self.numbered.capture(),
             "urls": list(self.urls.items()),
-            **({"schedules": list(self.schedules.by_name.values())} if self.format > 2 else {}),
         }
+        if self.format >= 3:
+            captured["schedules"] = list(self.schedules.by_name.values())
+        return captured
 
     def snapshot(self) -> Iterator[bytes]:
         captured = self.capture()
-        if self.format > 1 and self.refused is not None:
+        if self.format == 1:
+            return _packed(_in_format_1(captured))
+        if self.refused is not None:
             captured["refused"] = [self.refused]
-        if self.format > 2:
+        if self.format >= 3:
             captured["time"] = [self.leases.time]  # Only queries need it, until the next entry.
-        return _packed(_in_format_1(captured) if self.format == 1 else _in_format_2(captured))
+        return _packed(_sections(captured))
 
     def restore(self, version: int, chunks: Iterable[Any]) -> None:
         """Fill a new state."""
-        self.format, self.leases.has_format_3 = version, version > 2
-        for (kind, name), section in groupby(chunks, key=lambda chunk: chunk[:2]):
-            items = chain.from_iterable(chunk[2] for chunk in section)
+        self._set_format(version)
+        for kind, name, items in _joined(chunks):
             if kind == OWN:
                 raise ValueError(f"this store also holds the state of {name}. Open it with machine={name}()")
             if kind == "history":
-                for _, changes in groupby(items, key=revision_of):
-                    self.history.add([(*each, b"") if version == 1 else each for each in changes])
+                self._restore_history(items)
             elif kind == "keys":
                 self.keys.restore(items)
             elif kind == "schedules":
@@ -147,39 +192,60 @@ class State:
             else:
                 for item in items:
                     self._restore_item(kind, name, item)
-        for kind, name in self.leases.lines:
-            if kind == TAKE:
-                self.leases.schedule(name)
+        self.leases.note_all_dues()
+
+    def _restore_history(self, items: Iterable[Any]) -> None:
+        for _, of_revision in groupby(items, key=revision_of):
+            changes: list[KeyChange]
+            if self.format == 1:
+                changes = [(key, record, kind, b"") for key, record, kind in of_revision]
+            else:
+                changes = list(of_revision)
+            self.history.add(changes)
 
     def _restore_item(self, kind: str, name: str, item: Any) -> None:
         match kind:
             case "store":
-                self.quota, self._tokens, self.leases.granted, self.keys.time, floor = item[:5]
-                self.history = KeyHistory(floor)
-                if self.format > 1:
-                    self.keys.begin_tails(item[5])
+                self._restore_store(item)
             case "refused":
-                self.refused = item
+                self.refused = Refusal(*item)
             case "time":
                 self.leases.time = item
             case "owners":
-                self.keys.own(*item)
+                key, owner = item
+                self.keys.own(key, owner)
             case "ended leases":
                 self.keys.end_lease(item)
             case "jobs":
-                self.jobs.add(JobState(name, 0.0, *item) if self.format == 1 else JobState(*item))
+                self._restore_job(name, item)
             case "leases":
-                self._restore_lease(LeaseState(*item))
+                self._restore_lease(item)
             case "uptime":
                 self.numbered.restore_uptime(item)
             case "numbered leases":
                 self.numbered.add(NumberedLease(*item))
             case "urls":
-                self.urls[item[0]] = item[1]
+                member, url = item
+                self.urls[member] = url
             case _:
                 raise ValueError(f"the snapshot of the store has the unknown section {kind!r}")
 
-    def _restore_lease(self, lease: LeaseState) -> None:
+    def _restore_store(self, item: Any) -> None:
+        self.quota, self._tokens, self.leases.granted, self.keys.time, floor, *added = item
+        self.history = KeyHistory(floor)
+        if self.format >= 2:
+            tails_from, *_ = added
+            self.keys.begin_tails(tails_from)
+
+    def _restore_job(self, section_name: str, item: Any) -> None:
+        if self.format == 1:
+            job_id, value, attempts = item
+            self.jobs.add(JobState(section_name, 0.0, job_id, value, attempts))
+        else:
+            self.jobs.add(JobState(*item))
+
+    def _restore_lease(self, item: Any) -> None:
+        lease = _lease_in(item)
         if self.format == 1 and lease.kind == TAKE and lease.grant is not None:
             job_id, value, attempt = lease.grant
             self.jobs.add(JobState(lease.name, 0.0, job_id, value, attempt - 1))
@@ -187,49 +253,81 @@ class State:
         self.leases.add(lease)
 
 
-def _in_format_2(captured: dict[str, Any]) -> Iterator[_Section]:
+def _lease_in(item: Any) -> LeaseState:
+    lease = LeaseState(*item)
+    lease.kind = LeaseKind(lease.kind)
+    return lease
+
+
+# ---------------------------------------------------------------------------------------------- writing
+
+
+def _sections(captured: dict[str, Any]) -> Iterator[_Section]:
     for kind, items in captured.items():
-        yield kind, "", items.items() if kind in ("keys", "owners") else items
+        if kind in ("keys", "owners"):
+            yield _Section(kind, "", items.items())
+        else:
+            yield _Section(kind, "", items)
 
 
 def _in_format_1(captured: dict[str, Any]) -> Iterator[_Section]:
     """There a taken job is a part of its lease, and the waiting jobs of each queue are a section."""
-    jobs, leases = captured.pop("jobs"), [LeaseState(*fields) for fields in captured.pop("leases")]
-    takers = {lease.grant[0]: lease for lease in leases if lease.kind == TAKE and lease.grant is not None}
-    for job in starmap(JobState, jobs[len(jobs) - len(takers) :]):
+    jobs = captured.pop("jobs")
+    leases = [_lease_in(item) for item in captured.pop("leases")]
+    takers = {lease.token: lease for lease in leases if lease.kind == TAKE and lease.grant is not None}
+    first_taken = len(jobs) - len(takers)
+    for job in starmap(JobState, jobs[first_taken:]):
         takers[job.id].grant = job.id, job.value, job.attempts + 1
-    del jobs[len(jobs) - len(takers) :]
-    captured["store"] = [captured["store"][0][:5]]
-    captured["history"] = (change[:3] for change in captured["history"])
-    yield from _in_format_2(captured)
-    yield "leases", "", (_FIELDS_OF_LEASE(lease)[:_FIELDS_IN_FORMAT_1] for lease in leases)
+    del jobs[first_taken:]
+    [(*store, _tails_from)] = captured["store"]
+    captured["store"] = [store]
+    captured["history"] = ((key, record, kind) for key, record, kind, _ in captured["history"])
+    yield from _sections(captured)
+    yield _Section("leases", "", map(_LEASE_IN_FORMAT_1, leases))
     for queue, waiting in groupby(starmap(JobState, jobs), key=attrgetter("queue")):
-        yield "jobs", queue, ((job.id, job.value, job.attempts) for job in waiting)
+        yield _Section("jobs", queue, ((job.id, job.value, job.attempts) for job in waiting))
 
 
 def _packed(sections: Iterable[_Section]) -> Iterator[bytes]:
     packer = msgpack.Packer()
-    for kind, name, section in sections:
+    for kind, name, items in sections:
         head = packer.pack_array_header(3) + packer.pack(kind) + packer.pack(name)
-        for chunk in _chunks(map(packer.pack, section)):
+        for chunk in _chunks(map(packer.pack, items)):
             yield b"".join([head, packer.pack_array_header(len(chunk)), *chunk])
 
 
 def _chunks(items: Iterator[bytes]) -> Iterator[list[bytes]]:
-    chunk, size = list[bytes](), 0
+    chunk: list[bytes] = []
+    size = 0
     for item in items:
         chunk.append(item)
         size += len(item)
         if len(chunk) == CHUNK_ITEMS or size >= CHUNK_BYTES:
             yield chunk
-            chunk, size = [], 0
+            chunk = []
+            size = 0
     if chunk:
         yield chunk
 
 
+# ---------------------------------------------------------------------------------------------- reading
+
+
+def _joined(chunks: Iterable[Any]) -> Iterator[_Section]:
+    """The sections that these chunks are parts of."""
+    for (kind, name), parts in groupby(chunks, key=_kind_and_name):
+        yield _Section(kind, name, chain.from_iterable(items for _, _, items in parts))
+
+
+def _kind_and_name(chunk: Any) -> tuple[str, str]:
+    kind, name, _ = chunk
+    return kind, name
+
+
 def unpacked(saved: SavedState) -> Iterator[Any]:
     """The chunks of a snapshot.  Raises ValueError if another machine wrote it."""
-    chunks, first = _all_unpacked(saved), None
+    chunks = _all_unpacked(saved)
+    first = None
     with suppress(ValueError, TypeError, msgpack.UnpackException):
         first = next(chunks, None)
     match first:

@@ -32,81 +32,117 @@ _OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
 }
 
 _Outcome = tuple[int, int, list[Any]]
-"""See ``_format/operations.py``."""
+"""Revision, count and items: see ``_format/operations.py``."""
+
+_LARGEST_LIMIT = 1 << 32
+"""Of a read.  ``islice`` refuses some larger ones."""
 
 
 class Plan:
     """Raises InvalidArgument, LeaseLost and Conflict.  Changes nothing."""
 
     def __init__(self, state: State, operation: Operation) -> None:
-        self._state, self._keys = state, state.keys
-        self._scanned = self._size = self._written = 0
+        self._state = state
+        self._keys = state.keys
+        self._scanned = 0
+        """Keys that its ranges have passed."""
+        self._read_bytes = 0
+        """Of what it returns or compares."""
+        self._written_bytes = 0
+        """Of the keys and values in ``staged``."""
         self._order: list[str] = []
         """The keys of ``staged``, sorted."""
         self.staged: Staged = {}
+        """What it would change."""
         self.outcome = self._run(operation)
 
     @property
     def work(self) -> float:
         """As a share of the limits."""
-        return max(self._scanned / MOST_SCANNED, self._size / READ_BYTES)
+        return max(self._scanned / MOST_SCANNED, self._read_bytes / READ_BYTES)
 
     def _run(self, operation: Operation) -> _Outcome:
         items: list[Any]
         if isinstance(operation, Write):
-            count, items = 1, self._write(operation)
+            count = 1
+            items = self._write(operation)
         elif isinstance(operation, Read):
             count, items = self._read(operation)
         elif isinstance(operation, Erase):
             count, items = self._erase(operation)
         else:
             count, items = self._transact(operation)
-        return number_of(self._state.next_revision() if self.staged else self._state.history.revision), count, items
+        revision = self._state.next_revision() if self.staged else self._state.history.revision
+        return number_of(revision), count, items
 
     def _transact(self, transaction: Transaction) -> tuple[int, list[_Outcome]]:
-        holds = all(map(self._holds, transaction.compare))
-        return int(holds), [*map(self._run, transaction.success if holds else transaction.failure)]
+        """Its count is 1 if the comparisons hold, and else 0."""
+        if all(map(self._holds, transaction.compare)):
+            return 1, [*map(self._run, transaction.success)]
+        return 0, [*map(self._run, transaction.failure)]
 
     def _holds(self, compare: Compare) -> bool:
-        test, is_empty = _OPERATORS[compare.operator], True
+        test = _OPERATORS[compare.operator]
+        has_record = False
         for key in self._stored(compare.key, compare.end):
-            is_empty = False
-            if not test(self._field(self._keys.with_tail(self._keys.records[key]), compare.field), compare.operand):
+            has_record = True
+            record = self._keys.with_tail(self._keys.records[key])
+            if not test(self._field(record, compare.field), compare.operand):
                 return False
-        return not is_empty or (compare.field != "value" and test(0, compare.operand))
+        if has_record:
+            return True
+        return compare.field != "value" and test(0, compare.operand)
 
     def _field(self, record: bytes, field: str) -> bytes | int:
         if field == "value":
             packed = record[STAMP.size : -TAIL.size]
-            self._count(len(packed) * (CONVERSION_FACTOR if is_structured(packed) else 1))
+            factor = CONVERSION_FACTOR if is_structured(packed) else 1
+            self._count(len(packed) * factor)
             return as_bytes(packed)
         created, version, lease = TAIL.unpack_from(record, -TAIL.size)
-        return int({"created": created, "modified": number_of(record), "version": version, "lease": lease}[field])
+        numbers: dict[str, int] = {
+            "created": created,
+            "modified": number_of(record),
+            "version": version,
+            "lease": lease,
+        }
+        return numbers[field]
 
     def _read(self, read: Read) -> tuple[int, list[str | bytes]]:
         if read.end is None and not self.staged:  # The most common case, without the iterators.
             found = [read.key] if self._keys.get(read.key) else []
             return len(found), self._items(found[: read.limit], read.values)
         present = self._present(read.key, read.end)
-        items = self._items(islice(present, None if read.limit is None else min(read.limit, 1 << 32)), read.values)
+        limit = None if read.limit is None else min(read.limit, _LARGEST_LIMIT)
+        items = self._items(islice(present, limit), read.values)
         if read.end is not None and read.limit is not None and not self.staged:
             # So a caller can page through any number of keys.  If hidden ones are too many to find, they count too.
             count = self._keys.count(read.key, read.end)
             if count > MOST_SCANNED or not self._keys.has_hidden():
                 return count, items
-        return len(items) // 2 + sum(1 for _ in present), items
+        returned = len(items) // 2  # Each has a key and a record.
+        beyond_limit = sum(1 for _ in present)
+        return returned + beyond_limit, items
 
     def _write(self, write: Write) -> list[str | bytes]:
-        keys, key = self._keys, write.key
+        keys = self._keys
+        key = write.key
         old = keys.get(key)
         if old is None and (write.value is None or write.lease is None):
             raise Conflict(f"the key {key!r} does not exist, so it has no value or lease to keep")
         if write.lease is None:
             owner = keys.owners.get(key)
+        elif write.lease:
+            owner = self._state.numbered.get(write.lease).id
         else:
-            owner = self._state.numbered.get(write.lease).id if write.lease else None
-        value = keys.get_plain(key)[STAMP.size :] if write.value is None else packed_bytes(write.value)
-        previous = self._items([key], values=True) if write.previous and old and key not in self.staged else []
+            owner = None
+        if write.value is None:
+            value = keys.get_plain(key)[STAMP.size :]
+        else:
+            value = packed_bytes(write.value)
+        previous: list[str | bytes] = []
+        if write.previous and old and key not in self.staged:
+            previous = self._items([key], values=True)
         self._stage(key, len(value))
         self.staged[key] = value, owner
         return previous
@@ -125,8 +161,8 @@ class Plan:
         if len(self.staged) == MOST_ITEMS:
             raise InvalidArgument(f"the operation changes more than {MOST_ITEMS} keys: split its ranges")
         # Kept values and erased ranges exceed the command, and the revision must fit into the answer to a watch.
-        self._written += len(key.encode()) + value_bytes
-        if self._written > COMMIT_BYTES:
+        self._written_bytes += len(key.encode()) + value_bytes
+        if self._written_bytes > COMMIT_BYTES:
             raise InvalidArgument(f"the operation changes more than {COMMIT_BYTES} bytes of keys and values: split it")
         insort(self._order, key)
 
@@ -137,29 +173,40 @@ class Plan:
         if end is None:
             return iter([start] if self._keys.get(start) else [])
         stored = map(self._scan, self._keys.between(start, end))
-        return filterfalse(self._keys.is_hidden, stored) if self._keys.has_hidden() else stored
+        if self._keys.has_hidden():
+            return filterfalse(self._keys.is_hidden, stored)
+        return stored
 
     def _present(self, start: str, end: str | None) -> Iterator[str]:
         """The keys after its changes so far."""
         if not self.staged:
             return self._stored(start, end)
-        touched = self._order[bisect_left(self._order, start) : bisect_left(self._order, _end_of(start, end))]
-        written = (key for key in map(self._scan, touched) if self.staged[key] is not None)
-        return heapq.merge((key for key in self._stored(start, end) if key not in self.staged), written)
+        first = bisect_left(self._order, start)
+        beyond = bisect_left(self._order, _end_of(start, end))
+        touched = map(self._scan, self._order[first:beyond])
+        written = (key for key in touched if self.staged[key] is not None)
+        untouched = (key for key in self._stored(start, end) if key not in self.staged)
+        return heapq.merge(untouched, written)
 
     def _items(self, found: Iterable[str], values: bool) -> list[str | bytes]:
-        keys, staged, size, room = self._keys, self.staged, 0, READ_BYTES - self._size
+        """Each key, followed by its record after the changes so far."""
+        keys = self._keys
+        staged = self.staged
+        room = READ_BYTES - self._read_bytes
         items: list[str | bytes] = []
+        size = 0
         for key in found:
             if staged and (new := staged.get(key)):
-                record = keys.successor(keys.get(key) or b"", self._state.next_revision(), *new)
+                value, owner = new
+                record = keys.successor(keys.get(key) or b"", self._state.next_revision(), value, owner)
             else:
                 record = keys.with_tail(keys.records[key])
             if not values:
                 record = record[: STAMP.size] + record[-TAIL.size :]
             items += key, record
-            if (size := size + len(key.encode()) + len(record)) > room:
-                break
+            size += len(key.encode()) + len(record)
+            if size > room:
+                break  # ``_count`` refuses it.
         self._count(size)
         return items
 
@@ -170,8 +217,8 @@ class Plan:
         return key
 
     def _count(self, size: int) -> None:
-        self._size += size
-        if self._size > READ_BYTES:
+        self._read_bytes += size
+        if self._read_bytes > READ_BYTES:
             raise InvalidArgument(f"the operation reads more than {READ_BYTES} bytes: read fewer keys at a time")
 
 

@@ -5,7 +5,6 @@ plain store.  So the members of a running store can gain the machine one at a ti
 can begin from such a snapshot: all its commands are in the log after it.
 """
 
-import math
 from collections.abc import Hashable, Iterable, Iterator
 from itertools import chain, groupby
 from typing import Any
@@ -29,7 +28,10 @@ class StoreWithOwn(PlainStore, Host):
 
     def __init__(self, machine: Any = None) -> None:
         PlainStore.__init__(self)
-        self.own, self._guest, self._has_begun = machine, Guest(machine), False
+        self.own = machine
+        self._guest = Guest(machine)
+        self._has_begun = False
+        """Has the own machine had a command?"""
 
     def notify(self, topic: Hashable) -> None:
         super().notify((_STORE, topic))
@@ -41,16 +43,17 @@ class StoreWithOwn(PlainStore, Host):
     def permits_client(self, namespace: str, call: Any, /) -> bool:
         if not super().permits_client(namespace, call):
             return False
-        if isinstance(call, OwnMachineCommand | OwnMachineQuery):
-            inner = call.command if isinstance(call, OwnMachineCommand) else call.question  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
-            return self.own.permits_client(namespace, inner) is True
+        if isinstance(call, OwnMachineCommand):
+            return self.own.permits_client(namespace, call.command) is True  # pyright: ignore[reportUnknownMemberType]
+        if isinstance(call, OwnMachineQuery):
+            return self.own.permits_client(namespace, call.question) is True  # pyright: ignore[reportUnknownMemberType]
         return True
 
     def apply(self, entry: Committed[Any]) -> Result:
         envelope = entry.command
         if envelope.__class__ is not OwnMachineCommand:
             return super().apply(entry)
-        self._upgrade()
+        self._upgrade(2)
         if envelope.holding:
             self._check_holding(envelope.holding)
         if not self._has_begun:
@@ -81,7 +84,9 @@ class StoreWithOwn(PlainStore, Host):
     # ------------------------------------------------------------------------------------ expiry
 
     def next_expiry(self) -> float:
-        return min(super().next_expiry(), self._guest.next_expiry() if self._has_begun else math.inf)
+        if not self._has_begun:
+            return super().next_expiry()
+        return min(super().next_expiry(), self._guest.next_expiry())
 
     def expire(self, time: float, term: int, index: int = 0) -> None:
         if super().next_expiry() <= time:
@@ -100,18 +105,21 @@ class StoreWithOwn(PlainStore, Host):
     __hash__ = None  # type: ignore[assignment]
 
     def state_digest(self) -> object:
-        return super().state_digest(), self.own.state_digest() if self._has_begun and self._guest.has_digest else None
+        if self._has_begun and self._guest.has_digest:
+            return super().state_digest(), self.own.state_digest()
+        return super().state_digest(), None
 
     def snapshot(self) -> Iterator[bytes]:
         if not self._has_begun:
             return super().snapshot()
-        name, version = type(self.own).__name__, self.own.state_version
-        return chain(_own_section(name, version, iter(self.own.snapshot())), super().snapshot())
+        own = _own_section(type(self.own).__name__, self.own.state_version, iter(self.own.snapshot()))
+        return chain(own, super().snapshot())
 
     def restore(self, state: SavedState) -> None:
         _check_version("the store", state.version, PlainStore.state_version, "trio_raft")
-        self._state, self._has_begun = State(self.notify), False
-        for is_own, chunks in groupby(unpacked(state), key=lambda chunk: chunk[0] == OWN):
+        self._state = State(self.notify)
+        self._has_begun = False
+        for is_own, chunks in groupby(unpacked(state), key=_is_own):
             if is_own:
                 self._restore_own(state, (item for _, _, items in chunks for item in items))
             else:
@@ -119,7 +127,8 @@ class StoreWithOwn(PlainStore, Host):
         self._note_format()
 
     def _restore_own(self, state: SavedState, items: Iterator[Any]) -> None:
-        name, version = type(self.own).__name__, next(items)
+        name = type(self.own).__name__
+        version = next(items)
         if not self._guest.has_snapshots:
             raise ConfigurationError(
                 "",
@@ -129,6 +138,11 @@ class StoreWithOwn(PlainStore, Host):
         _check_version(name, version, self._guest.latest_version, name)
         self.own.restore(attrs.evolve(state, version=version, pieces=items))
         self._has_begun = True
+
+
+def _is_own(chunk: tuple[str, str, object]) -> bool:
+    kind, _, _ = chunk
+    return kind == OWN
 
 
 def _own_section(name: str, version: int, pieces: Iterable[bytes]) -> Iterator[bytes]:
