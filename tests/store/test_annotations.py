@@ -230,11 +230,7 @@ def test_a_worker_finds_a_hidden_annotation(run):
 
 def test_a_worker_without_an_annotation_gets_plain_values(run, caplog):
     program = """
-        def converting(job):
-            job.value = Mail(**job.value).__dict__
-            send(job)
-
-        for function in [untyped, bare(untyped), Decorator(untyped), lambda job: untyped(job), converting]:
+        for function in [untyped, bare(untyped), Decorator(untyped), lambda job: untyped(job)]:
             work(function, Mail("ann"))
             assert sent.pop() == {"to": "ann"}, function
     """
@@ -247,20 +243,18 @@ def test_a_worker_is_not_silent_if_the_type_is_unclear(run, caplog):
         def reading(function):
             return lambda job: job.value["to"] and function(job)
 
-        def quoted(job: Optional[Job["Session"]]): ...
-        def aliased(job: SessionJob): ...
+        def quoted(job: Optional[Job["Session"]]): untyped(job)
+        def aliased(job: SessionJob): untyped(job)
 
-        for function in [reading(send), quoted, aliased, bare(quoted)]:
-            with pytest.raises(TypeError, match="Pass value_type"):
-                work(function, Mail("ann"))
-        work(lambda job: job.value["to"] and send(job), Mail("ann"))
+        for function in [reading(send), quoted, aliased, bare(quoted), lambda job: job.value["to"] and send(job)]:
+            work(function, Mail("ann"))
         with MemoryStore() as store, store.worker("a", reading(send), value_type=object):
             store.push("a", Mail("bob"))
             store.advance()
-        assert sent == [{"to": "ann"}, {"to": "bob"}]
+        assert sent == 5 * [{"to": "ann"}] + [{"to": "bob"}]
     """
     run(HIDDEN, program)
-    assert ["Job[Mail]" in message for message in caplog.messages] == [True]
+    assert ["Pass value_type" in message for message in caplog.messages] == 5 * [True]
 
 
 def test_the_functions_of_a_store_need_not_import_their_annotations(run):

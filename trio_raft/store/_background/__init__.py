@@ -2,6 +2,6 @@
 
 Reading order: ``tasks`` and ``trouble`` (trying again, and stopping); ``mirror``; ``function`` and ``call`` (a user's
 function on Trio, on asyncio or in a thread); ``singleton`` with ``run``, ``timetable``, ``cron`` and ``period_keys``;
-``worker`` with ``attempt``, ``long_jobs`` and ``job_type``; ``process`` with ``shutdown`` and ``isolation`` (what the
-blocks of one store share).
+``worker`` with ``attempt`` and ``long_jobs``; ``process`` with ``shutdown`` and ``isolation`` (what the blocks of one
+store share); ``job_type`` with ``job_annotation``, ``job_route``, ``job_uses`` and ``job_warning``.
 """

@@ -1,0 +1,102 @@
+"""What the annotation of one parameter says about the value of its job."""
+
+import ast
+import inspect
+import re
+from contextlib import suppress
+from types import NoneType, UnionType
+from typing import Any, ForwardRef, TypeVar, Union, cast, get_args, get_origin
+
+from trio_raft._values.annotations import evaluated_signature, signature_of
+from trio_raft._values.classes import type_of
+from trio_raft._values.hints import Hint, is_alias
+from trio_raft.store._client.leases import Job
+from trio_raft.store._typed.kinds import origin_of, resolve
+from trio_raft.store._typed.values import ANY, check_value_type
+
+_WITHOUT_TYPE = re.compile(r"(\w+\.)*(Job|Lease|Any|Optional|None|object)\b|[\s|\[\]'\"]")
+"""The parts of an annotation that names no type of value."""
+
+
+def parameters_of(function: Any) -> list[inspect.Parameter]:
+    """With their annotations unquoted, where that is possible.  They are those behind ``functools.wraps``."""
+    try:
+        return [*evaluated_signature(function, {"Job": Job}).parameters.values()]  # Only a type checker may import Job.
+    except Exception:
+        return []  # Some built-in functions, mocks and proxies have no signature.
+
+
+def declared_type(parameter: inspect.Parameter, owner: Any = None) -> Any:
+    """``Mail`` for ``Job[Mail]``, or ANY.  ``owner``: the ``self`` of a method.
+
+    Raises TypeError if the annotation cannot be resolved, or if no value can be read as its type.
+    """
+    if isinstance(parameter.annotation, str):
+        if _WITHOUT_TYPE.sub("", parameter.annotation):
+            raise TypeError(f"cannot resolve the annotation {parameter.annotation!r}")
+        return ANY
+    hints = _value_hints(Hint(parameter.annotation, variables=_variables_of(owner)))
+    if not hints:
+        return ANY
+    kind = cast("Any", Union)[tuple(map(_resolved, hints))]
+    check_value_type(kind)
+    return kind
+
+
+def is_spelled_out(function: Any, first: inspect.Parameter) -> bool:
+    """Is its first parameter written as ``Job[Mail]``, with no alias, union or type variable in between?"""
+    is_resolved = not isinstance(first.annotation, str)
+    if is_resolved and (get_origin(first.annotation) is not Job or first.annotation.__parameters__):
+        return False
+    written = signature_of(function).parameters[first.name].annotation
+    if not isinstance(written, str):
+        return get_origin(written) is Job
+    with suppress(SyntaxError):
+        match ast.parse(written, mode="eval").body:
+            case ast.Subscript(value=ast.Name(id="Job") | ast.Attribute(attr="Job")):
+                return True
+            case _:
+                pass
+    return False
+
+
+def is_plain(kind: Any) -> bool:
+    """Is a value of this type the same as the one that is stored?"""
+    plain = Any, NoneType, bool, int, float, str, bytes, list, dict, Union, UnionType
+    return origin_of(kind) in plain and all(map(is_plain, get_args(kind)))
+
+
+def _value_hints(hint: Hint, aliases: tuple[Any, ...] = ()) -> list[Hint]:
+    """The argument of each ``Job`` that the annotation permits.  ``aliases``: those that it is inside of."""
+    origin = hint.origin
+    if isinstance(hint.kind, ForwardRef) and hint.owner is None:
+        if re.search(r"\bJob\[", hint.kind.__forward_arg__):
+            raise TypeError(f"cannot resolve the annotation {hint.kind.__forward_arg__!r}")
+        return []
+    if isinstance(hint.kind, str | ForwardRef):
+        return _value_hints(hint.unquoted(), aliases)
+    if is_alias(origin) and origin not in aliases:
+        return _value_hints(hint.aliased(), (*aliases, origin))
+    if origin in (Union, UnionType):
+        return [found for each in hint.arguments for found in _value_hints(each, aliases)]
+    if Job in getattr(origin, "__mro__", ()):
+        return [each for base in hint.bases() if base.origin is Job for each in base.arguments]
+    if meant := hint.unwrapped():
+        return _value_hints(meant, aliases)
+    return []
+
+
+def _resolved(hint: Hint) -> Any:
+    parts = [hint.kind]
+    for part in parts:
+        if isinstance(part, ForwardRef) and hint.owner is None:
+            raise TypeError(f"cannot resolve the annotation: {part.__forward_arg__!r} is not defined")
+        parts += get_args(part)
+    return resolve(hint)
+
+
+def _variables_of(owner: Any) -> tuple[tuple[Any, Hint], ...]:
+    """What the type variables of its class stand for, as in ``class Sender(Handler[Mail])``."""
+    kind = inspect.getattr_static(owner, "__orig_class__", type_of(owner))
+    variables = [pair for base in Hint(kind).bases() for pair in base.inside(None).variables]
+    return tuple((variable, meant) for variable, meant in variables if isinstance(variable, TypeVar))
