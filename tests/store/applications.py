@@ -20,7 +20,7 @@ from tests.store.simulated import CLIENTS, SECONDS, SHAPES, Simulation, main, pl
 from trio_raft import RaftError
 from trio_raft._calls import command_codec
 from trio_raft.store import Delete, Push, Put, StoreMachine, use_store
-from trio_raft.store._background.mirror import CURRENT_SECONDS
+from trio_raft.store._background.mirror_task import CURRENT_SECONDS
 from trio_raft.store._client.values import unpack
 from trio_raft.store._format.commands_v1 import STAMP, as_text
 from trio_raft.store._format.records import PUT

@@ -15,7 +15,7 @@ from tests.store.driving import MEDIUM, SETTINGS, client_store, one_store, two_s
 from tests.store.promises import BrokenPromise
 from tests.support.extent import extent, seeds
 from trio_raft.store import Delete, InvalidArgument, Job, Push, Put, StoreMachine, use_store
-from trio_raft.store._background import mirror
+from trio_raft.store._background import mirror, mirror_task
 from trio_raft.store._background.singleton import Singleton
 from trio_raft.store._machine import history, leases, schedules
 from trio_raft.testing import running_cluster
@@ -491,7 +491,7 @@ def test_promises_hold_under_faults(seed):
 # ---------------------------------------------------------------------------------------- deliberate faults
 
 
-async def keep_deleted_keys(self, items, changes, apply=mirror.MirrorTask._apply):
+async def keep_deleted_keys(self, items, changes, apply=mirror_task.MirrorTask._apply):
     await apply(self, items, [change for change in changes if change.kind == "put"])
 
 
@@ -517,7 +517,7 @@ async def write_behind_a_partition(cluster, application, other):
     """The mirror cannot know of the write, so it must stop calling itself current."""
     cluster.partition(["app"])
     await other.put("flags/a", 1)
-    await trio.sleep(mirror.CURRENT_SECONDS + 1)
+    await trio.sleep(mirror_task.CURRENT_SECONDS + 1)
     cluster.heal()
 
 
@@ -563,7 +563,7 @@ async def staged(situation, seed, clusters):
 @pytest.mark.parametrize(
     ("owner", "name", "fault", "situation", "promise"),
     [
-        (mirror.MirrorTask, "_apply", keep_deleted_keys, delete_a_key, "some revision"),
+        (mirror_task.MirrorTask, "_apply", keep_deleted_keys, delete_a_key, "some revision"),
         (mirror.Mirror, "is_current", True, write_behind_a_partition, "is_current"),
         (schedules, "_by_period", forget_other_holders, deploy_as_a_period_begins, "once per period"),
         (Singleton, "run", give_up_at_first_error, outlast_the_leases, "resumes"),

@@ -18,7 +18,7 @@ from trio_raft._server.requests import client_queries, client_service
 from trio_raft._server.requests.beats import Beats
 from trio_raft._types.messages import ClientReply
 from trio_raft.store import Put, StoreMachine, Timeouts, use_store
-from trio_raft.store._background.mirror import CURRENT_SECONDS
+from trio_raft.store._background.mirror_task import CURRENT_SECONDS
 from trio_raft.testing._world.environment import VirtualClock
 
 

@@ -20,7 +20,8 @@ from trio_raft import Client, PermissionDenied, StateMachine
 from trio_raft._errors import note_in_doubt
 from trio_raft.store._background.function import as_user_function, check_function
 from trio_raft.store._background.job_type import annotated_value_type
-from trio_raft.store._background.mirror import Mirror, MirrorTask, Publish
+from trio_raft.store._background.mirror import Mirror
+from trio_raft.store._background.mirror_task import MirrorTask, Publish
 from trio_raft.store._background.process import Process
 from trio_raft.store._background.singleton import Singleton
 from trio_raft.store._background.tasks import Background

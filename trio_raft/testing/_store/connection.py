@@ -21,7 +21,7 @@ from trio_raft._client.client import LARGEST_COMMAND
 from trio_raft._errors import error_text
 from trio_raft._runtime.environment import TrioClock
 from trio_raft.store import StoreMachine
-from trio_raft.store._background.mirror import CONFIRM_SECONDS
+from trio_raft.store._background.mirror_task import CONFIRM_SECONDS
 from trio_raft.store._background.process import Process
 from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._format import commands_v1 as v1
