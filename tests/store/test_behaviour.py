@@ -33,7 +33,7 @@ from trio_raft.store import (
     QueueInfo,
     StoreFull,
 )
-from trio_raft.store._client import renewal as _holding
+from trio_raft.store._client import lease_renewer
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.testing import MemoryStore
 
@@ -356,7 +356,7 @@ async def test_a_timeout_leaves_the_line(store, style, name):
 @pytest.fixture
 def lose_leases(monkeypatch, variant):
     """Each lease is released behind its holder's back, just before its first renewal."""
-    confirm = _holding.LeaseRenewer._confirm
+    confirm = lease_renewer.LeaseRenewer._confirm
 
     async def confirm_and_release(renewer, command):
         if isinstance(command, v1.StoreRenewV1):
@@ -371,7 +371,7 @@ def lose_leases(monkeypatch, variant):
 
     may_lose, memory = threading.Event(), variant[2]
     if memory is None:
-        monkeypatch.setattr(_holding.LeaseRenewer, "_confirm", confirm_and_release)
+        monkeypatch.setattr(lease_renewer.LeaseRenewer, "_confirm", confirm_and_release)
     return lose
 
 
@@ -500,7 +500,7 @@ async def test_a_failed_job_is_listed_requeued_and_deleted(store, name):
 @in_every_style
 async def test_a_lock_is_listed_and_ended(store, style, name, monkeypatch):
     """The holder learns of it long before its next renewal."""
-    monkeypatch.setattr(_holding, "WATCH_AFTER", 0.01)
+    monkeypatch.setattr(lease_renewer, "WATCH_AFTER", 0.01)
     with pytest.raises(LeaseLost):
         async with store.lock(name, ttl=30 * PATIENCE, value="me") as lock, store.lock(f"{name}/2"):
             page = await store.list_locks(name, limit=1)

@@ -22,7 +22,8 @@ from trio_raft._server.core.standing import Standing
 from trio_raft._server.core.waiters import Waiters
 from trio_raft._server.requests import waiting
 from trio_raft.store import HistoryGone, Lock, StoreMachine
-from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases, LeaseRenewer
+from trio_raft.store._client.lease_renewer import LeaseRenewer
+from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases
 from trio_raft.store._client.watch import Watch
 from trio_raft.store._format import commands_v1
 from trio_raft.store._machine import state

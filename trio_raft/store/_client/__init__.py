@@ -1,8 +1,11 @@
 """The caller's side of a ``Store``, whether it is open in a member or outside the cluster.
 
-Reading order: ``leases`` and ``values`` (the public classes of arguments and results); ``calls`` (sending, and the
-choice of the store format) with ``batcher``, ``writes``, ``refusals``, ``namespace`` and ``fail_fast``; ``renewal``
-(holding a lease, a lock or a job) with ``blocks``; ``worker_session`` (holding the jobs of a worker) with
-``deliveries`` and ``take_fallback``; ``schedules``; ``watch``; ``own`` (calls of the program's own machine, which runs
-beside the store).
+Reading order:
+
+* ``leases`` and ``values``: the public classes of arguments and results;
+* ``calls``: sending, and the choice of the store format; with ``batcher``, ``writes``, ``refusals``, ``namespace`` and
+  ``fail_fast``;
+* ``renewal``: holding a lease, a lock or a job; with ``renewers``, ``lease_renewer`` and ``blocks``;
+* ``worker_session``: holding the jobs of a worker; with ``deliveries``, ``worker_ledger`` and ``take_fallback``;
+* ``schedules``, ``watch``, and ``own`` for the calls of the program's own machine, which runs beside the store.
 """

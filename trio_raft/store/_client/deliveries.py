@@ -11,15 +11,18 @@ from trio_raft.store._format.outcomes import Isolation, Outcome
 
 @attrs.define(eq=False)
 class Delivery:
+    """One job with its lease, from the moment at which the worker gets it."""
+
     job: Job[Any]
     number: int = 0
+    """The store's, which grows with each delivery.  0 in store formats 1 and 2."""
     isolation: int = Isolation.TOGETHER
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     """Cancelled when the lease may have ended, and by the worker."""
     has_begun: bool = False
     """Has it reached the function?  Any thread may set this."""
-    reported: "trio.MemorySendChannel[tuple[Outcome, bytes]] | None" = None
-    """For the task that has taken it, in store formats 1 and 2."""
+    to_taker: "trio.MemorySendChannel[Report] | None" = None
+    """In store formats 1 and 2: to the task that has taken it."""
 
     @property
     def was_taken_away(self) -> bool:
@@ -30,7 +33,8 @@ class Delivery:
         """Both are the same moment: on Trio's clock, and on the clock of leases."""
         # A call that outlasts its worker's stop is cancelled too, but keeps its lease.
         if not self.job.lost.is_set() and trio.current_time() < self.scope.deadline:
-            self.scope.deadline, self.job._safe_until = deadline, safe_until  # noqa: SLF001
+            self.scope.deadline = deadline
+            self.job._safe_until = safe_until  # noqa: SLF001
 
     def lose(self) -> None:
         self.job.lost.set()
@@ -40,6 +44,14 @@ class Delivery:
         """The store has just said that its lease has ended."""
         self.job._note_end()  # noqa: SLF001
         self.lose()
+
+
+class Report(NamedTuple):
+    """How the work on a delivery has ended."""
+
+    delivery: Delivery
+    outcome: Outcome
+    error: bytes
 
 
 class Demand(NamedTuple):
@@ -55,15 +67,25 @@ class Receiver(Protocol):
     """The worker that runs the function."""
 
     @property
-    def has_trouble(self) -> bool: ...
+    def has_trouble(self) -> bool:
+        """Has no ``note_answer`` followed the last ``note_trouble``?"""
+        ...
+
     def now(self) -> float:
         """On the clock of leases."""
         ...
 
     def demand(self) -> Demand: ...
-    def receive(self, delivery: Delivery) -> None: ...
-    def note_trouble(self, error: Exception) -> None: ...
-    def note_answer(self) -> None: ...
+
+    def receive(self, delivery: Delivery) -> None:
+        """It must report each delivery once, also one that it no longer wants."""
+
+    def note_trouble(self, error: Exception) -> None:
+        """The store has refused a call, or does not answer."""
+
+    def note_answer(self) -> None:
+        """The store serves the worker."""
+
     def note_exchange(self) -> None:
         """The store has confirmed outcomes, or delivered jobs."""
 

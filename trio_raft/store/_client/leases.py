@@ -1,4 +1,4 @@
-"""What a block holds: a lease, a lock or a job.  ``renewal.py`` keeps it."""
+"""What a block holds: a lease, a lock or a job.  ``lease_renewer.py`` or ``worker_session.py`` keeps it."""
 
 import copy
 import math
@@ -28,8 +28,10 @@ class Lease:
         """Seconds."""
         self._lost = threading.Event()
         self._process = os.getpid()
+        """The one that renews it."""
         self._now = lease_clock()
         self._safe_until = -math.inf
+        """The holder's deadline, on the clock ``_now``."""
         self._was_seen = True
         """False if the caller was cancelled just when it got this from another thread."""
         self._was_taken_away = False

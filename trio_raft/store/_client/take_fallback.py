@@ -1,4 +1,10 @@
-"""How a worker gets jobs from a cluster that lacks store format 3."""
+"""How a worker gets jobs from a cluster that lacks store format 3: a task for each free place takes one job.
+
+a task is  shown by                    until
+waiting    its scope is in _waiting    it gets a job: *holding*; or ``adjust`` cancels it
+holding    its scope is not there      the worker reports the delivery, also if the lease is lost before
+releasing  -                           the store has the outcome, or ``RELEASE_SECONDS`` have passed
+"""
 
 from contextlib import suppress
 
@@ -7,7 +13,7 @@ import trio
 
 from trio_raft import RaftError, Rejected
 from trio_raft.store._client.calls import OUTAGE_PAUSE, REFUSAL_PAUSE
-from trio_raft.store._client.deliveries import Delivery, Receiver
+from trio_raft.store._client.deliveries import Delivery, Receiver, Report
 from trio_raft.store._client.renewal import HeldLeases, Returned
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._format import commands_v1 as v1
@@ -16,12 +22,16 @@ from trio_raft.store._format.outcomes import Outcome
 
 
 class Takers:
-    """A task for each free place takes one job."""
+    """The tasks of one worker."""
 
     def __init__(self, holding: HeldLeases, receiver: Receiver, request: v2.StoreTakeV2) -> None:
-        self._holding, self._receiver, self._request = holding, receiver, request
+        self._holding = holding
+        self._receiver = receiver
+        self._request = request
+        self.are_used = False
+        self.tasks = 0
+        """How many there are, in any state."""
         self._waiting: list[trio.CancelScope] = []
-        self.are_used, self.tasks = False, 0
 
     def use(self, *, are_used: bool) -> None:
         if are_used != self.are_used:
@@ -34,13 +44,10 @@ class Takers:
         while len(self._waiting) > room:
             self._waiting.pop().cancel()
         while len(self._waiting) < room:
-            self._waiting.append(scope := trio.CancelScope())
+            scope = trio.CancelScope()
+            self._waiting.append(scope)
             self.tasks += 1
             self._holding.calls.nursery.start_soon(self._run, scope)
-
-    def report(self, delivery: Delivery, outcome: Outcome, error: bytes) -> None:
-        if delivery.reported is not None:
-            delivery.reported.send_nowait((outcome, error))
 
     @trio.lowlevel.enable_ki_protection
     async def _run(self, scope: trio.CancelScope) -> None:
@@ -56,6 +63,21 @@ class Takers:
             self.tasks -= 1
             self._receiver.note_exchange()
 
+    async def _take(self, scope: trio.CancelScope) -> None:
+        async with self._holding.hold_job(lambda lease: attrs.evolve(self._request, lease=lease)) as job:
+            if scope not in self._waiting:
+                raise Returned(Outcome.UNUSED, b"")
+            self._waiting.remove(scope)
+            self._receiver.note_answer()
+            to_taker, reports = trio.open_memory_channel[Report](1)
+            delivery = Delivery(job, to_taker=to_taker)
+            self._receiver.receive(delivery)
+            report = await _wait_for_report(delivery, reports)
+            if report.outcome == Outcome.LOST:  # These formats lack that outcome.
+                raise Returned(Outcome.FAILED, report.error)
+            if report.outcome != Outcome.DONE:
+                raise Returned(report.outcome, report.error)
+
     async def _recover(self, error: Exception) -> None:
         """The next ``take`` may wait for ever, so a query shows that the store is back."""
         self._receiver.note_trouble(error)
@@ -69,20 +91,13 @@ class Takers:
                 self._receiver.note_answer()
                 return
 
-    async def _take(self, scope: trio.CancelScope) -> None:
-        async with self._holding.hold_job(lambda lease: attrs.evolve(self._request, lease=lease)) as job:
-            if scope not in self._waiting:
-                raise Returned(Outcome.UNUSED, b"")
-            self._waiting.remove(scope)
-            self._receiver.note_answer()
-            reported, outcomes = trio.open_memory_channel[tuple[Outcome, bytes]](1)
-            self._receiver.receive(delivery := Delivery(job, reported=reported))
-            outcome, error = Outcome.UNUSED, b""
-            try:
-                outcome, error = await outcomes.receive()
-            except trio.Cancelled:
-                delivery.lose()
-                with trio.CancelScope(shield=True):
-                    outcome, error = await outcomes.receive()
-            if outcome != Outcome.DONE:
-                raise Returned(Outcome.FAILED if outcome == Outcome.LOST else outcome, error)
+
+async def _wait_for_report(delivery: Delivery, reports: trio.MemoryReceiveChannel[Report]) -> Report:
+    """A cancel means that the lease is lost.  The worker is told so, and still decides the outcome."""
+    try:
+        report = await reports.receive()
+    except trio.Cancelled:
+        delivery.lose()
+        with trio.CancelScope(shield=True):
+            report = await reports.receive()
+    return report

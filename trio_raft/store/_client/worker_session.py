@@ -1,43 +1,69 @@
-"""A worker as one party of the cluster: one command at a time says all that it has to say.
+"""A worker's talk with the cluster: one command at a time says all that it has to say.
 
 That command reports the jobs that have ended, renews the others and asks for more (``_machine/workers.py``).  So the
-jobs that end during one round trip share the next.  A waiting query tells when the store has news.
+jobs that end during one round trip share the next.  ``_talk`` sends the commands.  ``_listen`` keeps a query waiting,
+which tells when the store has news.
+
+    state     shown by                     ``_talk`` sends                       until
+    unknown   not ``_may_be_known``        a first command                       one may have arrived: *known*
+    known     ``_may_be_known``            news, reports, demand and renewals    ``leave``: *leaving*
+    pausing   ``_not_before`` is to come   nothing, because a command failed     that time
+    fallback  ``_takers.are_used``         a command each ``UPGRADE_PAUSE``      the cluster accepts one: *known*
+    leaving   ``is_left``                  reports and renewals                  all deliveries are reported: *last*
+    last      ``_is_last``                 the rest, and that the worker leaves  that is confirmed, or needless: *ended*
+    ended     ``ended`` is set             -                                     -
+
+A restore loses all deliveries, and leads back to *unknown* with a new id.
 
 House rules: an outcome is sent until the store has confirmed it.  A delivery begins only with its whole lease.
 """
 
 import math
-import secrets
-from collections import deque
 from contextlib import suppress
-from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 import trio
 
 from trio_raft import NoLeader, PermissionDenied, RaftError
 from trio_raft._errors import is_in_doubt
 from trio_raft.store._client.calls import REFUSAL_PAUSE, RETRY_SECONDS
-from trio_raft.store._client.deliveries import Delivery, Receiver
-from trio_raft.store._client.leases import Job
-from trio_raft.store._client.renewal import MOST_REFRESHES, HeldLeases, safe_seconds
+from trio_raft.store._client.deliveries import Delivery, Demand, Receiver, Report
+from trio_raft.store._client.renewal import HeldLeases
+from trio_raft.store._client.renewers import MOST_REFRESHES, safe_seconds
 from trio_raft.store._client.take_fallback import Takers
-from trio_raft.store._client.values import unpack
+from trio_raft.store._client.worker_ledger import WorkerLedger
 from trio_raft.store._errors import LeaseLost, StoreFull, UpgradeNeeded
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.outcomes import Outcome
-from trio_raft.store._format.results import WorkResult, unpack_work_result
+from trio_raft.store._format.results import Offer, WorkResult, unpack_work_result
 from trio_raft.store._log import log_failure
 
 UPGRADE_PAUSE = 60.0
 """Seconds after which a worker asks for store format 3 again."""
 
+NO_LEASE_PAUSE = 1.0
+"""Seconds after which a worker asks again for a lease that it did not get."""
+
 FEW_JOBS = 64
 """Each command renews so many, and so learns at once if one was taken away."""
 
-_Outcome = tuple[Delivery, Outcome, bytes]
+_NO_DEMAND = Demand(0, takes_isolated=False)
+_LEAVING = Demand(-1, takes_isolated=False)
+
+
+class _Sent(NamedTuple):
+    """A command that is on its way."""
+
+    command: v3.StoreWorkV3
+    reports: list[Report]
+    """Those that it carries."""
+    renews_all: bool
+    time: float
+    """When it was sent, on Trio's clock."""
+    lease_time: float
+    """The same on the clock of leases."""
 
 
 class WorkerSession:
@@ -46,38 +72,63 @@ class WorkerSession:
     def __init__(
         self, holding: HeldLeases, receiver: Receiver, request: v2.StoreTakeV2, process: str, holder: bytes
     ) -> None:
-        self._holding, self._calls, self._receiver = holding, holding.calls, receiver
-        self._request, self._process, self._holder = request, process, holder
+        self._holding = holding
+        self._calls = holding.calls
+        self._receiver = receiver
+        self._request = request
+        self._process = process
+        self._holder = holder
         self._takers = Takers(holding, receiver, request)
         """For a cluster that lacks store format 3."""
+
+        self.is_left = False
+        self.ended = trio.Event()
         self._changed = trio.lowlevel.ParkingLot()
-        self._pause, self._sending, self._listening, self._whole = (trio.CancelScope() for _ in range(4))
+        """Where ``_talk`` waits until it has something to say."""
         self._exchanged = trio.Event()
-        self.is_left, self.ended = False, trio.Event()
+        """Set when a command has succeeded since the last news.  Only then is it of use to listen again."""
+
+        self._talking = trio.CancelScope()
+        """Around all of ``_talk``.  Its deadline bounds the state *last*."""
+        self._pause = trio.CancelScope()
+        """Around the wait for the next command.  Cancel it after a change of ``_renew_at``."""
+        self._sending = trio.CancelScope()
+        """Around the command that is on its way."""
+        self._listening = trio.CancelScope()
+        """Around the query that waits for news."""
         self._begin()
 
     def _begin(self) -> None:
         """As a worker of which the cluster knows nothing."""
-        self._id, self._seen = f"{self._process}-{secrets.token_hex(4)}", 0
-        self.held: dict[int, Delivery] = {}
-        """Until the store has confirmed their outcomes."""
-        self._outcomes = deque[_Outcome]()
-        self._told: tuple[int, bool] | None = None
-        """The demand as the store knows it."""
-        self._has_news, self._may_be_known, self._refreshes = False, False, 0
-        self._renew_at = self._not_before = self._full_at = -math.inf
+        self._ledger = WorkerLedger(self._request, self._process, self._holder)
+        self._may_be_known = False
+        """May the cluster have the worker's lease?"""
+        self._told: Demand | None = None
+        """The demand as the store knows it.  None until a command has succeeded."""
+        self._has_news = False
+        """Must a command fetch something: offers, the end of a lease, or a result that was lost?"""
+        self._refreshes = 0
+        """How often in a row offers came too late to begin with their whole lease."""
+        self._renew_at = -math.inf
+        self._not_before = -math.inf
+        """The end of the pause after a command that failed."""
+        self._full_at = -math.inf
+        """When the last command was sent for which the store lacked room."""
+
+    # ------------------------------------------------------------------------------------ for the worker
 
     @property
-    def lease_ids(self) -> list[str]:
-        return [self._id, *(each.job.lease_id for each in self.held.values())]
+    def held(self) -> dict[int, Delivery]:
+        """By their numbers, until the store has confirmed their outcomes."""
+        return self._ledger.held
 
     @property
     def has_results(self) -> bool:
         """Has a job succeeded or failed, of which the store does not know yet?"""
-        return any(outcome != Outcome.UNUSED for _, outcome, _ in self._outcomes)
+        return any(report.outcome != Outcome.UNUSED for report in self._ledger.reports)
 
     def start(self) -> None:
-        self._holding.renewers[self] = None
+        self._holding.renewers.add(self)
         self._calls.nursery.start_soon(self._talk)
         self._calls.nursery.start_soon(self._listen)
 
@@ -85,14 +136,15 @@ class WorkerSession:
         """The receiver's demand may have changed."""
         self._changed.unpark_all()
         self._takers.adjust()
-        if self._is_last:  # By then the leases have expired.
-            limit = trio.current_time() + self._request.ttl + self._calls.patience
-            self._whole.deadline = min(self._whole.deadline, limit)
+        if self._is_last:
+            all_expired = trio.current_time() + self._request.ttl + self._calls.patience
+            self._talking.deadline = min(self._talking.deadline, all_expired)
 
     async def report(self, delivery: Delivery, outcome: Outcome, error: bytes) -> None:
         """Give a delivery back, after the store's earlier writes (X9).  Until then its lease is renewed."""
-        if delivery.reported is not None:
-            self._takers.report(delivery, outcome, error)
+        report = Report(delivery, outcome, error)
+        if delivery.to_taker is not None:
+            delivery.to_taker.send_nowait(report)
             return
         while delivery.has_begun and not delivery.job.is_finished and not self._calls.writes_are_settled:
             try:
@@ -102,8 +154,7 @@ class WorkerSession:
                 await trio.sleep(RETRY_SECONDS)
             except trio.ClosedResourceError:
                 break
-        if self.held.get(delivery.number) is delivery:
-            self._outcomes.append((delivery, outcome, error))
+        self._ledger.report(report)
 
     def leave(self) -> None:
         """End when all outcomes are confirmed.  The receiver has no demand any more, and reports all that it has."""
@@ -111,6 +162,12 @@ class WorkerSession:
         if self._told is None and self._calls.why_not_connected():
             self._sending.cancel()  # Its first command may never have left.
         self.wake()
+
+    # ------------------------------------------------------------------------------------ as a ``Renewer``
+
+    @property
+    def lease_ids(self) -> list[str]:
+        return [self._ledger.id, *(delivery.job.lease_id for delivery in self.held.values())]
 
     def stop(self) -> None:
         """The store closes, or its cluster was restored."""
@@ -124,164 +181,197 @@ class WorkerSession:
         self._listening.cancel()
         self.wake()
 
-    # ------------------------------------------------------------------------------------ the command
+    # ------------------------------------------------------------------------------------ when to send
 
     @trio.lowlevel.enable_ki_protection
     async def _talk(self) -> None:
         try:
-            with self._whole, suppress(trio.ClosedResourceError):
-                while not (self._is_last and not self._may_be_known and not self._takers.tasks):
-                    if self._has_something_to_say():
+            with self._talking, suppress(trio.ClosedResourceError):
+                while not self._has_said_all or self._takers.tasks:
+                    if self._has_said_all:  # Only the takers are left.
+                        self._renew_at = math.inf
+                    elif self._has_something_to_say():
                         await self._exchange()
                         continue
-                    due = self._not_before if trio.current_time() < self._not_before else self._renew_at
-                    with trio.move_on_at(due) as self._pause:
+                    is_pausing = trio.current_time() < self._not_before
+                    with trio.move_on_at(self._not_before if is_pausing else self._renew_at) as self._pause:
                         await self._changed.park()
         finally:
             self._listening.cancel()
             self._exchanged.set()
             if not self.is_left:
                 self._receiver.close()
-            del self._holding.renewers[self]
-            self._holding.ended_lot.unpark_all()
+            self._holding.renewers.remove(self)
             self.ended.set()
 
     @property
     def _is_last(self) -> bool:
-        return self.is_left and len(self._outcomes) == len(self.held)
+        return self.is_left and self._ledger.running == 0
+
+    @property
+    def _has_said_all(self) -> bool:
+        return not self._may_be_known and self._is_last
 
     def _has_something_to_say(self) -> bool:
-        if self._is_last and not self._may_be_known:  # Only the takers are left.
-            self._renew_at = math.inf
+        now = trio.current_time()
+        if now < self._not_before:
             return False
-        if (now := trio.current_time()) < self._not_before:
-            return False
-        is_due = self._is_last or self._has_news or now >= self._renew_at
-        return is_due or bool(self._outcomes) or self._demand() != self._told
+        if self._is_last or self._has_news or self._ledger.reports or now >= self._renew_at:
+            return True
+        return self._demand() != self._told
 
-    def _demand(self) -> tuple[int, bool]:
-        room, takes_isolated = (0, False) if self._takers.are_used else self._receiver.demand()
-        return room, takes_isolated and room > 0
+    def _demand(self) -> Demand:
+        if self._takers.are_used:
+            return _NO_DEMAND
+        demand = self._receiver.demand()
+        return demand if demand.room > 0 else _NO_DEMAND
+
+    # ------------------------------------------------------------------------------------ one command
 
     async def _exchange(self) -> None:
-        is_cheap = len(self.held) - len(self._outcomes) <= FEW_JOBS
-        renews_all = is_cheap or self._has_news or trio.current_time() >= self._renew_at
-        command, outcomes = self._command(renews_all=renews_all)
-        sent, sent_for_lease, was_known = trio.current_time(), self._receiver.now(), self._may_be_known
-        self._has_news, self._may_be_known = False, True
+        sent = self._next_command()
+        was_known = self._may_be_known
+        self._may_be_known = True
+        self._has_news = False
         result: list[Any] = []
         try:
             with trio.CancelScope() as self._sending:
                 try:
-                    result = await self._calls.propose(command, urgent=True)
+                    result = await self._calls.propose(sent.command, urgent=True)
                 except trio.Cancelled as cancelled:
-                    self._may_be_known &= was_known or is_in_doubt(cancelled)
+                    if not was_known and not is_in_doubt(cancelled):
+                        self._may_be_known = False
                     raise
         except UpgradeNeeded:
-            self._may_be_known, self._not_before = False, sent + UPGRADE_PAUSE
+            self._may_be_known = False
+            self._not_before = sent.time + UPGRADE_PAUSE
             self._takers.use(are_used=True)
         except trio.ClosedResourceError:
             raise
         except Exception as error:  # Also a result that is too large for a frame.
-            self._may_be_known = was_known or not isinstance(error, NoLeader | PermissionDenied)
-            self._receiver.note_trouble(error)
-            is_outage = isinstance(error, RaftError) and not isinstance(error, ValueError | PermissionDenied)
-            self._not_before = trio.current_time() + (RETRY_SECONDS if is_outage else REFUSAL_PAUSE)
-            self._has_news = True
+            had_no_effect = isinstance(error, NoLeader | PermissionDenied)
+            self._may_be_known = was_known or not had_no_effect
+            self._pause_after(error)
         else:
-            if command.worker == self._id and not self._sending.cancelled_caught:
-                self._takers.use(are_used=False)
-                self._renew_at = self._calls.renewal_time(sent, command.ttl) if renews_all else self._renew_at
-                self._may_be_known, self._told = command.room >= 0, (command.room, command.takes_isolated)
-                self._take_in(command, outcomes, unpack_work_result(result), sent, sent_for_lease)
-                self._exchanged.set()
+            is_from_before_restore = sent.command.worker != self._ledger.id
+            if not is_from_before_restore and not self._sending.cancelled_caught:
+                self._take_in(sent, unpack_work_result(result))
 
-    def _command(self, *, renews_all: bool) -> tuple[v3.StoreWorkV3, list[_Outcome]]:
-        outcomes, size, request = list[_Outcome](), 0, self._request
-        for each in islice(self._outcomes, v1.MOST_ITEMS):
-            if (size := size + 10 + len(each[2])) > v2.BATCH_BYTES:
-                break
-            outcomes.append(each)
-        room, takes_isolated = (-1, False) if self.is_left and len(outcomes) == len(self.held) else self._demand()
-        ended = {each[0].number for each in outcomes}
-        renewed = [number for number in self.held if number not in ended] if renews_all else []
-        done = [delivery.number for delivery, outcome, _ in outcomes if outcome == Outcome.DONE]
-        returned = [
-            (delivery.number, int(outcome), error) for delivery, outcome, error in outcomes if outcome != Outcome.DONE
-        ]
-        options = request.queue, request.ttl, request.attempts, request.backoff, self._holder
-        return v3.StoreWorkV3(self._id, *options, self._seen, room, takes_isolated, renewed, done, returned), outcomes
+    def _next_command(self) -> _Sent:
+        now = trio.current_time()
+        renews_all = self._ledger.running <= FEW_JOBS or self._has_news or now >= self._renew_at
+        reports = self._ledger.next_reports()
+        leaves = self.is_left and len(reports) == len(self.held)
+        demand = _LEAVING if leaves else self._demand()
+        command = self._ledger.command(reports, demand, renews_all=renews_all)
+        return _Sent(command, reports, renews_all, now, self._receiver.now())
 
-    def _take_in(
-        self, command: v3.StoreWorkV3, outcomes: list[_Outcome], result: WorkResult, sent: float, for_lease: float
-    ) -> None:
-        """``sent``: when the command was sent, on Trio's clock; ``for_lease``: the same on the clock of leases."""
-        ended = set(result.ended)
-        failed = set(result.failed)
-        for _ in outcomes:
-            delivery, _, error = self._outcomes.popleft()
-            del self.held[delivery.number]
-            if delivery.number in failed and not self._calls.is_member:  # A member's state machine logs it, too.
-                log_failure(delivery.job.id, command.queue, delivery.job.attempt, error)
-        if result.is_full:
-            self._receiver.note_trouble(StoreFull("the store has too many leases, locks and waiters for another job"))
-            self._renew_at, self._full_at = min(self._renew_at, sent + REFUSAL_PAUSE), sent
-        elif sent >= self._full_at + 2 * REFUSAL_PAUSE:
-            self._receiver.note_answer()
+    def _pause_after(self, error: Exception) -> None:
+        self._receiver.note_trouble(error)
+        is_outage = isinstance(error, RaftError) and not isinstance(error, ValueError | PermissionDenied)
+        self._not_before = trio.current_time() + (RETRY_SECONDS if is_outage else REFUSAL_PAUSE)
+        self._has_news = True
+
+    # ------------------------------------------------------------------------------------ its result
+
+    def _take_in(self, sent: _Sent, result: WorkResult) -> None:
+        command = sent.command
+        self._takers.use(are_used=False)
+        self._may_be_known = command.room != _LEAVING.room
+        if sent.renews_all:
+            self._renew_at = self._calls.renewal_time(sent.time, command.ttl)
+        self._ledger.confirm(sent.reports)
+        if result.failed and not self._calls.is_member:  # A member's state machine logs them, too.
+            self._log_failures(sent.reports, set(result.failed))
+        self._note_room(sent, is_full=result.is_full)
+
         safe = safe_seconds(command.ttl)
+        ended = set(result.ended)
         for number in command.renewed:
+            delivery = self._ledger.held[number]
             if number in ended:
-                self.held[number].note_end()
+                delivery.note_end()
             else:
-                self.held[number].prolong(sent + safe, for_lease + safe)
-        offers = result.offers
-        age = trio.current_time() - sent
-        if offers and age >= (command.ttl / 3 if self._refreshes < MOST_REFRESHES else safe):
-            self._refreshes, self._has_news = self._refreshes + 1, True  # The next command gets them again.
-            return
-        self._refreshes, room = 0, command.room - len(offers)
-        self._told = room, command.takes_isolated and room > 0 and not any(offer.isolation for offer in offers)
-        for offer in offers:
-            self._seen = offer.number
-            job = Job[Any](command.ttl)
-            job.lease_id = v3.lease_of(self._id, offer.number)
-            job.id = v1.as_text(offer.job_id)
-            job.value = unpack(offer.value)
-            job.attempt = offer.attempt
-            job.error = offer.error.decode(errors="replace")
-            delivery = self.held[self._seen] = Delivery(job, offer.number, offer.isolation)
-            delivery.prolong(sent + safe, for_lease + safe)
-            self._receiver.receive(delivery)
-        self._receiver.note_exchange()
+                delivery.prolong(sent.time + safe, sent.lease_time + safe)
+
+        if result.offers and self._is_too_late(sent):
+            self._told = Demand(command.room, command.takes_isolated)
+            self._refreshes += 1
+            self._has_news = True  # The next command gets them again.
+        else:
+            self._told = _demand_after(command, result.offers)
+            self._refreshes = 0
+            for offer in result.offers:
+                delivery = self._ledger.accept(offer)
+                delivery.prolong(sent.time + safe, sent.lease_time + safe)
+                self._receiver.receive(delivery)
+            self._receiver.note_exchange()
+        self._exchanged.set()
+
+    def _log_failures(self, reports: list[Report], failed: set[int]) -> None:
+        for report in reports:
+            if report.delivery.number in failed:
+                job = report.delivery.job
+                log_failure(job.id, self._request.queue, job.attempt, report.error)
+
+    def _note_room(self, sent: _Sent, *, is_full: bool) -> None:
+        """A store that is almost full has room now and then.  That does not end the trouble yet."""
+        if is_full:
+            self._receiver.note_trouble(StoreFull("the store has too many leases, locks and waiters for another job"))
+            self._renew_at = min(self._renew_at, sent.time + REFUSAL_PAUSE)
+            self._full_at = sent.time
+        elif sent.time >= self._full_at + 2 * REFUSAL_PAUSE:
+            self._receiver.note_answer()
+
+    def _is_too_late(self, sent: _Sent) -> bool:
+        """For its offers.  If results keep coming so late, any rest of a lease must do."""
+        age = trio.current_time() - sent.time
+        if self._refreshes < MOST_REFRESHES:
+            return age >= self._request.ttl / 3
+        return age >= safe_seconds(self._request.ttl)
 
     # ------------------------------------------------------------------------------------ news
 
     @trio.lowlevel.enable_ki_protection
     async def _listen(self) -> None:
-        """The store asks the worker's lease to renew when it offers a job, or has taken one away."""
         with suppress(trio.ClosedResourceError):
             while await self._wait_for_exchange():
                 with trio.CancelScope() as self._listening:
-                    if self.held and self._holding.listen_after:
-                        await trio.sleep(self._holding.listen_after)
-                    try:
-                        await self._calls.query(v1.StoreGrantV1(self._id))
-                    except LeaseLost:
-                        if self._receiver.has_trouble:  # It may have got no lease.
-                            await trio.sleep(1)
-                    except (RaftError, ValueError, TypeError) as error:
-                        self._receiver.note_trouble(error)
-                        await trio.sleep(RETRY_SECONDS)
-                self._has_news, self._exchanged = True, trio.Event()
+                    await self._wait_for_news()
+                self._has_news = True
+                self._exchanged = trio.Event()
                 self._changed.unpark_all()
 
+    async def _wait_for_news(self) -> None:
+        """The store asks the worker's lease to renew when it offers a job, or has taken one away."""
+        if self._ledger.held and self._holding.listen_after:
+            await trio.sleep(self._holding.listen_after)
+        try:
+            await self._calls.query(v1.StoreGrantV1(self._ledger.id))
+        except LeaseLost:
+            if self._receiver.has_trouble:  # It may have got no lease.
+                await trio.sleep(NO_LEASE_PAUSE)
+        except (RaftError, ValueError, TypeError) as error:
+            self._receiver.note_trouble(error)
+            await trio.sleep(RETRY_SECONDS)
+
     async def _wait_for_exchange(self) -> bool:
-        """False if the party has ended.  A command that was sent waits through an outage without an error."""
+        """False if the session has ended.  A command that was sent waits through an outage without an error."""
         while not (self._exchanged.is_set() or self.ended.is_set()):
-            with trio.move_on_after(self._calls.patience if not self._takers.are_used else math.inf):
+            patience = math.inf if self._takers.are_used else self._calls.patience
+            with trio.move_on_after(patience):
                 await self._exchanged.wait()
                 break
             if why := self._calls.why_not_connected():
                 self._receiver.note_trouble(NoLeader(self._calls.patience, why))
                 await self._exchanged.wait()
         return not self.ended.is_set()
+
+
+def _demand_after(command: v3.StoreWorkV3, offers: list[Offer]) -> Demand:
+    """What the store has left of the command's demand after these offers."""
+    room = command.room - len(offers)
+    if room <= 0 or not command.takes_isolated:
+        return Demand(room, takes_isolated=False)
+    has_isolated = any(offer.isolation for offer in offers)
+    return Demand(room, takes_isolated=not has_isolated)

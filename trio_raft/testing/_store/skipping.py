@@ -14,7 +14,7 @@ import trio
 import trio.testing
 
 from trio_raft.store._background.shutdown import Shutdown
-from trio_raft.store._client.renewal import LeaseRenewer
+from trio_raft.store._client.lease_renewer import LeaseRenewer
 from trio_raft.store._client.worker_session import WorkerSession
 from trio_raft.testing._store.server import Server
 
@@ -56,7 +56,7 @@ def _prolong_leases(server: Server, until: float) -> float:
     held = [*(renewer._lease for renewer in renewers), *(each.job for _, each in deliveries)]
     ids = [_stored(renewer, renewer._lease.lease_id) for renewer in renewers]
     ids += [_stored(session, each.job.lease_id) for session, each in deliveries]
-    ids += [_stored(session, session._id) for session in sessions]
+    ids += [_stored(session, session._ledger.id) for session in sessions]
     leases = [(by_id[each], by_id[each].ends) for each in ids if each in by_id]
 
     def postpone(seconds: float) -> None:
