@@ -5,7 +5,6 @@ House rule: a dict that readers can see never changes.  A new one replaces it, s
 
 import math
 import os
-import weakref
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
@@ -40,6 +39,27 @@ class View(NamedTuple):
     """By the lease clock."""
 
 
+class _ByProcess(dict[int, Items]):
+    """A forked child finds no items under its process id.  No hook could tell it: uWSGI forks without Python's."""
+
+    def __missing__(self, _: int) -> NoReturn:
+        raise RuntimeError(
+            "this mirror is from before a fork. Open one in each process, "
+            "for example in gunicorn's post_worker_init, or with uWSGI's lazy-apps"
+        )
+
+
+class _Lookup(map):  # type: ignore[type-arg]
+    """Its ``items`` are ``by_process[os.getpid()]``, computed at each read, by built-in functions alone."""
+
+    items: Any = property(next)
+
+    @classmethod
+    def of(cls, by_process: _ByProcess) -> "_Lookup":
+        process_ids = iter(os.getpid, None)  # Endless.
+        return cls(by_process.__getitem__, process_ids)
+
+
 class Mirror(Mapping[str, ValueT]):
     """A read-only mapping of the keys under a prefix, without the prefix.  Made by ``Store.mirror``.
 
@@ -50,20 +70,20 @@ class Mirror(Mapping[str, ValueT]):
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
-        self._items = Items()
+        self._by_process = _ByProcess({os.getpid(): Items()})
+        self._lookup = _Lookup.of(self._by_process)
         self._current_until = -math.inf
         self._now = lease_clock()
-        _mirrors[id(self)] = self
 
     @property
     def revision(self) -> str:
         """The revision of the store that it shows.  Empty until it has loaded its keys."""
-        return self._items.revision
+        return self._by_process[os.getpid()].revision
 
     @property
     def is_current(self) -> bool:
         """Has the store confirmed, in the last three seconds, that it lacks no change?  False after its block."""
-        return self._now() < self._current_until
+        return os.getpid() in self._by_process and self._now() < self._current_until
 
     if TYPE_CHECKING:
 
@@ -71,50 +91,29 @@ class Mirror(Mapping[str, ValueT]):
 
     else:
         # ``dict(mirror)`` calls these two.  They run no Python code, so no other thread can apply a commit in between.
-        __getitem__ = property(attrgetter("_items.__getitem__"))
-        keys = property(attrgetter("_items.keys"))
+        __getitem__ = property(attrgetter("_lookup.items.__getitem__"))
+        keys = property(attrgetter("_lookup.items.keys"))
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._items.keys())
+        return iter(self._by_process[os.getpid()])
 
     def __len__(self) -> int:
-        return len(self._items.keys())
+        return len(self._by_process[os.getpid()])
 
     def items(self) -> ItemsView[str, ValueT]:
         """The keys and values of one revision."""
-        return self._items.items()
+        return self._by_process[os.getpid()].items()
 
     def values(self) -> ValuesView[ValueT]:
         """The values of one revision."""
-        return self._items.values()
+        return self._by_process[os.getpid()].values()
 
     def __repr__(self) -> str:
         return f"<Mirror of {self._prefix!r}, {'' if self.is_current else 'not '}current>"
 
     def _show(self, view: View) -> None:
-        self._items = view.items  # First, so that a thread which finds it current gets these.
+        self._by_process[os.getpid()] = view.items  # First, so that a thread which finds it current gets these.
         self._current_until = view.current_until
 
     def _expire(self) -> None:
         self._current_until = -math.inf
-
-
-class _Forked:
-    """In place of the items in a forked child, where nothing would ever update them."""
-
-    def __getattr__(self, name: str) -> NoReturn:
-        raise RuntimeError(
-            "this mirror is from before a fork. Open one in each process, for example in gunicorn's post_worker_init"
-        )
-
-
-_mirrors = weakref.WeakValueDictionary[int, Any]()
-
-
-def _note_fork() -> None:
-    for mirror in _mirrors.values():
-        mirror._items, mirror._current_until = _Forked(), -math.inf  # noqa: SLF001
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_note_fork)

@@ -1,0 +1,42 @@
+"""Nothing updates a mirror in a forked child, so the child must not read it."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.store.styles import PATIENCE, place_for
+
+# On Trio, in one thread: after a fork in C, a child hangs if another thread has just asked for the GIL.
+PROGRAM = """
+import ctypes, os, sys, trio, trio_raft.store
+
+READS = [dict, list, len, lambda keys: keys["dark"], lambda keys: keys.get("dark"), lambda keys: "dark" in keys]
+READS += [lambda keys: keys.items(), lambda keys: keys.values(), lambda keys: keys.revision]
+
+def is_refused(read, keys):
+    try:
+        read(keys)
+    except RuntimeError as error:
+        return "before a fork" in str(error)
+
+async def main():
+    async with trio_raft.store.connect_store(sys.argv[1]) as store:
+        await store.put("dark", True)
+        async with store.mirror() as keys:
+            if not (child := eval(sys.argv[2])):
+                os._exit(7 if all(is_refused(read, keys) for read in READS) and not keys.is_current else 1)
+            assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+            assert dict(keys) == {"dark": True}
+
+trio.run(main)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+@pytest.mark.parametrize("fork", ["os.fork()", "ctypes.PyDLL(None).fork()"], ids=["with hooks", "as in uWSGI"])
+def test_every_read_in_a_child_raises(tmp_path, fork):
+    with place_for("client", tmp_path) as address:
+        subprocess.run([sys.executable, "-c", PROGRAM, address, fork], check=True, timeout=PATIENCE)
