@@ -1,4 +1,4 @@
-"""docs/recipes.md prints the files in examples/.  tests/processes/test_recipes.py runs them."""
+"""The pages of recipes print the files in examples/.  processes/test_recipes.py and test_job_recipes.py run them."""
 
 import re
 
@@ -8,7 +8,7 @@ EXAMPLES = DOCS.parent / "examples"
 
 
 def test_the_page_prints_each_file_without_its_docstring():
-    page = (DOCS / "recipes.md").read_text(encoding="utf-8")
+    page = "".join((DOCS / name).read_text(encoding="utf-8") for name in ("recipes.md", "job-recipes.md"))
     shown = re.findall(r"\(\.\./examples/(\S+)\):\n\n```python\n(.*?)```", page, flags=re.DOTALL)
     files = [EXAMPLES / "fastapi_store.py", *EXAMPLES.glob("recipes/**/[!_]*.py")]
     assert len(shown) == page.count("```python")

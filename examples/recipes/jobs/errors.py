@@ -1,0 +1,25 @@
+"""Errors in Sentry: docs/job-recipes.md."""
+
+import logging
+
+import sentry_sdk
+from sentry_sdk.integrations.logging import LoggingIntegration
+
+from trio_raft.sync import Job, Push, connect_store
+
+sentry_sdk.init(  # It reads SENTRY_DSN.
+    integrations=[LoggingIntegration(event_level=logging.ERROR)],
+    data_collection={"stack_frame_variables": False},  # They would hold the job's value.
+    max_breadcrumbs=0,  # They would come from other jobs.
+)
+store = connect_store()
+
+
+def send(job: Job[str]) -> None:
+    raise ConnectionError(f"no mail server in attempt {job.attempt}")
+
+
+def report(job: Job[object]) -> None:
+    sentry_sdk.capture_message("a mail has failed for good", "fatal", extras={"job": job.id, "error": job.error})
+    sentry_sdk.flush()  # The event is sent in the background, and a crash would lose it.
+    store.commit([Push("mail/reported", job.value)], finish=job)

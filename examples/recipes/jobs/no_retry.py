@@ -1,0 +1,25 @@
+"""Failing without a retry: docs/job-recipes.md."""
+
+import logging
+
+from trio_raft.sync import Job, Push, connect_store
+
+logger = logging.getLogger(__name__)
+store = connect_store()
+
+
+class BadAddressError(Exception):
+    """Another attempt would not help."""
+
+
+def deliver(address: str) -> None:
+    if "@" not in address:
+        raise BadAddressError(address)
+
+
+def send(job: Job[str]) -> None:
+    try:
+        deliver(job.value)
+    except BadAddressError:
+        logger.exception("the job %s is not tried again", job.id)
+        store.commit([Push("mail/failed", job.value)], finish=job)

@@ -1,0 +1,28 @@
+"""A job that is queued only once: docs/job-recipes.md."""
+
+import logging
+
+from trio_raft.sync import Conflict, Delete, Job, Push, Put, connect_store
+
+logger = logging.getLogger(__name__)
+store = connect_store()
+
+
+def push_once(user: str) -> bool:
+    """Returns False if a job for this user is waiting or running."""
+    key = f"exporting/{user}"
+    try:
+        store.commit([Put(key, True, ttl="1d"), Push("export", user)], expect={key: None})
+    except Conflict:
+        return False
+    return True
+
+
+def export(job: Job[str]) -> None:
+    print(f"exported the data of {job.value!r}")
+    store.commit([Delete(f"exporting/{job.value}")], finish=job)
+
+
+def give_up(job: Job[str]) -> None:
+    logger.error("the export for %r has failed for good: %r", job.value, job.error)
+    store.commit([Delete(f"exporting/{job.value}")], finish=job)
