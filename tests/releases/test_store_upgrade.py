@@ -239,19 +239,21 @@ async def test_format_2_works_throughout_an_upgrade_and_back(cluster, old):
         shown = await trio.run_process(command, capture_stdout=True, check=False, **cluster.python_of(release))
         assert b"[mixed_versions]" in shown.stdout
 
-    for name in ("n2", "n3"):
-        await cluster.restart(name, NEW)
+    # One member stays old throughout, or a ``take`` would switch the format.
+    await cluster.restart("n2", NEW)
     await cluster.call("n2", "snapshot")
+    await cluster.call("n1", "lead")
     await cluster.return_by_snapshot("n2", old, leader="n1")
+    await cluster.restart("n3", NEW)
     await check_under("n2")
 
     await cluster.check_that_workers_share(*APPLICATIONS, store_format=2)
     await cluster.call("n1", "lead")
     await cluster.check_that_workers_share("n1", store_format=2)
-    # A worker tries format 3 again only after a minute, but a new one does so at once.
+    # A worker tries a later format again only after a minute, but a new one does so at once.
     await cluster.restart("n2", NEW)
     await cluster.call("n2", "lead")
-    await cluster.check_that_workers_share("n2", store_format=3)
+    await cluster.check_that_workers_share("n2", store_format=4)
     assert await cluster.call("n2", "verify") == [list(FOUNDERS), [], []]
     await cluster.end_applications(tokens)
     for name in list(cluster.processes):
@@ -259,15 +261,15 @@ async def test_format_2_works_throughout_an_upgrade_and_back(cluster, old):
 
 
 @pytest.mark.parametrize("old", ["3f7d2314"])
-async def test_format_3_works_throughout_an_upgrade_and_back(cluster, old):
+async def test_format_3_works_throughout_an_upgrade_and_back_and_then_format_4(cluster, old):
     """Each version leads and installs the other's snapshot, and the states stay equal.
 
-    Workers of both versions share a queue, and singletons a period.
+    Workers of both versions share a queue, and singletons a period.  The format changes only after the last member.
     """
 
-    async def check_under(leader, *new_workers):
+    async def check_under(leader, *new_workers, store_format=3):
         await cluster.call(leader, "lead")
-        await cluster.check_that_workers_share(*new_workers, store_format=3)
+        await cluster.check_that_workers_share(*new_workers, store_format=store_format)
         assert await cluster.call(leader, "verify") == [list(FOUNDERS), [], []]
 
     cluster.program = "tests.releases.schedule_user"
@@ -282,9 +284,11 @@ async def test_format_3_works_throughout_an_upgrade_and_back(cluster, old):
     await cluster.return_by_snapshot("n1", NEW, leader="n2")
     await check_under("n1")
 
-    await cluster.restart("n2", NEW)
-    await cluster.return_by_snapshot("n2", old, leader="n1")
-    await check_under("n1", "new client")
+    # The new members have asked for format 4 with their first ``take``, but n2 is old.  So n1 can go back.
+    await cluster.call("n1", "snapshot")
+    await cluster.call("n3", "lead")
+    await cluster.return_by_snapshot("n1", old, leader="n3")
+    await check_under("n3", "new client")
 
     await cluster.call("old client", "exit", "hourly")
     await cluster.call("new client", "enter", "hourly", {"every": 3600})
@@ -292,6 +296,23 @@ async def test_format_3_works_throughout_an_upgrade_and_back(cluster, old):
     assert await cluster.call("new client", "runs", "hourly") == []
     await cluster.call("old client", "run_now", "hourly")
     await cluster.call("new client", "runs", "hourly", 1)
+
+    # An old member also counts while it is down.
+    await cluster.call("n3", "lead")
+    await cluster.kill("n2")
+    await cluster.start("via n3", NEW)
+    await cluster.call("via n3", "use_format_1")
+    await cluster.start("n2", old)
+    await cluster.restart("n1", NEW)
+    await check_under("n3")
+    for name in cluster.processes:
+        assert "StoreFormatV4" not in cluster.log_of(name).read_text(), name
+
+    # A store asks again only after a minute, but a new one does so at once.  The old client's worker goes on.
+    await cluster.restart("n2", NEW)
+    await check_under("n2", store_format=4)
+    await cluster.return_by_snapshot("n1", NEW, leader="n2")
+    await check_under("n1", store_format=4)
 
     await cluster.end_applications(tokens)
     for name in list(cluster.processes):

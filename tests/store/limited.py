@@ -28,6 +28,7 @@ from trio_raft.store import InvalidArgument, StoreMachine
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.batches import batch_of, pack_commit
 from trio_raft.store._format.namespaces import lease_id_in
 from trio_raft.store._format.operations import AFTER_ALL_KEYS, Compare, Erase, Read, Transaction, Write, pack_operation
@@ -38,7 +39,7 @@ SETTINGS = ClusterSettings(
     limits=limits_with(max_command_bytes="64KiB", max_frame_body="128KiB"),
     snapshots=Snapshots(threshold_entries=100, trailing_entries=0, pinned_entries=0, chunk_bytes=4096),
 )
-COMMANDS, QUERIES = get_args(v3.Command), get_args(v3.Query)
+COMMANDS, QUERIES = get_args(v4.Command), get_args(v4.Query)
 LONG, STAMP, SECRET = 100_000.0, bytes(16), "SECRET"
 REQUESTS = 600
 
@@ -135,6 +136,7 @@ def examples(prefix):
         v2.StoreChangesV2(start, end, 2, True, False),
         v2.StoreRevokeV2(number),
         v2.StoreUrlsV2(),
+        v4.StoreFormatV4(),
     ]
 
 

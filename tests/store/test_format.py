@@ -10,22 +10,25 @@ import pytest
 from tests.golden import store as golden
 from tests.golden import store_v2 as golden_2
 from tests.golden import store_v3 as golden_3
+from tests.golden import store_v4 as golden_4
 from tests.store.driving import Driver
 from trio_raft.store import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreFull, open_store
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store.raw import AFTER_ALL_KEYS, RawStore, Read, Record
 
 SAMPLES = Path(__file__).parents[1] / "golden" / "store_1"
 STORED = json.loads((SAMPLES / "bytes.json").read_text())
 STORED_2 = json.loads((SAMPLES.with_name("store_2") / "bytes.json").read_text())
 STORED_3 = json.loads((SAMPLES.with_name("store_3") / "bytes.json").read_text())
+STORED_4 = json.loads((SAMPLES.with_name("store_4") / "bytes.json").read_text())
 
 all_formats = pytest.mark.parametrize(
     ("version", "source", "stored"),
-    [(1, golden, STORED), (2, golden_2, STORED_2), (3, golden_3, STORED_3)],
-    ids="123",
+    [(1, golden, STORED), (2, golden_2, STORED_2), (3, golden_3, STORED_3), (4, golden_4, STORED_4)],
+    ids="1234",
 )
 
 
@@ -33,6 +36,7 @@ def test_the_same_bytes_are_written():
     assert golden.samples() == STORED
     assert golden_2.samples() == STORED_2
     assert golden_3.samples() == STORED_3
+    assert golden_4.samples() == STORED_4
 
 
 def test_format_2_reads_and_writes_the_calls_of_format_1_unchanged():
@@ -51,6 +55,18 @@ def test_format_3_reads_and_writes_the_calls_of_format_2_unchanged():
     ]:
         for call, (data, _) in zip(calls, STORED_2[part], strict=True):
             assert (codec.encode(call).hex(), codec.decode(bytes.fromhex(data))) == (data, call)
+
+
+def test_format_4_reads_and_writes_the_commands_of_format_3_unchanged():
+    codec = golden_4.COMMAND_CODEC
+    for call, (data, _) in zip(golden_3.COMMANDS, STORED_3["commands"], strict=True):
+        assert (codec.encode(call).hex(), codec.decode(bytes.fromhex(data))) == (data, call)
+
+
+def test_every_command_of_format_4_is_read():
+    commands = [golden_4.COMMAND_CODEC.decode(bytes.fromhex(data)) for data, _ in STORED_4["commands"]]
+    assert commands == golden_4.COMMANDS
+    assert set(map(type, commands)) >= set(get_args(v4.Command)) - set(get_args(v3.Command))
 
 
 def test_every_command_and_query_of_format_3_is_read():

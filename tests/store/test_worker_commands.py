@@ -19,6 +19,7 @@ from trio_raft.store import InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._machine import leases, workers
 
 QUEUES = "q", "q", "q", "r", "q/failed"
@@ -189,6 +190,9 @@ class RandomRun:
         assert state.jobs.takers == {job: lease for lease, job in held.items()}
         assert len(state.jobs.takers) == len(held)
         self.delivered |= held
+        for job in filter(None, map(state.jobs.get, self.jobs)):
+            if job.spent_by and not job.queue.endswith(v1.FAILED):
+                assert state.leases.taker_of(job).is_holding, "a spent job would be called again"
         assert not [job for job in self.jobs if job not in self.may_be_gone and state.jobs.get(job) is None]
         waiting = [lease for lease in every if lease.waits]
         assert state.leases.waiters == len(waiting) == other._state.leases.waiters
@@ -198,15 +202,18 @@ class RandomRun:
                 assert job is None or job.due > self.applies.time or one.next_expiry() <= job.due, "it is not served"
 
 
+@pytest.mark.parametrize("format_4_from", [None, 100])
 @pytest.mark.parametrize("most_leases", [leases.MOST_LEASES, 12])
 @pytest.mark.parametrize("seed", seeds(2, 100))
-def test_restored_machine_does_the_same_and_no_job_is_lost(seed, most_leases, monkeypatch):
+def test_restored_machine_does_the_same_and_no_job_is_lost(seed, most_leases, format_4_from, monkeypatch):
     """No job has two holders or changes its queue, no waiter is passed over, and a refusal changes nothing (X11)."""
     monkeypatch.setattr(leases, "MOST_LEASES", most_leases)
     monkeypatch.setattr(workers, "DELIVERED_BYTES", 300)
     run = RandomRun(seed)
     run.apply(commit_v2())
     for number in range(700):
+        if number == format_4_from:
+            run.apply(v4.StoreFormatV4())
         run.step(number)
         if run.draw.random() < 0.1:
             run.restores.restore(run.restores.saved())

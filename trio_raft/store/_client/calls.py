@@ -14,6 +14,7 @@ import trio
 
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft.store._client.batcher import Batcher
+from trio_raft.store._client.format_switch import FormatSwitch
 from trio_raft.store._client.namespace import with_prefix, without_prefix
 from trio_raft.store._client.refusals import is_unknown_class, needs_format_2
 from trio_raft.store._client.writes import Writes
@@ -76,11 +77,13 @@ class Calls:
     writes: Writes = attrs.field(factory=Writes, init=False)
     _fenced: int = attrs.field(default=0, init=False)
     """How many of the writes in doubt can no longer be applied."""
+    format_switch: FormatSwitch = attrs.field(init=False)
     _commits: Batcher = attrs.field(init=False)
     _gets: Batcher = attrs.field(init=False)
     _reads: Batcher = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
+        self.format_switch = FormatSwitch(self.nursery, self._propose)
         commit, get = partial(self._send, partial(self._in_order, self._propose)), partial(self._send, self._query)
         closed = OutcomeUnknown("the store was closed")
         self._commits = Batcher(self.nursery, pack_commit, self._commit_together, commit, if_interrupted=closed)

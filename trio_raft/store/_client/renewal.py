@@ -97,6 +97,7 @@ class HeldLeases:
     @asynccontextmanager
     async def hold_job(self, request: Callable[[str], v2.StoreTakeV2], guard: Guard = no_guard) -> AsyncIterator[Job]:
         """``hold`` for a job, whose value is plain."""
+        self.calls.format_switch.ask()
         async with self.hold(Job, request("any").ttl, request, guard) as (job, grant):
             job.id = v1.as_text(grant.stamp)
             job.value = unpack(grant.value)
@@ -123,6 +124,7 @@ class HeldLeases:
 
     def lose_all(self) -> None:
         """The cluster was restored.  A lease that it knows as a waiter may have got another job or token there."""
+        self.calls.format_switch.forget()
         self.calls.refuse_to_finish({lease for renewer in self.renewers for lease in renewer.lease_ids})
         for renewer in self.renewers:
             renewer.stop()

@@ -229,6 +229,7 @@ class WorkerSession:
     # ------------------------------------------------------------------------------------ one command
 
     async def _exchange(self) -> None:
+        self._calls.format_switch.ask()
         sent = self._next_command()
         was_known = self._may_be_known
         self._may_be_known = True

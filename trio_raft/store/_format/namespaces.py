@@ -18,6 +18,7 @@ from typing import Any
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.batches import commits_in
 from trio_raft.store._format.operations import Compare, Erase, Read, Transaction, Write, operation_in
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
@@ -146,6 +147,8 @@ RULES = {
     **_rule(v1.StoreTakeV1, v2.StoreTakeV2, lease=is_name, queue=is_queue),
     **_rule(v3.StoreWorkV3, worker=is_worker, queue=is_queue),
     **_rule(v3.StoreJobV3, v3.StoreRepairJobV3, prefix=is_prefix),
+    # It names nothing, and any worker or taker asks for it.
+    **_rule(v4.StoreFormatV4),
     # ``raw``, and so the gateway
     **_rule(v2.StoreTransactV2, operation=is_operation),
     **_rule(v2.StoreReadV2, operations=are_operations),

@@ -6,6 +6,7 @@
     2           any command of ``commands_v2.py``, even one that is refused
     3           ``StoreRestoredV3``; or a worker's command, a claim or a repair of a job in ``commands_v3.py``, unless
                 it is refused
+    4           ``StoreFormatV4``
 
 House rules: a command is checked completely before its first change, so a refusal changes nothing, and no argument
 stops a server.  No step does work that grows with the number of keys, queues or jobs.  In a released format, every
@@ -24,9 +25,10 @@ from trio_raft.store._errors import Conflict, InvalidArgument, LeaseLost, StoreF
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.batches import commits_in, pack_outcomes, refusal
 from trio_raft.store._format.commands_v1 import ABSENT, FAILED, MOST_ITEMS, STAMP, Answer, Result, as_text
-from trio_raft.store._format.commands_v3 import Command, Query
+from trio_raft.store._format.commands_v4 import Command, Query
 from trio_raft.store._format.namespaces import is_queue, permits
 from trio_raft.store._format.operations import AFTER_ALL_KEYS, operation_in
 from trio_raft.store._format.outcomes import Outcome
@@ -67,7 +69,7 @@ _Commit = v1.StoreCommitV1 | v2.StoreCommitV2
 class PlainStore(StateMachine[Command, Result]):
     """The store without a machine of the program's own."""
 
-    state_version = 3
+    state_version = 4
     """Of the class: the latest format.  Of an instance: the format that its store has."""
 
     def __init__(self) -> None:
@@ -145,8 +147,11 @@ class PlainStore(StateMachine[Command, Result]):
                 self._end_lock(command)
             case v1.StoreQuotaV1():
                 state.quota = command.quota
+            # Formats
             case v3.StoreRestoredV3():
                 self._upgrade(3)
+            case v4.StoreFormatV4():
+                self._upgrade(4)
             case _:
                 assert_never(command)
         return result

@@ -10,6 +10,14 @@
 
 A lease that expires counts as LOST.  If its worker was only cut off, it reports the true outcome later: ``corrected``.
 
+In format 4, spare attempts are only for deaths.  A job is *spent* when it has used its attempts, not counting the
+deliveries since its last failure that may have been deaths.  A late report can show that.  Then::
+
+    the spent job                       becomes
+    waits, or is only offered           failed at once
+    runs elsewhere                      failed when that call ends, unless it succeeds
+    has failed, and gets a refund       one attempt less; it returns to its queue only if it is no longer spent
+
 House rule: these functions change no state.  They return the job as it must be stored.
 """
 
@@ -82,6 +90,37 @@ def corrected(job: JobState, queue: str, outcome: Outcome, error: bytes, time: f
     if outcome in (Outcome.FAILED, Outcome.LOST):
         return job._replace(error=error or job.error)
     return _refunded(job, queue, time)
+
+
+def corrected_in_format_4(
+    job: JobState, queue: str, outcome: Outcome, error: bytes, *, time: float, number: int, attempts: int
+) -> JobState:
+    """As ``corrected``, and notes if the job is spent.  ``number`` is the delivery's, ``attempts`` the worker's."""
+    new = corrected(job, queue, outcome, error, time)
+    if queue.endswith(FAILED):
+        return new  # There the attempts have no limit.
+    last_failure = job.spent_by
+    if outcome in (Outcome.FAILED, Outcome.LOST):
+        last_failure = max(last_failure, number)
+    used = new.attempts if new.queue == queue else new.used
+    if not is_spent(new, used=used, last_failure=last_failure, attempts=attempts):
+        return new._replace(spent_by=0)
+    if new.queue != job.queue:  # The refund is not enough to leave the failed queue.
+        new = job._replace(isolation=new.isolation, used=used)
+    return new._replace(spent_by=last_failure or number)
+
+
+def is_spent(job: JobState, *, used: int, last_failure: int, attempts: int) -> bool:
+    """``last_failure`` is the number of the last delivery that is known to have failed without a death, or 0."""
+    perhaps_deaths = [number for _, number in job.expired if number > last_failure]
+    return used - len(perhaps_deaths) >= attempts
+
+
+def failed_if_spent(job: JobState, time: float) -> JobState:
+    """For a job that nobody has."""
+    if not job.spent_by or job.queue.endswith(FAILED):
+        return job
+    return in_failed_queue(job._replace(used=job.attempts), time)
 
 
 def _less_isolated(job: JobState) -> JobState:

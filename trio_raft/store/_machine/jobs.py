@@ -56,6 +56,9 @@ class JobState(NamedTuple):
     """The attempts after which it has moved to the failed queue."""
     expired: tuple[tuple[str, int], ...] = ()
     """Worker and number of deliveries that have expired without an outcome."""
+    # Format 4 adds this.  It is stored only if it is set.
+    spent_by: int = 0
+    """The number of a delivery that was no death, and by which it has used its attempts: see ``attempts.py``."""
 
 
 class ExpiredDelivery(NamedTuple):
@@ -78,6 +81,7 @@ _QUEUE = JobState._fields.index("queue")
 _ISOLATION = JobState._fields.index("isolation")
 
 _FIELDS_IN_FORMAT_2 = 7
+_FIELDS_IN_FORMAT_3 = 11
 _NOTHING_ADDED = JobState("", 0, b"", b"")[_FIELDS_IN_FORMAT_2:]
 
 
@@ -128,6 +132,10 @@ class Jobs:
         found = self._expired.irange((worker, start), (worker, end))
         return list(starmap(ExpiredDelivery, islice(found, MOST_ITEMS)))
 
+    def count_expired(self) -> int:
+        """The deliveries that all jobs remember."""
+        return len(self._expired)
+
     def count(self, queue: str, *, taken: bool = False) -> int:
         lists = [self._taken] if taken else [self._waiting, self._isolated]
         return sum(jobs.bisect_left((queue + "\0",)) - jobs.bisect_left((queue,)) for jobs in lists)
@@ -166,6 +174,8 @@ class Jobs:
     def add(self, job: JobState) -> None:
         if job[_FIELDS_IN_FORMAT_2:] == _NOTHING_ADDED:
             stored = job[:_FIELDS_IN_FORMAT_2]
+        elif not job.spent_by:
+            stored = job[:_FIELDS_IN_FORMAT_3]
         else:
             stored = tuple(job)
         self._by_id[job.id] = stored

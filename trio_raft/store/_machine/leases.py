@@ -40,7 +40,8 @@ from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED, SHORTEST_LEASE, Grant
 from trio_raft.store._format.outcomes import Outcome
-from trio_raft.store._machine.attempts import SPARE_ATTEMPTS, after_attempt, isolated, with_delivery
+from trio_raft.store._machine.attempts import SPARE_ATTEMPTS, after_attempt, failed_if_spent, isolated, with_delivery
+from trio_raft.store._machine.failure_quota import Space, within_quota
 from trio_raft.store._machine.jobs import Jobs, JobState
 
 MOST_LEASES = 20_000
@@ -112,7 +113,7 @@ class LeaseState:
     term: int = 0
     """Of a delivery's last renewal."""
     has_company: bool = False
-    """Has another delivery to its process been lost?"""
+    """Has another delivery to its process been lost?  In format 4: expired, since this one was last renewed."""
 
     @property
     def token(self) -> bytes:
@@ -157,10 +158,13 @@ class _Deal(NamedTuple):
 class Leases:
     """See the top of this module."""
 
-    def __init__(self, notify: Callable[[str], None], new_token: Callable[[], bytes]) -> None:
+    def __init__(
+        self, notify: Callable[[str], None], new_token: Callable[[], bytes], space: Callable[[], Space]
+    ) -> None:
         """``notify`` gets the id of each lease that is served, is asked, or ends."""
         self._notify = notify
         self._new_token = new_token
+        self._space = space
         self.by_id: dict[str, LeaseState] = {}
         """In the order of their grants; a worker's from when it last entered its line.  So a snapshot has the lines."""
         self.jobs = Jobs()
@@ -253,6 +257,8 @@ class Leases:
     def renew(self, lease: LeaseState) -> None:
         if lease.worker:
             lease.term = self.term
+        if lease.has_company and self.format >= 4:
+            lease.has_company = False  # Its process has not died.
         if lease.renewed is not None:
             lease.renewed = self.time
             lease.asked_in = 0
@@ -294,9 +300,10 @@ class Leases:
         job = self.finish(lease)
         if job is None or outcome == Outcome.DONE:
             return None
+        before = job
         if outcome != Outcome.UNUSED and not lease.asked_in:
             job = self._after_attempt(lease, job, outcome, error)
-        self.jobs.add(job)
+        job = self.put_back(job, before)
         return TAKE, job.queue
 
     # ------------------------------------------------------------------------------------ workers
@@ -370,7 +377,7 @@ class Leases:
         if not others:
             del self._of_process[process]
         # If it has company already, the first delivery that was lost has marked them all.
-        if outcome == Outcome.LOST and lease.is_holding and not lease.has_company:
+        if self._is_death(lease, outcome) and lease.is_holding and not lease.has_company:
             for other in others.values():
                 if other.is_holding:
                     other.has_company = True
@@ -379,7 +386,22 @@ class Leases:
         if worker is not None and worker.worker == worker.id:
             self._ask(worker)  # So it learns at once.
 
+    def _is_death(self, lease: LeaseState, outcome: Outcome) -> bool:
+        """Does the end of this lease count as the death of its process?  In format 3, a pause that it reports does."""
+        return outcome == Outcome.LOST and (self.format < 4 or lease.ends <= self.time)
+
     # ------------------------------------------------------------------------------------ jobs
+
+    def put_back(self, job: JobState, before: JobState, taker: LeaseState | None = None) -> JobState:
+        """Store a job that was removed as ``before``.  Returns it as it is stored.  ``taker`` keeps it."""
+        if self.format >= 4:
+            if taker is None:
+                job = failed_if_spent(job, self.time)
+            job = within_quota(job, before, self._space())
+        self.jobs.add(job)
+        if taker is not None:
+            self.jobs.take(job.id, taker.id)
+        return job
 
     def _after_attempt(self, lease: LeaseState, job: JobState, outcome: Outcome, error: bytes) -> JobState:
         before = job
@@ -395,6 +417,8 @@ class Leases:
             return job
         if job.queue == before.queue + FAILED:
             job = job._replace(used=before.attempts + 1)
+            if self.format >= 4 and not self._is_death(lease, outcome):
+                job = job._replace(spent_by=job.spent_by or lease.number)
         return job._replace(holder=lease.value)
 
     def finish(self, lease: LeaseState) -> JobState | None:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 from trio_raft import ConfigurationError, Snapshots, StateMachine
 from trio_raft._guest import Guest, GuestT, StoreHooks, declarations
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.commands_v1 import Answer, StoreWatchV1
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.apply import PlainStore
@@ -64,7 +65,7 @@ class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
 
 
 def _declared(own: Any) -> dict[str, Any]:
-    return declarations(own, v3.Command | OwnMachineCommand[GuestT], v3.Query | OwnMachineQuery[GuestT], Answer)  # type: ignore[valid-type]
+    return declarations(own, v4.Command | OwnMachineCommand[GuestT], v4.Query | OwnMachineQuery[GuestT], Answer)  # type: ignore[valid-type]
 
 
 def _subclass(own: type[Any], attributes: dict[str, Any]) -> type[StoreMachine]:

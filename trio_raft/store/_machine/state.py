@@ -19,6 +19,7 @@ from trio_raft import SavedState
 from trio_raft.store._format.commands_v1 import STAMP
 from trio_raft.store._format.records import revision_after, revision_of
 from trio_raft.store._format.schedules import schedule_in
+from trio_raft.store._machine.failure_quota import Space
 from trio_raft.store._machine.history import KeyChange, KeyHistory
 from trio_raft.store._machine.jobs import JobState
 from trio_raft.store._machine.keys import Keys
@@ -81,7 +82,7 @@ class State:
         """A store keeps its format until all members know the next, so that they can read each other's snapshots."""
         self.keys = Keys()
         self.history = KeyHistory(floor=bytes(STAMP.size))
-        self.leases = Leases(notify, self.new_token)
+        self.leases = Leases(notify, self.new_token, self._space_for_job)
         self.jobs = self.leases.jobs
         self.numbered = NumberedLeases()
         self.schedules = Schedules(self.keys, self.leases, notify)
@@ -106,6 +107,10 @@ class State:
         if self.format == 1:
             return 0
         return owned_keys * OWNER_BYTES + jobs * JOB_BYTES
+
+    def _space_for_job(self) -> Space:
+        size = self.size + self.overhead(owned_keys=0, jobs=1)
+        return Space(size, self.quota, self.jobs.count_expired())
 
     def upgrade(self, to: int) -> None:
         """Change to a later format."""

@@ -11,6 +11,9 @@ after ``take``: a *delivery*.  Its states::
 
 An offer that expires has used no attempt, and leaves no trace.  A later expiry counts as the death of the process.  But
 the job remembers its last such deliveries, so a worker that was only cut off can still say what became of them.
+
+Such a report may take several commands, and waits for a call that has not ended.  In format 4, a job that the report
+could show to be spent (``attempts.py``) is delayed meanwhile.  If the worker then dies, the job is due within its ttl.
 """
 
 from trio_raft.store._errors import InvalidArgument
@@ -18,7 +21,7 @@ from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED
 from trio_raft.store._format.outcomes import Outcome
 from trio_raft.store._format.results import Offer, WorkResult
-from trio_raft.store._machine.attempts import corrected, without_delivery
+from trio_raft.store._machine.attempts import corrected, corrected_in_format_4, is_spent, without_delivery
 from trio_raft.store._machine.jobs import JobState
 from trio_raft.store._machine.leases import TAKE, LeaseState
 from trio_raft.store._machine.state import State
@@ -51,6 +54,8 @@ class Work:
         if self._own is not None:
             self._own.asked_in = self._leases.term  # It is here, so its query need not be woken to ask it.
         failed = self._take_outcomes()
+        if self._state.format >= 4:
+            self._delay_unreported_jobs()
         ended = self._renew_deliveries()
         self._wait_for_jobs()
         for queue in self._queues:
@@ -99,13 +104,20 @@ class Work:
         command = self._command
         lease = self._delivery(number)
         if lease is not None:
+            if self._state.format >= 4 and outcome == Outcome.LOST and lease.is_holding:
+                self._leases.renew(lease)  # So its end does not count as a death.
             queue = self._end_lease(lease, outcome, error)
             return queue == command.queue + FAILED
         for expired in self._jobs.expired(command.worker, number, number + 1):
             job = self._jobs.get(expired.job_id)
             if job is not None and job.queue in (command.queue, command.queue + FAILED):
                 self._correct(job, number, outcome, error)
+                return job.queue == command.queue and self._has_failed(job.id)
         return False
+
+    def _has_failed(self, job_id: bytes) -> bool:
+        job = self._jobs.get(job_id)
+        return job is not None and job.queue == self._command.queue + FAILED
 
     def _end_lease(self, lease: LeaseState, outcome: Outcome, error: bytes) -> str | None:
         """Returns the queue that its job is in now, if it had one that is not done."""
@@ -128,14 +140,46 @@ class Work:
             else:
                 self._end_lease(taker, Outcome.DONE, b"")
             return
-        self._jobs.remove(job.id)
+        before = self._jobs.remove(job.id)
         job = without_delivery(job, command.worker, number)
         # A job that somebody has taken from the failed queue stays there.
         if taker is None or job.queue == command.queue:
-            job = corrected(job, command.queue, outcome, error, self._leases.time)
-        self._jobs.add(job)
+            job = self._corrected(job, number, outcome, error)
+        job = self._leases.put_back(job, before, taker)
+        self._queues[job.queue] = None
+        if job.spent_by and job.queue == command.queue and taker is not None and not taker.is_holding:
+            self._end_lease(taker, Outcome.UNUSED, b"")  # The offer is withdrawn, and so the job fails.
+
+    def _corrected(self, job: JobState, number: int, outcome: Outcome, error: bytes) -> JobState:
+        queue = self._command.queue
+        time = self._leases.time
+        if self._state.format < 4:
+            return corrected(job, queue, outcome, error, time)
+        attempts = self._command.attempts
+        return corrected_in_format_4(job, queue, outcome, error, time=time, number=number, attempts=attempts)
+
+    def _delay_unreported_jobs(self) -> None:
+        """The worker lives, so no job may get a spare attempt for a delivery whose outcome it still owes."""
+        command = self._command
+        for unreported in self._jobs.expired(command.worker, 0):
+            job = self._jobs.get(unreported.job_id)
+            if job is None or job.queue != command.queue or job.queue.endswith(FAILED):
+                continue
+            if is_spent(job, used=job.attempts, last_failure=unreported.number, attempts=command.attempts):
+                self._delay(job)
+
+    def _delay(self, job: JobState) -> None:
+        """Until after the worker's next command, which comes within a third of its ttl."""
+        time = self._leases.time
+        ttl = self._command.ttl
+        taker = self._leases.taker_of(job)
         if taker is not None:
-            self._jobs.take(job.id, taker.id)
+            if taker.is_holding:
+                return
+            self._end_lease(taker, Outcome.UNUSED, b"")
+        if job.due < time + ttl / 2:
+            job = self._jobs.remove(job.id)
+            self._jobs.add(job._replace(due=time + ttl))
 
     # ------------------------------------------------------------------------------------ the jobs that it wants
 

@@ -1,0 +1,59 @@
+"""Samples of the store's format 4.  Once a release has this format, never make the stored ones again.
+
+python -m tests.golden.store_v4 tests/golden/store_4
+"""
+
+import json
+import sys
+from pathlib import Path
+
+from tests.golden import store
+from tests.golden.store_v2 import stamp
+from tests.golden.store_v3 import HOLDER
+from tests.store.driving import commit_v2, take_v2
+from tests.support import outcomes
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft.store._format import commands_v1 as v1
+from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
+
+LONG_ERROR = ("KeyError: '" + "é" * 50).encode()
+
+
+def work(*, seen=0, room=0, returned=()):
+    return v3.StoreWorkV3("p-1", "q", 60.0, 1, 20.0, HOLDER, seen, room, True, [], [], [*returned])
+
+
+COMMANDS = [
+    commit_v2(*(v1.PushV1("q", bytes([each])) for each in range(5))),
+    v4.StoreFormatV4(),
+    v4.StoreFormatV4(),
+    v3.StoreRestoredV3(),
+    work(room=4),
+    work(seen=5, returned=[(2, outcomes.FAILED, LONG_ERROR), (3, outcomes.LOST, b"paused")]),
+    v2.StoreQuotaV2(0),
+    work(seen=5, returned=[(4, outcomes.FAILED, LONG_ERROR)]),
+    take_v2("taker"),
+    v2.StoreReleaseV2("taker", 60.0, outcomes.FAILED, LONG_ERROR),
+]
+"""They change the format, and leave spent jobs, a pause without a spare attempt, and errors that the quota has cut."""
+
+QUERIES = [*(v3.StoreJobV3(stamp(count)) for count in range(1, 6)), v1.StoreUsageV1()]
+
+COMMAND_CODEC, QUERY_CODEC = CommandCodec(v4.Command), CommandCodec(v4.Query)
+
+
+def answers(machine):
+    return store.answers(machine, QUERIES, QUERY_CODEC)
+
+
+def samples():
+    driver, commands = store.applied(COMMANDS, COMMAND_CODEC)
+    return {"commands": commands, "queries": answers(driver.machine), "snapshot": driver.saved().hex()}
+
+
+if __name__ == "__main__":
+    target = Path(sys.argv[1])
+    target.mkdir()
+    (target / "bytes.json").write_text(json.dumps(samples(), indent=1) + "\n")

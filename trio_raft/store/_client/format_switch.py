@@ -1,0 +1,46 @@
+"""Asking the cluster for store format 4, in the background.
+
+The switch changes no call, so nobody waits for it, and a failure is not reported.  There is no timer: the next job asks
+again.
+"""
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import trio
+
+from trio_raft import NoLeader, OutcomeUnknown, RaftError
+from trio_raft.store._format import commands_v4 as v4
+
+REFUSED_SECONDS = 60.0
+"""After a refusal, the store does not ask for so long."""
+
+
+class FormatSwitch:
+    """See the top of this module."""
+
+    def __init__(self, nursery: trio.Nursery, propose: Callable[[Any], Awaitable[Any]]) -> None:
+        self._nursery = nursery
+        self._propose = propose
+        self._not_before = -math.inf
+        """When to ask again.  Never, while a request is under way, and once one has succeeded."""
+
+    def ask(self) -> None:
+        """Call this before each request for jobs."""
+        if trio.current_time() < self._not_before or self._nursery.cancel_scope.cancel_called:
+            return
+        self._not_before = math.inf
+        self._nursery.start_soon(self._switch)
+
+    def forget(self) -> None:
+        """The cluster was restored, perhaps from a backup in an earlier format."""
+        self._not_before = -math.inf
+
+    async def _switch(self) -> None:
+        try:
+            await self._propose(v4.StoreFormatV4())
+        except (NoLeader, OutcomeUnknown):
+            self._not_before = -math.inf
+        except (RaftError, ValueError, trio.ClosedResourceError):  # Above all, a member runs an earlier version.
+            self._not_before = trio.current_time() + REFUSED_SECONDS
