@@ -27,7 +27,7 @@ import trio
 
 from trio_raft._values.classes import type_of
 from trio_raft.store._background.job_annotation import declared_type, parameters_of
-from trio_raft.store._background.job_uses import Call, Symbol, attribute_of, holds_job, uses_of_job
+from trio_raft.store._background.job_uses import JobCall, Symbol, attribute_of, holds_job, uses_of_job
 from trio_raft.store._typed.values import ANY
 
 MOST_CALLS = 200
@@ -42,7 +42,7 @@ class Route:
 
     types: dict[int, Any] = attrs.field(factory=dict[int, Any])
     """The type of each typed function that it reaches, by that function's ``id``."""
-    untyped: list[Call] = attrs.field(factory=list[Call])
+    untyped: list[JobCall] = attrs.field(factory=list[JobCall])
     """The calls of the other functions in Python that it reaches."""
     problems: list[str] = attrs.field(factory=list[str])
     """Why annotations on the way were of no use."""
@@ -53,7 +53,7 @@ class Route:
 def route_of(function: Any) -> Route:
     """Of the job in ``function(job)``."""
     route = Route()
-    calls = [Call(function, (Symbol.JOB,))]
+    calls = [JobCall(function, (Symbol.JOB,))]
     seen: set[tuple[object, ...]] = set()  # A function may call itself, to try again.
     for call in calls:
         if len(calls) > MOST_CALLS:
@@ -69,7 +69,7 @@ def has_signature(callee: Any) -> bool:
     return type_of(callee) is FunctionType or inspect.getattr_static(callee, "__wrapped__", None) is not None
 
 
-def _next_calls(call: Call, route: Route) -> list[Call]:
+def _next_calls(call: JobCall, route: Route) -> list[JobCall]:
     """By the table at the top of this module."""
     owner = None
     if type_of(call.callee) is MethodType:
@@ -91,7 +91,7 @@ def _next_calls(call: Call, route: Route) -> list[Call]:
     return [attrs.evolve(each, keeps_result=each.keeps_result or call.keeps_result) for each in uses.calls]
 
 
-def _is_for_the_store(call: Call) -> bool:
+def _is_for_the_store(call: JobCall) -> bool:
     if not any(call.keywords.get(name) is Symbol.JOB for name in _LEASE_KEYWORDS):
         return False
     if type_of(call.callee) is FunctionType:
@@ -101,7 +101,7 @@ def _is_for_the_store(call: Call) -> bool:
     return type_of(module) is str and module.startswith("trio_raft.")
 
 
-def _ends_at_type(call: Call, owner: Any, route: Route) -> bool:
+def _ends_at_type(call: JobCall, owner: Any, route: Route) -> bool:
     if not has_signature(call.callee) or (parameter := _parameter_of_job(call)) is None:
         return False
     try:
@@ -123,7 +123,7 @@ def _returns(callee: Any, parameter: inspect.Parameter) -> bool:
     return type_of(function) is FunctionType and uses_of_job(function, {parameter.name: Symbol.JOB}).is_returned
 
 
-def _parameter_of_job(call: Call) -> inspect.Parameter | None:
+def _parameter_of_job(call: JobCall) -> inspect.Parameter | None:
     parameters = {each.name: each for each in parameters_of(call.callee)}
     with suppress(TypeError):  # The signature behind ``functools.wraps`` need not fit the call.
         bound = inspect.Signature([*parameters.values()]).bind_partial(*call.arguments, **call.keywords)
@@ -131,7 +131,7 @@ def _parameter_of_job(call: Call) -> inspect.Parameter | None:
     return None
 
 
-def _call_behind(call: Call) -> Call | None:
+def _call_behind(call: JobCall) -> JobCall | None:
     """The call that this one makes, if it does nothing else with its arguments."""
     callee = call.callee
     asyncio_to_thread = getattr(sys.modules.get("asyncio"), "to_thread", trio.to_thread.run_sync)
@@ -148,7 +148,7 @@ def _call_behind(call: Call) -> Call | None:
     return None
 
 
-def _bound(call: Call) -> dict[str, Any]:
+def _bound(call: JobCall) -> dict[str, Any]:
     """The parameters whose values are known.  By the code, because a decorator may show another signature."""
     function = call.callee
     names = inspect.getargs(function.__code__)
@@ -164,7 +164,7 @@ def _bound(call: Call) -> dict[str, Any]:
     return parameters
 
 
-def _identity(call: Call) -> tuple[object, ...]:
+def _identity(call: JobCall) -> tuple[object, ...]:
     """``==`` on the program's objects would run its code."""
     values = [call.callee, *call.arguments, *call.keywords.values()]
     return (*map(id, values), *call.keywords, call.has_unknown_keywords, call.keeps_result)

@@ -43,7 +43,7 @@ _ONE_RESULT = ("BINARY_", "BUILD_", "COMPARE_OP", "CONVERT_VALUE", "DICT_MERGE",
 
 
 @attrs.frozen(eq=False)
-class Call:
+class JobCall:
     """A call that has the job among its arguments, once."""
 
     callee: Any
@@ -59,7 +59,7 @@ class Call:
 class Uses:
     """All that a function may do with its job, other than to read an attribute such as ``id``."""
 
-    calls: list[Call] = attrs.field(factory=list[Call])
+    calls: list[JobCall] = attrs.field(factory=list[JobCall])
     is_returned: bool = False
     has_escaped: bool = False
 
@@ -217,7 +217,7 @@ class _Reader:
             return
         positional = len(values) - len(names)
         keywords = dict(zip(names, values[positional:], strict=True))
-        self._uses.calls.append(Call(callee, values[:positional], keywords, has_unknown_keywords, keeps_result))
+        self._uses.calls.append(JobCall(callee, values[:positional], keywords, has_unknown_keywords, keeps_result))
 
     def _global(self, name: str) -> Any:
         if name in self._assignments:
