@@ -10,6 +10,7 @@ import types
 
 import pytest
 
+from trio_raft._cli.worker.function import load_function
 from trio_raft.testing import MemoryStore
 
 BEGINNING = """
@@ -398,3 +399,13 @@ def test_the_search_runs_none_of_the_programs_code(run):
                 run(lazy, job), send_last(lazy, job), audit(job, lazy)
     """)
     assert (program.got, program.kept) == ([PUSHED], [])
+
+
+def test_the_command_warns_once_too(run, caplog, monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    program = run("work = reading(send)", value_type=object)
+    function = load_function("program:work", style=None, value_type=None)
+    with MemoryStore() as store, store.worker("mail", function.call, value_type=function.value_type):
+        store.push("mail", PUSHED)
+        store.advance()
+    assert (program.got, len(caplog.records)) == ([PUSHED, PUSHED], 1)
