@@ -245,10 +245,18 @@ class Store(Generic[OwnT_co]):
         timeout: Duration | None = None,
     ) -> Blocks[Lock]:
         """Wait for a lock, and hold it during a block, with a lease.  ``timeout`` is for the wait."""
-        value = Packed(value, name)
-        return self._blocks(
-            timeout, lambda store, wait: store.lock(name, ttl=ttl, limit=limit, value=value, wait=wait), wait=wait
-        )
+        packed = Packed(value, name)
+        seconds = _seconds(timeout)
+
+        def enter() -> Blocks[Lock]:
+            owner = threading.current_thread()
+            return self._blocks(
+                seconds,
+                lambda store, wait: store._lock(name, ttl, limit, packed, owner, wait=wait),  # noqa: SLF001
+                wait=wait,
+            )
+
+        return Blocks(enter)
 
     def holders(self, name: str, *, timeout: Duration | None = None) -> tuple[Holder, ...]:
         """Return who has the lock now."""

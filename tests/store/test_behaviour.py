@@ -308,6 +308,55 @@ async def test_waiters_get_a_lock_in_their_order(open_own, style, name):
     assert order == [0, 1, 2]
 
 
+def warnings_about(caplog, name):
+    return [record for record in caplog.records if f"the lock {name!r}, which it holds itself" in record.getMessage()]
+
+
+@in_every_style
+async def test_waiting_for_ones_own_lock_is_logged_once(open_own, style, name, caplog):
+    """The wait goes on, and ends when another holder leaves."""
+
+    async def hold_other_place():
+        async with store.lock(name, limit=2):
+            await wait_for_leases(style, store, 3)
+            await style.wait_until(is_logged)
+
+    async def is_logged():
+        return warnings_about(caplog, name)
+
+    async with open_own() as store, style.tasks() as start, store.lock(name, limit=2):
+        start(hold_other_place)
+        await wait_for_leases(style, store, 2)
+        await enter(store.lock(name, limit=2))
+    assert [record.levelname for record in warnings_about(caplog, name)] == ["WARNING"]
+
+
+@in_every_style
+async def test_other_uses_of_a_held_lock_are_not_logged(open_own, style, name, caplog):
+    """A free place, a try, another task that waits, and a wait of a former holder."""
+
+    async def hold_until_one_waits():
+        async with lock:
+            holding.append(True)
+            await wait_for_leases(style, store, 2)
+
+    async def is_holding():
+        return holding
+
+    holding = []
+    async with open_own() as store, style.tasks() as start:
+        async with store.lock(name, limit=2), store.lock(name, limit=2):
+            with pytest.raises(Conflict):
+                await enter(store.lock(name, limit=2, wait=False))
+        lock = store.lock(name)
+        async with lock:
+            start(hold_until_one_waits)
+            await wait_for_leases(style, store, 2)
+        await style.wait_until(is_holding)
+        await enter(lock)
+    assert warnings_about(caplog, name) == []
+
+
 @in_every_style
 async def test_a_lock_object_can_be_used_again_and_by_many(store, style, name):
     async def count():

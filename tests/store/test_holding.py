@@ -97,6 +97,25 @@ async def test_a_waiter_that_lost_its_lease_queues_again(raft_cluster):
         assert (await other.get("k")).value == 1
 
 
+async def test_a_wait_for_ones_own_lock_is_logged_once_although_it_queues_again(raft_cluster, caplog):
+    async def interrupt():
+        await trio.sleep(1)
+        cluster.partition(["app"])
+        await trio.sleep(6)
+        assert (await other.list_locks()).items[0].waiting == 0
+        cluster.heal()
+        await trio.sleep(10)
+        assert (await other.list_locks()).items[0].waiting == 1
+        nursery.cancel_scope.cancel()
+
+    async with two_stores(raft_cluster) as (cluster, store, other), store.lock("account/7", ttl=600):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(interrupt)
+            async with store.lock("account/7", ttl=5):
+                pytest.fail("it has got the lock twice")
+    assert sum("'account/7', which it holds itself" in message for message in caplog.messages) == 1
+
+
 async def test_a_release_that_overtakes_its_request_wins(raft_cluster):
     async with raft_cluster(StoreMachine, SETTINGS, size=1) as cluster, cluster.open_client() as client:
         await client.propose(v1.StoreReleaseV1("lease", 5.0, was_used=False))

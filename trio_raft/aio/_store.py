@@ -143,7 +143,13 @@ class Store(Generic[OwnT_co]):
         self, name: str, *, ttl: Duration = 10, limit: int = 1, value: Any = None, wait: bool = True
     ) -> AsyncBlocks[Lock]:
         """Wait for a lock, and hold it during a block, with a lease."""
-        return self._blocks(self._inner.lock(name, ttl=ttl, limit=limit, value=value, wait=wait))
+        packed = Packed(value, name)
+
+        def enter() -> AbstractAsyncContextManager[Lock]:
+            owner = self._portal.owner()
+            return self._enter(self._inner._lock(name, ttl, limit, packed, owner, wait=wait))  # noqa: SLF001
+
+        return AsyncBlocks(enter, self._portal.owner)
 
     async def holders(self, name: str) -> tuple[Holder, ...]:
         """Return who has the lock now."""

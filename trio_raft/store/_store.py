@@ -5,7 +5,7 @@ change go through ``Packed``, ``take_changes`` or ``take_expect``.
 """
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from itertools import islice
@@ -243,6 +243,8 @@ class Store(Generic[OwnT_co]):
     ) -> AsyncBlocks[Lock]:
         """Wait for a lock, and hold it during a block, with a ``lease``.  Locks are fair, and not reentrant.
 
+        If a task waits for a lock that it holds through this store, a warning is logged.
+
         A holder may be paused until its lease has expired.  Only ``holding=lock``, or a resource that checks
         ``lock.token``, keeps it from acting then.
 
@@ -250,20 +252,34 @@ class Store(Generic[OwnT_co]):
         Conflict if the lock is in use with another limit, and if it is not free and ``wait`` is false.  Cancelled while
         it waits: it leaves the queue of waiters.
         """
-        return AsyncBlocks(
-            partial(self._lock, name, ttl, limit, Packed(value, name), wait=wait), trio.lowlevel.current_task
-        )
+        packed = Packed(value, name)
+
+        def enter() -> AbstractAsyncContextManager[Lock]:
+            return self._lock(name, ttl, limit, packed, trio.lowlevel.current_task(), wait=wait)
+
+        return AsyncBlocks(enter, trio.lowlevel.current_task)
 
     @asynccontextmanager
-    async def _lock(self, name: str, ttl: Duration, limit: int, value: Packed, *, wait: bool) -> AsyncIterator[Lock]:
-        seconds, name, limit = as_seconds(ttl), typed("the name", name, str), typed("the limit", limit, int)
+    async def _lock(
+        self, name: str, ttl: Duration, limit: int, value: Packed, owner: Hashable, *, wait: bool
+    ) -> AsyncIterator[Lock]:
+        """``owner``: the program's task or thread that enters the block."""
+        seconds = as_seconds(ttl)
+        name = typed("the name", name, str)
+        limit = typed("the limit", limit, int)
+        owners = self._holding.lock_owners
 
         def request(lease: str) -> v2.StoreLockV2:
             return v2.StoreLockV2(lease, seconds, name, limit, value.data, bool(wait))
 
-        async with self._holding.hold(Lock, seconds, request, self._guard) as (lock, grant):
+        on_wait = partial(owners.warn_if_held, name, owner)
+        async with self._holding.hold(Lock, seconds, request, self._guard, on_wait) as (lock, grant):
             lock.token = as_text(grant.stamp)
-            yield lock
+            owners.add(name, owner, lock)
+            try:
+                yield lock
+            finally:
+                owners.remove(name, owner, lock)
 
     async def holders(self, name: str) -> tuple[Holder, ...]:
         """Return who has the lock now, in the order of their tokens."""

@@ -5,7 +5,7 @@ Reading order:
 * ``leases`` and ``values``: the public classes of arguments and results;
 * ``calls``: sending, and the choice of the store format; with ``format_switch``, ``batcher``, ``writes``, ``refusals``,
   ``namespace`` and ``fail_fast``;
-* ``renewal``: holding a lease, a lock or a job; with ``renewers``, ``lease_renewer`` and ``blocks``;
+* ``renewal``: holding a lease, a lock or a job; with ``renewers``, ``lease_renewer``, ``lock_owners`` and ``blocks``;
 * ``worker_session``: holding the jobs of a worker; with ``deliveries``, ``worker_ledger`` and ``take_fallback``;
 * ``schedules``, ``watch``, and ``own`` for the calls of the program's own machine, which runs beside the store.
 """

@@ -2,7 +2,7 @@
 
     state      it begins when                          shown by             meanwhile
     asking     ``acquire`` sends the request           -                    ``block`` has the deadline for the answer
-    waiting    the store confirms the request          ``confirmed_at``     ``_renew`` runs; a query awaits the grant
+    waiting    the store queues the request            ``has_waited``       ``_renew`` runs; a query awaits the grant
     granted    the store gives it its lock or job      ``_is_granted``      it is renewed, to begin with its whole ttl
     holding    ``acquire`` returns the grant           ``_has_begun``       the caller's block runs
     left       ``release`` is called, in any state     ``is_left``          it is renewed while earlier writes go on
@@ -16,6 +16,7 @@ is released only after the store's earlier writes, and is renewed until then.
 """
 
 import math
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -56,6 +57,7 @@ class LeaseRenewer:
 
         self._may_exist = True
         """False if the request has certainly had no effect."""
+        self.has_waited = False
         self._is_granted = False
         self._has_begun = False
         self.is_left = False
@@ -80,8 +82,11 @@ class LeaseRenewer:
 
     # ------------------------------------------------------------------------------------ before the block
 
-    async def acquire(self, gives_up: float) -> GrantResult | None:
-        """Return the grant; None if the lease was lost first, or is in doubt.  Call this inside ``block``."""
+    async def acquire(self, gives_up: float, on_wait: Callable[[], None] | None) -> GrantResult | None:
+        """Return the grant; None if the lease was lost first, or is in doubt.  Call this inside ``block``.
+
+        ``on_wait`` is called if the request is not served at once.
+        """
         try:
             grant: list[Any] | None = await self._confirm_by(gives_up, self._request)
         except (Rejected, NoLeader):
@@ -97,6 +102,9 @@ class LeaseRenewer:
             raise Conflict("the queue has no job")  # Format 1 lets each worker wait.
         try:
             if not grant:
+                self.has_waited = True
+                if on_wait is not None:
+                    on_wait()
                 grant = await self._wait_for_grant()
             for _ in range(MOST_REFRESHES):
                 if trio.current_time() >= self._renew_at:

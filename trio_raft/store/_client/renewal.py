@@ -21,6 +21,7 @@ from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.fail_fast import Guard, no_guard
 from trio_raft.store._client.lease_renewer import LeaseRenewer
 from trio_raft.store._client.leases import Job, Lease
+from trio_raft.store._client.lock_owners import LockOwners
 from trio_raft.store._client.renewers import Renewers
 from trio_raft.store._client.values import unpack
 from trio_raft.store._format import commands_v1 as v1
@@ -48,6 +49,7 @@ class HeldLeases:
     def __init__(self, calls: Calls) -> None:
         self.calls = calls
         self.renewers = Renewers()
+        self.lock_owners = LockOwners()
         self.is_closed = False
         self.body = trio.CancelScope()
         """Around the block in which the store is open."""
@@ -58,9 +60,17 @@ class HeldLeases:
 
     @asynccontextmanager
     async def hold(
-        self, kind: type[LeaseT], ttl: float, request: Callable[[str], v1.Request], guard: Guard = no_guard
+        self,
+        kind: type[LeaseT],
+        ttl: float,
+        request: Callable[[str], v1.Request],
+        guard: Guard = no_guard,
+        on_wait: Callable[[], None] | None = None,
     ) -> AsyncIterator[tuple[LeaseT, GrantResult]]:
-        """Wait for what a request asks, and keep it during a block.  If the lease is lost, that raises LeaseLost."""
+        """Wait for what a request asks, and keep it during a block.  If the lease is lost, that raises LeaseLost.
+
+        ``on_wait`` is called once, when the store first makes the request wait.
+        """
         tries = _Tries(self.calls)
         while True:
             lease = kind(ttl)
@@ -76,7 +86,7 @@ class HeldLeases:
             try:
                 with renewer.block:
                     with guard(may_write=False):  # The release undoes the request.
-                        grant = await renewer.acquire(tries.gives_up)
+                        grant = await renewer.acquire(tries.gives_up, on_wait)
                     if grant is not None:
                         try:
                             yield lease, grant
@@ -93,6 +103,8 @@ class HeldLeases:
                 await renewer.release(outcome, error_bytes(reason), 0 if fails_fast else RELEASE_SECONDS)
             self.check_open()
             tries.note_failure(renewer.confirmed_at, ttl)
+            if renewer.has_waited:
+                on_wait = None
 
     @asynccontextmanager
     async def hold_job(self, request: Callable[[str], v2.StoreTakeV2], guard: Guard = no_guard) -> AsyncIterator[Job]:
