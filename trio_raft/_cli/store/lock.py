@@ -28,7 +28,7 @@ from trio_raft._settings.variables import variable_of
 from trio_raft.store import Conflict, LeaseLost, Lock
 from trio_raft.store._background.process import this_process
 from trio_raft.store._format.commands_v1 import StoreLockV1
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 
 CHECK_SECONDS = 0.1
 LONGEST_GRACE = 5.0
@@ -151,18 +151,18 @@ class _Run:
     async def _report_run(self, connection: Connection, period: Period) -> None:
         """Also when cancelled.  It shares its time with the wait for the release."""
         if self._process is None:
-            outcome, error = Outcome.UNUSED, ""
+            outcome, error = JobOutcome.UNUSED, ""
         elif self._command_status is None:
-            outcome, error = Outcome.LOST, "the lock was lost, so the command was terminated"
+            outcome, error = JobOutcome.LOST, "the lock was lost, so the command was terminated"
         elif self._command_status:
-            outcome, error = Outcome.FAILED, f"exit status {self._command_status}"
+            outcome, error = JobOutcome.FAILED, f"exit status {self._command_status}"
         else:
-            outcome, error = Outcome.DONE, ""
+            outcome, error = JobOutcome.DONE, ""
         deadline = min(self._releasing.deadline, trio.current_time() + connection.timeout)
         with trio.CancelScope(deadline=deadline, shield=True) as self._releasing:
             await period.report(outcome, error)
             return
-        if outcome == Outcome.UNUSED:
+        if outcome == JobOutcome.UNUSED:
             problem = f"the period of {self._options.name!r} may count as used, although the command did not start"
             advice = f"To ask for a run: {suggested('schedule start', connection.namespace)}"
             say(f"warning: {problem}. {advice}", stream=sys.stderr)

@@ -13,7 +13,7 @@ from trio_raft.store._client.schedules import Attempt
 from trio_raft.store._client.values import pack
 from trio_raft.store._errors import UpgradeNeeded
 from trio_raft.store._format.commands_v3 import STARTED, StoreClaimV3
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 
 LEAD_SHARE = 0.1
 """Of the period.  Cron's next start may be a little early, or an hour early when summer time begins."""
@@ -42,11 +42,11 @@ class Period:
             self._revision = await _claim_key(self._connection.store, STARTED + name, seconds)
             return self._revision is not None
 
-    async def report(self, outcome: Outcome, error: str) -> None:
+    async def report(self, outcome: JobOutcome, error: str) -> None:
         """After UNUSED, a later start may have the period.  The caller limits the time."""
         if self._attempt.may_have_run:
             await self._attempt.report(outcome, error)
-        elif self._revision is not None and outcome == Outcome.UNUSED:
+        elif self._revision is not None and outcome == JobOutcome.UNUSED:
             with suppress(RaftError):
                 await self._connection.store.delete(STARTED + self._name, expect=self._revision)
 

@@ -34,7 +34,7 @@ from trio_raft.store._client.calls import REFUSAL_PAUSE
 from trio_raft.store._client.deliveries import Delivery
 from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._errors import LeaseLost
-from trio_raft.store._format.outcomes import Isolation, Outcome
+from trio_raft.store._format.outcomes import Isolation, JobOutcome
 from trio_raft.store._log import error_text, log_error, logger
 from trio_raft.store._typed.values import from_plain
 
@@ -46,12 +46,12 @@ STOPPING_SECONDS = 0.25
 
 
 class Report(NamedTuple):
-    outcome: Outcome
+    outcome: JobOutcome
     error: str = ""
 
 
-DONE = Report(Outcome.DONE)
-UNUSED = Report(Outcome.UNUSED)
+DONE = Report(JobOutcome.DONE)
+UNUSED = Report(JobOutcome.UNUSED)
 
 
 class Stop(Enum):
@@ -188,7 +188,7 @@ class Attempt:
     def _failure_to_wait(self) -> Report:
         why = f"has exceeded its time limit of {self._time_limit:g} s, because an earlier call still runs"
         logger.error("%s: attempt %d at the job %s %s", self._name, self.job.attempt, self.job.id, why)
-        return Report(Outcome.FAILED, f"the job {why}")
+        return Report(JobOutcome.FAILED, f"the job {why}")
 
     async def _start(self) -> None:
         """Makes the call, unless the job must go back."""
@@ -241,7 +241,7 @@ class Attempt:
         if is_ctrl_c or (ending is Ending.CANCELLED and await self._is_worker_stopping()):
             return UNUSED
         return Report(
-            Outcome.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout or sys.exit"
+            JobOutcome.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout or sys.exit"
         )
 
     def _why_stopped(self, call: FunctionCall) -> Stop:
@@ -269,14 +269,14 @@ class Attempt:
                 if self._worker.holding.calls.why_not_connected():
                     hint = ". It may be waiting for the store, which does not answer"
                 logger.error("%s: attempt %d at the job %s %s%s", self._name, job.attempt, job.id, why, hint)
-                return Report(Outcome.FAILED, f"the job {why}")
+                return Report(JobOutcome.FAILED, f"the job {why}")
             case Stop.TAKEN_AWAY:
                 self._worker.note_trouble(LeaseLost(f"the job {job.id} is stopped: it was deleted or requeued"))
-                return Report(Outcome.FAILED, "the worker lost its lease")
+                return Report(JobOutcome.FAILED, "the worker lost its lease")
             case Stop.EXPIRED:
                 why = "its lease was not renewed in time, or was lost in a restore"
                 self._worker.note_trouble(LeaseLost(f"the job {job.id} is stopped: {why}"))
-                return Report(Outcome.FAILED, "the worker lost its lease")
+                return Report(JobOutcome.FAILED, "the worker lost its lease")
             case Stop.PAUSED:
                 text = (
                     "%s has lost the job %s, because this process was paused or blocked beyond its ttl of %g s. "
@@ -284,7 +284,7 @@ class Attempt:
                     "Raise ttl, or use a subprocess"
                 )
                 logger.warning(text, self._name, job.id, job.ttl)
-                return Report(Outcome.LOST, "the worker lost its lease, because its process was paused or blocked")
+                return Report(JobOutcome.LOST, "the worker lost its lease, because its process was paused or blocked")
 
     async def _interrupt(self, call: FunctionCall, stop: Stop) -> None:
         """Returns when the outcome must be reported."""
@@ -306,4 +306,4 @@ class Attempt:
 
     def _failure(self, error: BaseException) -> Report:
         log_error(error, "%s: attempt %d at the job %s has failed", self._name, self.job.attempt, self.job.id)
-        return Report(Outcome.FAILED, error_text(error))
+        return Report(JobOutcome.FAILED, error_text(error))

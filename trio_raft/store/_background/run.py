@@ -23,20 +23,20 @@ from trio_raft.store._background.tasks import Background
 from trio_raft.store._background.timetable import Timetable
 from trio_raft.store._client.leases import Lock
 from trio_raft.store._errors import LeaseLost
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._log import error_text, log_error, logger
 
 
 class _Stop(NamedTuple):
     """Of a call that has not ended by itself."""
 
-    outcome: Outcome
+    outcome: JobOutcome
     why: str
     """Follows the words "the run"."""
 
 
-_LOST = _Stop(Outcome.LOST, "has lost its lock")
-_SHUTDOWN = _Stop(Outcome.CANCELLED, "was cancelled by a stop")
+_LOST = _Stop(JobOutcome.LOST, "has lost its lock")
+_SHUTDOWN = _Stop(JobOutcome.CANCELLED, "was cancelled by a stop")
 
 
 class Run:
@@ -48,7 +48,7 @@ class Run:
         self._timetable = timetable
         self.outlook = ""
         """Ends each line of the log.  Empty without a schedule."""
-        self.outcome = Outcome.UNUSED
+        self.outcome = JobOutcome.UNUSED
         self.error = ""
         self.began: float | None = None
         """When the function did, on Trio's clock."""
@@ -62,7 +62,7 @@ class Run:
         try:
             await self._watch(call)
             if not call.ended.is_set():
-                stop = _Stop(Outcome.FAILED, f"has exceeded its time limit of {self._caller.time_limit:g} s")
+                stop = _Stop(JobOutcome.FAILED, f"has exceeded its time limit of {self._caller.time_limit:g} s")
         except trio.Cancelled:
             if not (call.ended.is_set() and call.was_in_time):
                 is_lost = lock.lost.is_set() and not self._background.is_stopping
@@ -105,7 +105,7 @@ class Run:
             logger.warning(text, self._caller.name)
 
     def _log_stop(self, call: FunctionCall, stop: _Stop) -> None:
-        if stop.outcome is Outcome.FAILED:
+        if stop.outcome is JobOutcome.FAILED:
             logger.error("%s: its run %s%s", self._caller.name, stop.why, self.outlook)
         elif self.outlook and call.has_begun:
             logger.warning("%s: its run %s%s", self._caller.name, stop.why, self.outlook)
@@ -121,13 +121,13 @@ class Run:
                 self._log_stop(call, stop)
         elif ending is Ending.RAISED and call.error is not None:
             log_error(call.error, "%s: its function has raised an exception%s", self._caller.name, self.outlook)
-            self.outcome = Outcome.FAILED
+            self.outcome = JobOutcome.FAILED
             self.error = error_text(call.error)
         elif ending is Ending.RETURNED:
-            self.outcome = Outcome.DONE
+            self.outcome = JobOutcome.DONE
         elif stop is None:
             cause = "a cancel" if ending is Ending.CANCELLED else type(call.error).__name__
-            stop = _Stop(Outcome.CANCELLED, f"was ended by {cause}")
+            stop = _Stop(JobOutcome.CANCELLED, f"was ended by {cause}")
             logger.warning("%s: its run %s%s", self._caller.name, stop.why, self.outlook)
         if stop is not None:
             self.outcome = stop.outcome

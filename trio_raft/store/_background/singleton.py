@@ -29,7 +29,7 @@ from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.leases import Lock
 from trio_raft.store._errors import StoreFull, UpgradeNeeded
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._log import logger
 
 FIRST_PAUSE = 1.0
@@ -92,7 +92,7 @@ class Singleton:
         if seconds >= LONGEST_PAUSE:
             self._pause = 0.0  # It ran well for a while.
         self._pause = min(max(2 * self._pause, FIRST_PAUSE), LONGEST_PAUSE)
-        if run.outcome is Outcome.DONE:
+        if run.outcome is JobOutcome.DONE:
             text = (
                 "%s: its function has returned, and starts again in %g s at the earliest. Did you mean to pass every?"
             )
@@ -153,7 +153,7 @@ class Singleton:
 
 async def _make(run: Run, lock: Lock) -> None:
     await run.make(lock)
-    if run.outcome is not Outcome.DONE:
+    if run.outcome is not JobOutcome.DONE:
         raise _GiveUp
 
 

@@ -18,7 +18,7 @@ from trio_raft.store._client.schedules import Attempt
 from trio_raft.store._client.values import pack, unpack
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.schedules import Claim
 from trio_raft.store._log import logger
 
@@ -105,7 +105,7 @@ class Timetable:
             self.warn("missed", f"it has missed a run at {self._text(claim.missed)}, and any since. {self._outlook()}")
         return self._date(claim.due) if claim.due else None
 
-    async def report(self, outcome: Outcome, error: str, began: float | None) -> None:
+    async def report(self, outcome: JobOutcome, error: str, began: float | None) -> None:
         """Begin to report the last claim, and wait a moment for that, also when cancelled."""
 
         async def run(attempt: Attempt, reported: trio.Event) -> None:

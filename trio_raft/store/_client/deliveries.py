@@ -6,7 +6,7 @@ import attrs
 import trio
 
 from trio_raft.store._client.leases import Job
-from trio_raft.store._format.outcomes import Isolation, Outcome
+from trio_raft.store._format.outcomes import Isolation, JobOutcome
 
 
 @attrs.define(eq=False)
@@ -50,7 +50,7 @@ class Report(NamedTuple):
     """How the work on a delivery has ended."""
 
     delivery: Delivery
-    outcome: Outcome
+    outcome: JobOutcome
     error: bytes
 
 

@@ -31,7 +31,7 @@ from trio_raft.store._client.renewers import MOST_REFRESHES, Renewers, safe_seco
 from trio_raft.store._errors import Conflict, LeaseLost
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.results import GrantResult, unpack_grant
 from trio_raft.store._log import log_failure
 
@@ -237,7 +237,7 @@ class LeaseRenewer:
     def _finishing_commit(self) -> v1.StoreCommitV1:
         return v1.StoreCommitV1(changes=[], expect={}, holding="", finish=self._lease.lease_id)
 
-    async def release(self, outcome: Outcome, error: bytes, seconds: float) -> None:
+    async def release(self, outcome: JobOutcome, error: bytes, seconds: float) -> None:
         """Begin the release, and wait so long for it, also when cancelled."""
         self.is_left = True
         self._lease.lost.set()

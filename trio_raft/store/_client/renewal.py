@@ -26,7 +26,7 @@ from trio_raft.store._client.renewers import Renewers
 from trio_raft.store._client.values import unpack
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.results import GrantResult
 from trio_raft.store._log import error_text, logger
 
@@ -81,7 +81,7 @@ class HeldLeases:
             self.check_open()
             renewer = LeaseRenewer(self.calls, self.renewers, lease, command)
             grant = None
-            outcome = Outcome.UNUSED
+            outcome = JobOutcome.UNUSED
             reason = ""
             try:
                 with renewer.block:
@@ -117,22 +117,22 @@ class HeldLeases:
             job.error = (grant.error or b"").decode(errors="replace")
             yield job
 
-    def _ending(self, lease: Lease, error: BaseException) -> tuple[Outcome, str]:
+    def _ending(self, lease: Lease, error: BaseException) -> tuple[JobOutcome, str]:
         """How the work on a job has ended, and why."""
         if isinstance(error, Returned):
             return error.args[0], error.args[1].decode()
         causes = leaves(error)
         is_stopped = self.is_closed or any(isinstance(cause, KeyboardInterrupt) for cause in causes)
         if is_stopped or not lease._was_seen or not isinstance(lease, Job):  # noqa: SLF001
-            return Outcome.UNUSED, ""
+            return JobOutcome.UNUSED, ""
         for cause in causes:
             if isinstance(cause, Exception):
-                return Outcome.FAILED, error_text(cause)
+                return JobOutcome.FAILED, error_text(cause)
         if lease.lost.is_set():
-            return Outcome.FAILED, "the worker lost its lease"
+            return JobOutcome.FAILED, "the worker lost its lease"
         if any(isinstance(cause, trio.Cancelled) and cause.source == "deadline" for cause in causes):
-            return Outcome.FAILED, "the worker ran into a timeout"
-        return Outcome.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout"
+            return JobOutcome.FAILED, "the worker ran into a timeout"
+        return JobOutcome.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout"
 
     def lose_all(self) -> None:
         """The cluster was restored.  A lease that it knows as a waiter may have got another job or token there."""

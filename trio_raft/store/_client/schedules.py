@@ -15,7 +15,7 @@ from trio_raft.store._client.values import unpack
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.schedules import Claim, Schedule, schedule_in
 
 
@@ -41,13 +41,13 @@ class Attempt:
         self.may_have_run = bool(result.due)
         return result
 
-    async def report(self, outcome: Outcome, error: str = "", began: float | None = None) -> None:
+    async def report(self, outcome: JobOutcome, error: str = "", began: float | None = None) -> None:
         """Try until the store has it.  UNUSED gives the run back.  ``began``: on Trio's clock."""
         text = error_bytes(error)[: v3.RUN_ERROR_BYTES].decode(errors="ignore").encode()
         began = self._sent if began is None else began
         while True:
             try:
-                if outcome == Outcome.UNUSED:
+                if outcome == JobOutcome.UNUSED:
                     await self._calls.writes.wait()  # So a claim that is in doubt cannot follow: see ``after_writes``.
                 delay, seconds = max(began - self._sent, 0.0), max(trio.current_time() - began, 0.0)
                 await self._calls.propose(v3.StoreEndRunV3(self._name, self.id, int(outcome), text, delay, seconds))

@@ -18,7 +18,7 @@ from trio_raft.store._client.renewal import HeldLeases, Returned
 from trio_raft.store._errors import LeaseLost
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 
 
 class Takers:
@@ -66,16 +66,16 @@ class Takers:
     async def _take(self, scope: trio.CancelScope) -> None:
         async with self._holding.hold_job(lambda lease: attrs.evolve(self._request, lease=lease)) as job:
             if scope not in self._waiting:
-                raise Returned(Outcome.UNUSED, b"")
+                raise Returned(JobOutcome.UNUSED, b"")
             self._waiting.remove(scope)
             self._receiver.note_answer()
             to_taker, reports = trio.open_memory_channel[Report](1)
             delivery = Delivery(job, to_taker=to_taker)
             self._receiver.receive(delivery)
             report = await _wait_for_report(delivery, reports)
-            if report.outcome == Outcome.LOST:  # These formats lack that outcome.
-                raise Returned(Outcome.FAILED, report.error)
-            if report.outcome != Outcome.DONE:
+            if report.outcome == JobOutcome.LOST:  # These formats lack that outcome.
+                raise Returned(JobOutcome.FAILED, report.error)
+            if report.outcome != JobOutcome.DONE:
                 raise Returned(report.outcome, report.error)
 
     async def _recover(self, error: Exception) -> None:

@@ -19,7 +19,7 @@ from trio_raft.store._client.values import unpack
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.results import Offer
 
 REPORT_BYTES = 10
@@ -77,7 +77,7 @@ class WorkerLedger:
         done: list[int] = []
         returned: list[tuple[int, int, bytes]] = []
         for delivery, outcome, error in reports:
-            if outcome == Outcome.DONE:
+            if outcome == JobOutcome.DONE:
                 done.append(delivery.number)
             else:
                 returned.append((delivery.number, int(outcome), error))

@@ -36,7 +36,7 @@ from trio_raft.store._errors import LeaseLost, StoreFull, UpgradeNeeded
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.results import Offer, WorkResult, unpack_work_result
 from trio_raft.store._log import log_failure
 
@@ -125,7 +125,7 @@ class WorkerSession:
     @property
     def has_results(self) -> bool:
         """Has a job succeeded or failed, of which the store does not know yet?"""
-        return any(report.outcome != Outcome.UNUSED for report in self._ledger.reports)
+        return any(report.outcome != JobOutcome.UNUSED for report in self._ledger.reports)
 
     def start(self) -> None:
         self._holding.renewers.add(self)
@@ -140,7 +140,7 @@ class WorkerSession:
             all_expired = trio.current_time() + self._request.ttl + self._calls.patience
             self._talking.deadline = min(self._talking.deadline, all_expired)
 
-    async def report(self, delivery: Delivery, outcome: Outcome, error: bytes) -> None:
+    async def report(self, delivery: Delivery, outcome: JobOutcome, error: bytes) -> None:
         """Give a delivery back, after the store's earlier writes (X9).  Until then its lease is renewed."""
         report = Report(delivery, outcome, error)
         if delivery.to_taker is not None:

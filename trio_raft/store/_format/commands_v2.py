@@ -12,7 +12,7 @@ from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format.commands_v1 import check_limit, check_name, check_queue, check_seconds
 from trio_raft.store._format.operations import check_lease_id
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 
 PACKED_VALUE_BYTES = v1.VALUE_BYTES + 5
 """So that bytes or a text of ``VALUE_BYTES`` fit with their header."""
@@ -126,7 +126,7 @@ class StoreReleaseV2:
     def validate(self) -> None:
         v1.check_lease(self.lease, self.ttl)
         v1.check_size("error", len(self.error), ERROR_BYTES)
-        if self.outcome not in (Outcome.UNUSED, Outcome.CANCELLED, Outcome.FAILED):
+        if self.outcome not in (JobOutcome.UNUSED, JobOutcome.CANCELLED, JobOutcome.FAILED):
             raise InvalidArgument(f"the outcome {self.outcome} is unknown")
 
 
@@ -341,7 +341,7 @@ def as_v1(call: Command | Query) -> Command | Query | None:
         case StoreTakeV2(lease, ttl, queue, _, attempts, backoff):
             return v1.StoreTakeV1(lease, ttl, queue) if (attempts, backoff) == (ATTEMPTS, BACKOFF) else None
         case StoreReleaseV2(lease, ttl, outcome):
-            return v1.StoreReleaseV1(lease, ttl, was_used=outcome != Outcome.UNUSED)
+            return v1.StoreReleaseV1(lease, ttl, was_used=outcome != JobOutcome.UNUSED)
         case StoreQuotaV2(quota):
             return v1.StoreQuotaV1(quota)
         case StoreGetV2(key):

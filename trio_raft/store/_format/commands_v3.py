@@ -10,7 +10,7 @@ import attrs
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 
 HOLDER_BYTES, CRON_BYTES, RUN_ERROR_BYTES = 400, 400, 300
 LATEST_TIME = 2e11
@@ -69,7 +69,7 @@ class StoreWorkV3:
             raise InvalidArgument(f"a worker has at most {v1.MOST_ITEMS} jobs")
         for _, outcome, error in self.returned:
             v1.check_size("error", len(error), v2.ERROR_BYTES)
-            if outcome not in (Outcome.UNUSED, Outcome.CANCELLED, Outcome.FAILED, Outcome.LOST):
+            if outcome not in (JobOutcome.UNUSED, JobOutcome.CANCELLED, JobOutcome.FAILED, JobOutcome.LOST):
                 raise InvalidArgument(f"the outcome {outcome} is unknown")
 
 
@@ -149,7 +149,7 @@ class StoreEndRunV3:
         v1.check_size("error", len(self.error), RUN_ERROR_BYTES)
         v1.check_seconds("delay", self.delay, 0)
         v1.check_seconds("duration", self.seconds, 0)
-        if self.outcome not in tuple(Outcome):
+        if self.outcome not in tuple(JobOutcome):
             raise InvalidArgument(f"the outcome {self.outcome} is unknown")
 
 

@@ -19,9 +19,6 @@ class JobOutcome(IntEnum):
     DONE = 4
 
 
-Outcome = JobOutcome
-
-
 class Isolation(IntEnum):
     """Of a job.  It grows when the job's process dies, so that the next death shows which job is to blame."""
 

@@ -7,16 +7,16 @@ import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 
 RUNNING, UNKNOWN = 5, 6
 """Beside the outcomes of jobs.  UNKNOWN: there was no run, or 0.4.0 has made it."""
 
 OUTCOMES = {
-    Outcome.DONE: "done",
-    Outcome.FAILED: "failed",
-    Outcome.CANCELLED: "cancelled",
-    Outcome.LOST: "lost",
+    JobOutcome.DONE: "done",
+    JobOutcome.FAILED: "failed",
+    JobOutcome.CANCELLED: "cancelled",
+    JobOutcome.LOST: "lost",
     RUNNING: "running",
     UNKNOWN: "",
 }

@@ -31,7 +31,7 @@ from trio_raft.store._format.commands_v1 import ABSENT, FAILED, MOST_ITEMS, STAM
 from trio_raft.store._format.commands_v4 import Command, Query
 from trio_raft.store._format.namespaces import is_queue, permits
 from trio_raft.store._format.operations import AFTER_ALL_KEYS, operation_in
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.records import DELETED, EXPIRED, PUT
 from trio_raft.store._format.results import GrantResult, pack_grant, pack_holders, pack_work_result
 from trio_raft.store._machine.figures import figures_of
@@ -113,9 +113,9 @@ class PlainStore(StateMachine[Command, Result]):
             case v1.StoreLeaseV1() | v1.StoreLockV1() | v1.StoreTakeV1():
                 result = self._grant(command, time)
             case v2.StoreReleaseV2():
-                result = self._release(command, Outcome(command.outcome), command.error)
+                result = self._release(command, JobOutcome(command.outcome), command.error)
             case v1.StoreReleaseV1():
-                self._release(command, Outcome.FAILED if command.was_used else Outcome.UNUSED, b"")
+                self._release(command, JobOutcome.FAILED if command.was_used else JobOutcome.UNUSED, b"")
             case v1.StoreRenewV1():
                 state.leases.renew(state.leases.get(command.lease))
             # ``raw``
@@ -404,7 +404,7 @@ class PlainStore(StateMachine[Command, Result]):
         error = None if is_of_format_1 else job.error
         return pack_grant(GrantResult(job.id, job.value, job.attempts + 1, error))
 
-    def _release(self, command: v1.StoreReleaseV1 | v2.StoreReleaseV2, outcome: Outcome, error: bytes) -> Result:
+    def _release(self, command: v1.StoreReleaseV1 | v2.StoreReleaseV2, outcome: JobOutcome, error: bytes) -> Result:
         """Returns ``[1]`` if the lease's job moves to the failed queue."""
         leases = self._state.leases
         lease = leases.by_id.get(command.lease)
@@ -460,7 +460,9 @@ class PlainStore(StateMachine[Command, Result]):
             raise Conflict(f"the lock {command.name!r} has no holder with the token {as_text(command.token)}")
         self._end(holders)
 
-    def _end(self, leases: list[LeaseState], outcome: Outcome = Outcome.UNUSED, error: bytes = b"") -> list[LineName]:
+    def _end(
+        self, leases: list[LeaseState], outcome: JobOutcome = JobOutcome.UNUSED, error: bytes = b""
+    ) -> list[LineName]:
         """End these leases, with their keys.  Returns the lines that were served."""
         state = self._state
         lines: dict[LineName, None] = {}
@@ -491,7 +493,7 @@ class PlainStore(StateMachine[Command, Result]):
         state.leases.term = term
         state.leases.time = time
         state.keys.time = time
-        outcome = Outcome.LOST if state.format >= 3 else Outcome.FAILED
+        outcome = JobOutcome.LOST if state.format >= 3 else JobOutcome.FAILED
         error = _EXPIRED if state.format >= 2 else b""
         self._end(state.leases.overdue(), outcome, error)
         state.leases.serve_due_jobs()

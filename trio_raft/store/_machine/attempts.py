@@ -22,7 +22,7 @@ House rule: these functions change no state.  They return the job as it must be 
 """
 
 from trio_raft.store._format.commands_v1 import FAILED, as_text
-from trio_raft.store._format.outcomes import Isolation, Outcome
+from trio_raft.store._format.outcomes import Isolation, JobOutcome
 from trio_raft.store._log import log_failure
 from trio_raft.store._machine.jobs import JobState
 
@@ -40,10 +40,10 @@ MOST_EXPIRED = 4
 
 
 def after_attempt(
-    job: JobState, outcome: Outcome, error: bytes, *, time: float, attempts: int, backoff: float | None
+    job: JobState, outcome: JobOutcome, error: bytes, *, time: float, attempts: int, backoff: float | None
 ) -> JobState:
     """By the table at the top of this module.  ``attempts`` and ``backoff`` are the worker's."""
-    if outcome == Outcome.CANCELLED and job.cancels < FREE_CANCELS:
+    if outcome == JobOutcome.CANCELLED and job.cancels < FREE_CANCELS:
         return job._replace(cancels=job.cancels + 1)
     job = job._replace(attempts=job.attempts + 1, error=error or job.error)
     if job.attempts >= attempts and not job.queue.endswith(FAILED):
@@ -83,24 +83,24 @@ def without_delivery(job: JobState, worker: str, number: int) -> JobState:
     return job._replace(expired=tuple(each for each in job.expired if each != (worker, number)))
 
 
-def corrected(job: JobState, queue: str, outcome: Outcome, error: bytes, time: float) -> JobState:
+def corrected(job: JobState, queue: str, outcome: JobOutcome, error: bytes, time: float) -> JobState:
     """After ``without_delivery``: the worker of this queue has lived, and says how that delivery ended."""
-    if outcome != Outcome.LOST:
+    if outcome != JobOutcome.LOST:
         job = _less_isolated(job)
-    if outcome in (Outcome.FAILED, Outcome.LOST):
+    if outcome in (JobOutcome.FAILED, JobOutcome.LOST):
         return job._replace(error=error or job.error)
     return _refunded(job, queue, time)
 
 
 def corrected_in_format_4(
-    job: JobState, queue: str, outcome: Outcome, error: bytes, *, time: float, number: int, attempts: int
+    job: JobState, queue: str, outcome: JobOutcome, error: bytes, *, time: float, number: int, attempts: int
 ) -> JobState:
     """As ``corrected``, and notes if the job is spent.  ``number`` is the delivery's, ``attempts`` the worker's."""
     new = corrected(job, queue, outcome, error, time)
     if queue.endswith(FAILED):
         return new  # There the attempts have no limit.
     last_failure = job.spent_by
-    if outcome in (Outcome.FAILED, Outcome.LOST):
+    if outcome in (JobOutcome.FAILED, JobOutcome.LOST):
         last_failure = max(last_failure, number)
     used = new.attempts if new.queue == queue else new.used
     if not is_spent(new, used=used, last_failure=last_failure, attempts=attempts):

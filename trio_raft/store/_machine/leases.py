@@ -39,7 +39,7 @@ from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED, SHORTEST_LEASE, Grant
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._machine.attempts import SPARE_ATTEMPTS, after_attempt, failed_if_spent, isolated, with_delivery
 from trio_raft.store._machine.failure_quota import Space, within_quota
 from trio_raft.store._machine.jobs import Jobs, JobState
@@ -282,7 +282,7 @@ class Leases:
         lease.ends = ends
         self._by_end.add((lease.ends, lease.number, lease.id))
 
-    def end(self, lease: LeaseState, outcome: Outcome, error: bytes) -> LineName | None:
+    def end(self, lease: LeaseState, outcome: JobOutcome, error: bytes) -> LineName | None:
         """``outcome`` and ``error`` are for its job.  Returns the line that may have something to give now."""
         del self.by_id[lease.id]
         if lease.kind != RELEASED:
@@ -298,10 +298,10 @@ class Leases:
             self._line_of(lease).leave(lease)
             return lease.kind, lease.name
         job = self.finish(lease)
-        if job is None or outcome == Outcome.DONE:
+        if job is None or outcome == JobOutcome.DONE:
             return None
         before = job
-        if outcome != Outcome.UNUSED and not lease.asked_in:
+        if outcome != JobOutcome.UNUSED and not lease.asked_in:
             job = self._after_attempt(lease, job, outcome, error)
         job = self.put_back(job, before)
         return TAKE, job.queue
@@ -370,7 +370,7 @@ class Leases:
         self.add(offer)
         self.set_room(worker, room_left, takes_isolated=takes_isolated)
 
-    def _end_delivery(self, lease: LeaseState, outcome: Outcome) -> None:
+    def _end_delivery(self, lease: LeaseState, outcome: JobOutcome) -> None:
         process = v3.process_of(lease.worker)
         others = self._of_process[process]
         del others[lease.id]
@@ -386,9 +386,9 @@ class Leases:
         if worker is not None and worker.worker == worker.id:
             self._ask(worker)  # So it learns at once.
 
-    def _is_death(self, lease: LeaseState, outcome: Outcome) -> bool:
+    def _is_death(self, lease: LeaseState, outcome: JobOutcome) -> bool:
         """Does the end of this lease count as the death of its process?  In format 3, a pause that it reports does."""
-        return outcome == Outcome.LOST and (self.format < 4 or lease.ends <= self.time)
+        return outcome == JobOutcome.LOST and (self.format < 4 or lease.ends <= self.time)
 
     # ------------------------------------------------------------------------------------ jobs
 
@@ -403,10 +403,10 @@ class Leases:
             self.jobs.take(job.id, taker.id)
         return job
 
-    def _after_attempt(self, lease: LeaseState, job: JobState, outcome: Outcome, error: bytes) -> JobState:
+    def _after_attempt(self, lease: LeaseState, job: JobState, outcome: JobOutcome, error: bytes) -> JobState:
         before = job
         attempts = lease.attempts
-        if outcome == Outcome.LOST:
+        if outcome == JobOutcome.LOST:
             job = isolated(job, attempts)
             if lease.has_company:
                 attempts += SPARE_ATTEMPTS

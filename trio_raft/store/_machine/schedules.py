@@ -34,7 +34,7 @@ from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import LONGEST_TTL, STAMP, Answer
 from trio_raft.store._format.commands_v3 import STARTED
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.schedules import RUNNING, Claim, Run, Schedule
 from trio_raft.store._machine.keys import TICKS_PER_SECOND, Keys, Staged, tick_at
 from trio_raft.store._machine.leases import LOCK, Leases
@@ -42,7 +42,7 @@ from trio_raft.store._machine.leases import LOCK, Leases
 MOST_SCHEDULES = 20_000
 
 _TOPIC = "schedule"
-_FAILURES = Outcome.FAILED, Outcome.CANCELLED, Outcome.LOST
+_FAILURES = JobOutcome.FAILED, JobOutcome.CANCELLED, JobOutcome.LOST
 
 Write = Callable[[Staged], None]
 
@@ -98,7 +98,7 @@ class Schedules:
         else:  # The shell claims before it has a lease.
             is_alive = (LOCK, schedule.name) in self._leases.lines
         if last.outcome == RUNNING and not is_alive:
-            return last._replace(outcome=int(Outcome.LOST))
+            return last._replace(outcome=int(JobOutcome.LOST))
         return last
 
     # ------------------------------------------------------------------------------------ runs
@@ -136,7 +136,7 @@ class Schedules:
         schedule = self.by_name.get(end.name)
         if schedule is None:
             return
-        is_given_back = end.outcome == Outcome.UNUSED
+        is_given_back = end.outcome == JobOutcome.UNUSED
         if schedule.blocked and not is_given_back:
             schedule = schedule._replace(blocked=0.0)
             self.put(schedule)

@@ -19,7 +19,7 @@ could show to be spent (``attempts.py``) is delayed meanwhile.  If the worker th
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.results import Offer, WorkResult
 from trio_raft.store._machine.attempts import corrected, corrected_in_format_4, is_spent, without_delivery
 from trio_raft.store._machine.jobs import JobState
@@ -72,14 +72,14 @@ class Work:
         """Returns the deliveries whose jobs move to the failed queue."""
         command = self._command
         for number in command.done:
-            self._end(number, Outcome.DONE, b"")
+            self._end(number, JobOutcome.DONE, b"")
         failed: list[int] = []
         for number, outcome, error in command.returned:
-            has_failed = self._end(number, Outcome(outcome), error)
+            has_failed = self._end(number, JobOutcome(outcome), error)
             if has_failed:
                 failed.append(number)
         for never_seen in self._jobs.expired(command.worker, command.seen + 1):
-            self._end(never_seen.number, Outcome.UNUSED, b"")
+            self._end(never_seen.number, JobOutcome.UNUSED, b"")
         return failed
 
     def _renew_deliveries(self) -> list[int]:
@@ -99,12 +99,12 @@ class Work:
             return None
         return lease
 
-    def _end(self, number: int, outcome: Outcome, error: bytes) -> bool:
+    def _end(self, number: int, outcome: JobOutcome, error: bytes) -> bool:
         """True if the job moves to the failed queue."""
         command = self._command
         lease = self._delivery(number)
         if lease is not None:
-            if self._state.format >= 4 and outcome == Outcome.LOST and lease.is_holding:
+            if self._state.format >= 4 and outcome == JobOutcome.LOST and lease.is_holding:
                 self._leases.renew(lease)  # So its end does not count as a death.
             queue = self._end_lease(lease, outcome, error)
             return queue == command.queue + FAILED
@@ -119,7 +119,7 @@ class Work:
         job = self._jobs.get(job_id)
         return job is not None and job.queue == self._command.queue + FAILED
 
-    def _end_lease(self, lease: LeaseState, outcome: Outcome, error: bytes) -> str | None:
+    def _end_lease(self, lease: LeaseState, outcome: JobOutcome, error: bytes) -> str | None:
         """Returns the queue that its job is in now, if it had one that is not done."""
         self._state.keys.end_lease(lease.id)
         line = self._leases.end(lease, outcome, error)
@@ -129,16 +129,16 @@ class Work:
         self._queues[queue] = None
         return queue
 
-    def _correct(self, job: JobState, number: int, outcome: Outcome, error: bytes) -> None:
+    def _correct(self, job: JobState, number: int, outcome: JobOutcome, error: bytes) -> None:
         """The delivery has expired, and was counted as the death of its process."""
         command = self._command
         taker = self._leases.taker_of(job)
         self._queues[job.queue] = None
-        if outcome == Outcome.DONE:
+        if outcome == JobOutcome.DONE:
             if taker is None:
                 self._jobs.remove(job.id)
             else:
-                self._end_lease(taker, Outcome.DONE, b"")
+                self._end_lease(taker, JobOutcome.DONE, b"")
             return
         before = self._jobs.remove(job.id)
         job = without_delivery(job, command.worker, number)
@@ -148,9 +148,9 @@ class Work:
         job = self._leases.put_back(job, before, taker)
         self._queues[job.queue] = None
         if job.spent_by and job.queue == command.queue and taker is not None and not taker.is_holding:
-            self._end_lease(taker, Outcome.UNUSED, b"")  # The offer is withdrawn, and so the job fails.
+            self._end_lease(taker, JobOutcome.UNUSED, b"")  # The offer is withdrawn, and so the job fails.
 
-    def _corrected(self, job: JobState, number: int, outcome: Outcome, error: bytes) -> JobState:
+    def _corrected(self, job: JobState, number: int, outcome: JobOutcome, error: bytes) -> JobState:
         queue = self._command.queue
         time = self._leases.time
         if self._state.format < 4:
@@ -176,7 +176,7 @@ class Work:
         if taker is not None:
             if taker.is_holding:
                 return
-            self._end_lease(taker, Outcome.UNUSED, b"")
+            self._end_lease(taker, JobOutcome.UNUSED, b"")
         if job.due < time + ttl / 2:
             job = self._jobs.remove(job.id)
             self._jobs.add(job._replace(due=time + ttl))
@@ -189,11 +189,11 @@ class Work:
         room = max(command.room, 0)
         offers = self._leases.deliveries_after(command.worker, command.seen)
         for offer in offers[room:]:
-            self._end_lease(offer, Outcome.UNUSED, b"")
+            self._end_lease(offer, JobOutcome.UNUSED, b"")
         kept = offers[:room]
         if command.room < 0:
             if self._own is not None:
-                self._end_lease(self._own, Outcome.UNUSED, b"")
+                self._end_lease(self._own, JobOutcome.UNUSED, b"")
             self._own = None
             return
         if self._own is None:

@@ -24,7 +24,7 @@ from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.values import Batch, Duration, as_seconds
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.commands_v1 import as_text
-from trio_raft.store._format.outcomes import Outcome
+from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.testing._store import from_trio
 from trio_raft.testing._store.host import Guest, Host
 from trio_raft.testing._store.server import Server
@@ -174,7 +174,9 @@ class MemoryStore(sync.Store):
             )
         for lease in found:
             tell_holder(server, lease.id)
-            server.apply(v2.StoreReleaseV2(lease.id, lease.ttl, int(Outcome.FAILED), b"the test has ended the lease"))
+            server.apply(
+                v2.StoreReleaseV2(lease.id, lease.ttl, int(JobOutcome.FAILED), b"the test has ended the lease")
+            )
 
     def _opened(self) -> Host:
         if self._host is None:
