@@ -21,7 +21,7 @@ def log_error(error: BaseException, text: str, *arguments: object) -> None:
     """Log a line with the traceback of a user's exception.  Raises nothing, whatever its class does."""
     try:
         # Logging would hide its own failure to format the traceback, and the line with it.
-        traceback.TracebackException.from_exception(error, limit=0, lookup_lines=False)
+        traceback.format_exception(error, limit=0)
         # A tuple, because an exception may be false.
         logger.error(text, *arguments, exc_info=(type(error), error, error.__traceback__), stacklevel=2)
     except Exception:
