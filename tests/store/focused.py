@@ -115,7 +115,8 @@ FOCUSED = {
     "keys": (steps(User.use_key, seconds=1.5), {"swap: Conflict"}),
     "watches": (steps(User.use_key, seconds=2.5, watched=True), {"resumed"}),
     "locks": (steps(User.use_lock, seconds=4), {"fenced: LeaseLost", "end lock: done"}),
-    "jobs": (steps(User.push_job, User.take_job, seconds=1), {"finish: LeaseLost", "jobs delayed", "no job due"}),
+    "jobs": (steps(User.push_job, User.take_job, seconds=1), {"finish: LeaseLost", "jobs delayed"}),
+    "jobs without waiting": (steps(User.push_job, partial(User.take_job, may_wait=False), seconds=0.5), {"no job due"}),
     "repairs": (
         steps(User.push_job, User.take_job, User.maintain, seconds=3),
         {"jobs failed", "requeue: done", "delete: done", "counted", "prefix deleted"},

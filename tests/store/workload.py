@@ -177,7 +177,7 @@ class User:
         changes = [Push(QUEUE, job, delay=delay), Put("pushed", job)]
         await self.call(job, "push", "pushed", lambda: self.store.commit(changes), delay=delay)
 
-    async def take_job(self) -> None:
+    async def take_job(self, *, may_wait: bool = True) -> None:
         job, how = None, self.random.choice(["finish", "finish", "leave", "fail"])
 
         async def finish() -> None:
@@ -186,7 +186,7 @@ class User:
             await self.call(value, "finish", "finished", lambda: self.store.commit(changes, finish=job), job=job.value)
 
         try:
-            async with self.take(QUEUE, wait=self.random.random() < 0.8) as job:
+            async with self.take(QUEUE, wait=may_wait and self.random.random() < 0.8) as job:
                 if job.value[-1] in "05":  # These jobs always fail.
                     how = "fail"
                 else:
