@@ -107,8 +107,10 @@ class Store(Generic[OwnT_co]):
         self._guard = self._until_outage if fail_fast else no_guard
         self._patient: Store[OwnT_co] = Store(holding, source) if fail_fast else self
         """For mirrors and singletons."""
-        self._holding, self._calls = holding, guarded(holding.calls, self._guard)
-        self._own, self._process = OwnCalls(self._calls, source), Process(holding.calls.nursery)
+        self._holding = holding
+        self._calls = guarded(holding.calls, self._guard)
+        self._own = OwnCalls(self._calls, source)
+        self._process = Process(holding.calls.nursery)
         self.node = None if isinstance(source, Client) else source
         """The server in this program, for example to add members.  None for a client."""
 
@@ -122,7 +124,8 @@ class Store(Generic[OwnT_co]):
     async def get(self, key: str, *, value_type: TypeForm[ValueT] = ANY) -> Item[ValueT] | None:
         """Return the key's item, or None."""
         check_value_type(value_type)
-        found = await self._calls.query(v2.StoreGetV2(key := typed("the key", key, str)))
+        key = typed("the key", key, str)
+        found = await self._calls.query(v2.StoreGetV2(key))
         return item_of(key, found[0], found[-1], value_type) if found else None
 
     async def put(
@@ -154,7 +157,10 @@ class Store(Generic[OwnT_co]):
         ``atomic=False`` it deletes any number, 1,000 at a time in their order.  Then a key that is put meanwhile may
         stay, and so do the later keys after an error or a cancel.  A note on the error says how many were deleted.
         """
-        prefix, lease, start, deleted = typed("the prefix", prefix, str), held_id("holding", holding), "", 0
+        prefix = typed("the prefix", prefix, str)
+        lease = held_id("holding", holding)
+        start = ""
+        deleted = 0
         while True:
             try:
                 count, following = await self._calls.propose(v2.StoreDeletePrefixV2(prefix, start, bool(atomic), lease))
@@ -163,7 +169,8 @@ class Store(Generic[OwnT_co]):
                     note_in_doubt(error)
                     error.add_note(f"{deleted} keys were deleted before this error. Call delete_prefix again")
                 raise
-            deleted, start = deleted + count, following.decode().removeprefix(self._calls.prefix)
+            deleted += count
+            start = following.decode().removeprefix(self._calls.prefix)
             if not start:
                 return int(deleted)
 
@@ -216,7 +223,8 @@ class Store(Generic[OwnT_co]):
 
         After a ``get``, pass ``Item.read_revision``: the history may no longer reach back to ``Item.revision``.
         """
-        v1.StoreWatchV1(prefix := typed("the prefix", prefix, str), b"", wait=True).validate()
+        prefix = typed("the prefix", prefix, str)
+        v1.StoreWatchV1(prefix, b"", wait=True).validate()
         check_value_type(value_type)
         return Watch(self._calls, prefix, None if after is None else as_stamp("after", after), value_type)
 
@@ -334,7 +342,8 @@ class Store(Generic[OwnT_co]):
     @asynccontextmanager
     async def _take(self, request: Callable[[str], v2.StoreTakeV2], value_type: Any) -> AsyncIterator[Job]:
         check_value_type(value_type)
-        (asked := request("any")).validate()
+        asked = request("any")
+        asked.validate()
         if not asked.wait and not await self.queue_length(asked.queue):  # So polling an empty queue writes nothing.
             raise Conflict(f"the queue {asked.queue!r} has no job")
         async with self._holding.hold_job(request, self._guard) as job:
@@ -402,8 +411,9 @@ class Store(Generic[OwnT_co]):
         self, prefix: str, value_type: Any, wait: bool | Duration, publish: Publish | None
     ) -> AbstractAsyncContextManager[Mirror]:
         check_value_type(value_type)
-        seconds = math.inf if wait is True else 0.0 if wait is False else _bounded("wait", wait, 0)
-        background = Background(self._holding, f"the mirror of {(prefix := typed('the prefix', prefix, str))!r}")
+        seconds = _wait_seconds(wait)
+        prefix = typed("the prefix", prefix, str)
+        background = Background(self._holding, f"the mirror of {prefix!r}")
         task = MirrorTask(background, prefix, partial(self._patient.watch, prefix), value_type)
         return task.follow(publish, seconds, self._guard if wait is True else self._until_outage)
 
@@ -435,11 +445,14 @@ class Store(Generic[OwnT_co]):
         pause that grows from 1 to 60 s.
         """
         self._check_background(function)
-        name, seconds, grace = typed("the name", name, str), as_seconds(ttl), _bounded("grace", grace, 0)
+        name = typed("the name", name, str)
+        seconds = as_seconds(ttl)
+        grace = _bounded("grace", grace, 0)
         v1.StoreLockV1("any", seconds, name, 1, b"", wait=True).validate()
         v1.check_size("name", v1.check_name("name", name), v1.KEY_BYTES - len(v3.STARTED))
-        rule = rule_of(None if every is None else _bounded("period (every)", every, 0.001), cron, zone)
-        limit = math.inf if time_limit is None else _bounded("time_limit", time_limit, 0.001)
+        period = None if every is None else _bounded("period (every)", every, 0.001)
+        rule = rule_of(period, cron, zone)
+        limit = _time_limit(time_limit)
         user_function = as_user_function(function, self._holding)
 
         @asynccontextmanager
@@ -481,11 +494,13 @@ class Store(Generic[OwnT_co]):
         them back, which uses no attempt.  Nested blocks share that time, and take no job during it.
         """
         self._check_background(function)
-        (request := _take_request(queue, ttl, True, attempts, backoff, "any")).validate()
-        check_value_type(kind := annotated_value_type(function) if value_type is ANY else value_type)
+        request = _take_request(queue, ttl, True, attempts, backoff, "any")
+        request.validate()
+        kind = annotated_value_type(function) if value_type is ANY else value_type
+        check_value_type(kind)
         if not 1 <= typed("concurrency", concurrency, int) <= v1.MOST_ITEMS:
             raise InvalidArgument(f"the concurrency must be from 1 to {v1.MOST_ITEMS}")
-        limit = math.inf if time_limit is None else _bounded("time_limit", time_limit, 0.001)
+        limit = _time_limit(time_limit)
         options = Options(request, concurrency, _bounded("grace", grace, 0), limit, kind)
         user_function = as_user_function(function, self._holding)
 
@@ -565,13 +580,25 @@ def take_expect(expect: Mapping[str, str | None] | None) -> dict[str, str | None
 def _take_request(
     queue: str, ttl: Duration, wait: bool, attempts: int, backoff: Duration, lease: str
 ) -> v2.StoreTakeV2:
-    name, most = typed("the queue", queue, str), typed("attempts", attempts, int)
+    name = typed("the queue", queue, str)
+    most = typed("attempts", attempts, int)
     return v2.StoreTakeV2(lease, as_seconds(ttl), name, wait, most, as_seconds(backoff, "backoff"))
 
 
 def _bounded(what: str, duration: Duration, shortest: float) -> float:
-    v1.check_seconds(what, seconds := as_seconds(duration, what), shortest)
+    seconds = as_seconds(duration, what)
+    v1.check_seconds(what, seconds, shortest)
     return seconds
+
+
+def _time_limit(time_limit: Duration | None) -> float:
+    return math.inf if time_limit is None else _bounded("time_limit", time_limit, 0.001)
+
+
+def _wait_seconds(wait: bool | Duration) -> float:
+    if isinstance(wait, bool):
+        return math.inf if wait else 0.0
+    return _bounded("wait", wait, 0)
 
 
 def _put(key: str, value: Any, ttl: Duration | None, lease: Lease | None) -> v1.PutV1:
@@ -580,12 +607,14 @@ def _put(key: str, value: Any, ttl: Duration | None, lease: Lease | None) -> v1.
 
 
 def _add(key: str, amount: int, ttl: Duration | None) -> v1.AddV1:
-    key, amount = typed("the key", key, str), int(typed("the amount", amount, int))
+    key = typed("the key", key, str)
+    amount = int(typed("the amount", amount, int))
     return v1.AddV1(key, amount) if ttl is None else v2.AddV2(key, amount, as_seconds(ttl))
 
 
 def _push(queue: str, value: Any, delay: Duration) -> v1.PushV1:
-    queue, seconds = typed("the queue", queue, str), as_seconds(delay, "delay")
+    queue = typed("the queue", queue, str)
+    seconds = as_seconds(delay, "delay")
     packed = pack(value, queue)
     return v2.PushV2(queue, packed, seconds) if seconds else v1.PushV1(queue, packed)
 

@@ -52,8 +52,10 @@ class PeriodKey:
         margin = MARGIN
         while True:
             sent = trio.current_time()
-            await self._store.put(self._key, self._period, ttl=min(self._period + margin, LONGEST_TTL), holding=lock)
-            if (took := trio.current_time() - sent) <= margin:
+            ttl = min(self._period + margin, LONGEST_TTL)
+            await self._store.put(self._key, self._period, ttl=ttl, holding=lock)
+            took = trio.current_time() - sent
+            if took <= margin:
                 return
             margin = 2 * took
 
@@ -61,7 +63,9 @@ class PeriodKey:
         self._not_before = began + self._period
 
     async def _wait_for_expiry(self) -> None:
-        if (item := await self._store.get(self._key)) is not None:
-            async for batch in self._store.watch(self._key, after=item.read_revision):
-                if any(change.key == self._key and change.kind != "put" for change in batch.changes):
-                    return
+        item = await self._store.get(self._key)
+        if item is None:
+            return
+        async for batch in self._store.watch(self._key, after=item.read_revision):
+            if any(change.key == self._key and change.kind != "put" for change in batch.changes):
+                return

@@ -1,11 +1,20 @@
 """When a singleton's runs are due.  The store decides that (``_machine/schedules.py``); this asks it, and reports back.
 
+    state       is left by                                for
+    waiting     the time of the next run, or a request    claiming
+    claiming    an answer with a run                      running
+                an answer without one                     waiting
+                an error that leaves the claim in doubt   reporting
+    running     the end of the run                        reporting
+    reporting   the store's answer to the report          waiting
+
 House rule: each claim that may have got a run is reported, however long an outage lasts, and before the next claim.
 """
 
 import math
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from zoneinfo import ZoneInfo
 
 import trio
@@ -54,19 +63,27 @@ class Timetable:
 
     def __init__(self, calls: Calls, name: str, rule: Rule, title: str) -> None:
         """``title`` begins each line of the log."""
-        self._calls, self._name, self.rule, self._title = calls, name, rule, title
-        self._claim, self._received = Claim(0.0), 0.0
-        """The last answer, and when it came on Trio's clock."""
-        self._time = self._last = 0.0
-        """The latest log time that is known, and the instant of the last run that began here."""
+        self._calls = calls
+        self._name = name
+        self.rule = rule
+        self._title = title
+        self._claim = Claim(time=0.0)
+        """The store's last answer."""
+        self._claim_received = 0.0
+        """On Trio's clock."""
+        self._log_time = 0.0
+        """The latest that is known, or 0."""
+        self._last_due = 0.0
+        """The instant of the last run that began in this process."""
         self._attempt = Attempt(calls, name)
         self._reported: trio.Event | None = None
-        self._warned: dict[str, float] = {}
+        self._warned_at: dict[str, float] = {}
+        """By the kind of the warning."""
 
     @property
     def next_at(self) -> float:
         """When the next run is due, on Trio's clock."""
-        return self._received + self._claim.next - self._claim.time
+        return self._claim_received + self._claim.next - self._claim.time
 
     @property
     def next_text(self) -> str:
@@ -77,11 +94,12 @@ class Timetable:
         if not self._claim.next:
             return
         if isinstance(self.rule, float) and self.rule <= SHORT_PERIOD:
-            await trio.sleep_until(max(self.next_at, self._received + LEAST_PAUSE * (not self._claim.due)))
+            pause = 0.0 if self._claim.due else LEAST_PAUSE
+            await trio.sleep_until(max(self.next_at, self._claim_received + pause))
         else:
             # This also shows that the store answers.  A process that is stopped in an outage cannot give a claim back.
             [time] = await self._calls.query(v3.StoreDueV3(self._name))
-            self._time = max(self._time, unpack(time))
+            self._log_time = max(self._log_time, unpack(time))
 
     async def wait_for_report(self) -> None:
         if self._reported is not None:
@@ -89,21 +107,27 @@ class Timetable:
 
     async def claim(self, lock: Lock) -> datetime | None:
         """The instant of the run that this process must make now.  ``report`` must follow, however this ends."""
-        self._attempt = attempt = Attempt(self._calls, self._name)
-        who = self._name, lock.lease_id, attempt.id, pack(this_process(), "holder")
-        if isinstance(rule := self.rule, Cron):
-            instant, following = rule.around(self._time) if self._time else (0.0, 0.0)
-            command = v3.StoreClaimV3(*who, cron=rule.text, instant=instant, following=following, last=self._last)
-        else:
-            command = v3.StoreClaimV3(*who, period=rule, last=self._last)
-        self._claim = claim = await attempt.claim(command)
-        self._time, self._received = claim.time, trio.current_time()
+        self._attempt = Attempt(self._calls, self._name)
+        claim = await self._attempt.claim(self._claim_command(lock))
+        self._claim = claim
+        self._claim_received = trio.current_time()
+        self._log_time = claim.time
         if claim.lost:
             text = "%s: the run that started at %s was cut off, because its process died or lost the lock. %s"
             logger.warning(text, self._title, self._text(claim.lost), self._outlook())
         if claim.missed:
             self.warn("missed", f"it has missed a run at {self._text(claim.missed)}, and any since. {self._outlook()}")
         return self._date(claim.due) if claim.due else None
+
+    def _claim_command(self, lock: Lock) -> v3.StoreClaimV3:
+        holder = pack(this_process(), "holder")
+        command = partial(v3.StoreClaimV3, self._name, lock.lease_id, self._attempt.id, holder, last=self._last_due)
+        if not isinstance(self.rule, Cron):
+            return command(period=self.rule)
+        if not self._log_time:
+            return command(cron=self.rule.text, instant=0.0, following=0.0)  # The answer tells the time.
+        instant, following = self.rule.around(self._log_time)
+        return command(cron=self.rule.text, instant=instant, following=following)
 
     async def report(self, outcome: JobOutcome, error: str, began: float | None) -> None:
         """Begin to report the last claim, and wait a moment for that, also when cancelled."""
@@ -116,25 +140,28 @@ class Timetable:
                 reported.set()
 
         if began is not None:
-            self._last = self._claim.due
+            self._last_due = self._claim.due
         if self._attempt.may_have_run and not self._calls.nursery.cancel_scope.cancel_called:
-            self._attempt.may_have_run, self._reported = False, trio.Event()
+            self._attempt.may_have_run = False
+            self._reported = trio.Event()
             self._calls.nursery.start_soon(run, self._attempt, self._reported)
             with trio.move_on_after(REPORT_SECONDS, shield=True):
                 await self._reported.wait()
 
     def warn(self, kind: str, text: str) -> None:
         """About a run that is late."""
-        if trio.current_time() >= self._warned.get(kind, -math.inf) + QUIET_SECONDS:
-            self._warned[kind] = trio.current_time()
+        if trio.current_time() >= self._warned_at.get(kind, -math.inf) + QUIET_SECONDS:
+            self._warned_at[kind] = trio.current_time()
             logger.warning("%s: %s", self._title, text)
 
     def _outlook(self) -> str:
-        due = self._claim.due
-        return f"The run for {self._text(due)} starts now" if due else f"The next run is due at {self.next_text}"
+        if self._claim.due:
+            return f"The run for {self._text(self._claim.due)} starts now"
+        return f"The next run is due at {self.next_text}"
 
     def _date(self, time: float) -> datetime:
-        return datetime.fromtimestamp(time, self.rule.zone if isinstance(self.rule, Cron) else UTC)
+        zone = self.rule.zone if isinstance(self.rule, Cron) else UTC
+        return datetime.fromtimestamp(time, zone)
 
     def _text(self, time: float) -> str:
         return self._date(time).isoformat(" ", "seconds")
