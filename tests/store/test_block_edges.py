@@ -133,6 +133,7 @@ async def test_a_cancelled_write_that_a_failover_delays_is_refused(raft_cluster,
         await trio.sleep(2)
         async with block_of(store, "take" if later == "acknowledgement" else "lock", 60):
             cluster.network.clog("app", leader, 8)
+            cluster.network.cut(leader, "app")  # Or the leader drops the closed connection before the write arrives.
             with trio.move_on_after(0.1):
                 await store.put("document", "first holder")
             if later == "write":
