@@ -1,6 +1,12 @@
 """Sending the small calls that begin in one turn of the event loop as one call.
 
 A batch is only a shortcut.  Whenever it cannot be taken, each caller sends its call alone, and gets its own errors.
+
+    a batch is   shown by              a new call           a call that is cancelled        until
+    gathering    ``sending`` is None   joins, if it fits    is removed, and never sent      its task runs: *sending*
+    sending      ``sending`` is set    begins a new batch   may still be sent; the last     an answer, an error or a
+                                                            one cancels the sending         cancel: *ended*
+    ended        ``ended`` is set      begins a new batch   -                               -
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -16,14 +22,19 @@ from trio_raft.store._format.commands_v2 import BATCH_BYTES, MOST_BATCHED
 SendTogether = Callable[[list[bytes]], Awaitable[Sequence[Any]]]
 """Returns a result or an error for each of the first calls, perhaps for none.  The others had no effect."""
 
+_LARGEST_CALL = BATCH_BYTES // 4
+"""Bytes.  A larger call goes alone."""
+
 
 @attrs.define(eq=False)
 class _Batch:
     calls: dict[trio.lowlevel.Task, bytes] = attrs.field(factory=dict[trio.lowlevel.Task, bytes])
-    """Of the callers that wait."""
+    """The packed call of each task that waits for this batch."""
     size: int = 0
+    """Bytes of all calls that have joined."""
     sending: trio.CancelScope | None = None
     outcomes: dict[trio.lowlevel.Task, Any] = attrs.field(factory=dict[trio.lowlevel.Task, Any])
+    """Results and errors.  A task that finds none sends its call alone."""
     ended: trio.Event = attrs.field(factory=trio.Event)
 
 
@@ -40,36 +51,38 @@ class Batcher:
         if_interrupted: Exception | None,
     ) -> None:
         """``if_interrupted``: the outcome of a batch that outlasts the nursery; None if its calls may be repeated."""
-        self._nursery, self._if_interrupted = nursery, if_interrupted
-        self._pack, self._send_together, self._send_alone = pack, send_together, send_alone
+        self._nursery = nursery
+        self._pack = pack
+        self._send_together = send_together
+        self._send_alone = send_alone
+        self._if_interrupted = if_interrupted
         self._callers = 0
+        """How many tasks are inside ``call``."""
         self._gathering: _Batch | None = None
+        """The batch that the next call joins."""
         self._is_closed = False
         self._ends: dict[trio.Event, None] = {}
+        """The end of each batch that has not ended.  A dict, because the order of a set differs between runs."""
         self.with_cancelled: dict[trio.Event, None] = {}
         """The end of each batch that may still be sent, although it has a call that was cancelled."""
 
     # Protected: otherwise a task may be in a batch without waiting, and rescheduling it crashes Trio.
     @trio.lowlevel.enable_ki_protection
     async def call(self, call: Any) -> Any:
-        """Cancelled in the turn in which it began: the call is in no batch.  The others go on in any case."""
+        """Send a call, in a batch if other calls are under way.
+
+        Cancelled in the turn in which it began: the call is in no batch.  The other calls go on in any case.
+        """
         self._callers += 1
         try:
-            # A lone call would only lose time.
-            if self._callers > 1 and len(packed := self._pack(call)) <= BATCH_BYTES // 4:
+            is_alone = self._callers == 1  # Then a batch would only lose time.
+            if not is_alone and len(packed := self._pack(call)) <= _LARGEST_CALL:
                 await trio.lowlevel.checkpoint_if_cancelled()
-                if not self._is_closed and (self._gathering or not self._nursery.cancel_scope.cancel_called):
-                    batch = self._join(task := trio.lowlevel.current_task(), packed)
-                    try:
-                        await trio.lowlevel.wait_task_rescheduled(partial(self._leave, batch, task))
-                    except trio.Cancelled as cancelled:
-                        if batch.sending is not None and self._if_interrupted is not None:
-                            note_in_doubt(cancelled)
-                        raise
-                    if isinstance(outcome := batch.outcomes.get(task), Exception):
-                        raise twin_of(outcome)
-                    if outcome is not None:
-                        return outcome
+                outcome = await self._outcome_in_batch(packed)
+                if isinstance(outcome, Exception):
+                    raise twin_of(outcome)
+                if outcome is not None:
+                    return outcome
             return await self._send_alone(call)
         finally:
             self._callers -= 1
@@ -77,12 +90,30 @@ class Batcher:
     def close(self) -> list[trio.Event]:
         """Let later calls go alone.  Returns the end of each batch that is under way."""
         self._is_closed = True
-        return [*self._ends]
+        return list(self._ends)
+
+    async def _outcome_in_batch(self, packed: bytes) -> Any:
+        """The call's result or error.  None if it had no effect, and must go alone."""
+        if self._is_closed:
+            return None
+        if self._gathering is None and self._nursery.cancel_scope.cancel_called:
+            return None
+        task = trio.lowlevel.current_task()
+        batch = self._join(task, packed)
+        try:
+            await trio.lowlevel.wait_task_rescheduled(partial(self._leave, batch, task))
+        except trio.Cancelled as cancelled:
+            may_be_repeated = self._if_interrupted is None
+            if batch.sending is not None and not may_be_repeated:
+                note_in_doubt(cancelled)
+            raise
+        return batch.outcomes.get(task)
 
     def _join(self, task: trio.lowlevel.Task, packed: bytes) -> _Batch:
         batch = self._gathering
         if batch is None or len(batch.calls) == MOST_BATCHED or batch.size + len(packed) > BATCH_BYTES:
-            batch = self._gathering = _Batch()
+            batch = _Batch()
+            self._gathering = batch
             self._ends[batch.ended] = None
             self._nursery.start_soon(self._send, batch)
         batch.calls[task] = packed
@@ -90,6 +121,7 @@ class Batcher:
         return batch
 
     def _leave(self, batch: _Batch, task: trio.lowlevel.Task, _: object) -> trio.lowlevel.Abort:
+        """Trio calls this when a waiting task is cancelled."""
         del batch.calls[task]
         if batch.sending is not None:
             self.with_cancelled[batch.ended] = None
@@ -101,12 +133,13 @@ class Batcher:
     async def _send(self, batch: _Batch) -> None:
         if self._gathering is batch:
             self._gathering = None
-        callers, batch.sending = [*batch.calls], trio.CancelScope()
+        callers = list(batch.calls)
+        batch.sending = trio.CancelScope()
         outcomes: Sequence[Any] = [self._if_interrupted] * len(callers)
         try:
             with batch.sending:
                 if callers:
-                    outcomes = await self._send_together([*batch.calls.values()])
+                    outcomes = await self._send_together(list(batch.calls.values()))
         except Exception as error:
             outcomes = [error] * len(callers)
         finally:

@@ -2,6 +2,18 @@
 
 House rules: no write overtakes a cancelled write, which its task may have made just before.  The command that ends a
 block overtakes no write at all (``after_writes``).
+
+What the store knows about format 2 decides how a call leaves:
+
+    state      shown by             a commit leaves             other calls leave   until
+    unknown    none of these        alone, in format 1          in format 2         a commit: *upgrading*
+    upgrading  ``_is_upgrading``    alone, in format 1          in format 2         ``_upgrade`` succeeds: *format 2*;
+                                                                                    or fails: *unknown*
+    format 2   ``_has_format_2``    in a batch, or as above     in format 2         -
+    format 1   ``_format_1_until``  alone, in format 1          in format 1         that time: *unknown*
+
+A refusal of format 2 leads to *format 1*.  A call that format 1 cannot express leaves in format 2 in each state.  A
+call of format 3 always leaves as it is.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -27,8 +39,11 @@ from trio_raft.store._format.operations import Transaction, pack_operation
 
 RETRY_SECONDS = 0.1
 
-OUTAGE_PAUSE, REFUSAL_PAUSE = 0.25, 5.0
-"""Seconds between two attempts of a task in the background."""
+OUTAGE_PAUSE = 0.25
+"""Seconds until a task in the background tries again, after it has found no leader."""
+
+REFUSAL_PAUSE = 5.0
+"""Seconds until a task in the background tries again, after the cluster has refused its call."""
 
 FORMAT_1_SECONDS = 2.0
 """After a refusal of format 2, the store uses format 1 for so long before it tries again."""
@@ -40,7 +55,7 @@ CallT = TypeVar("CallT", bound=v3.Command | v3.Query)
 
 
 class OpenQuery(Protocol):
-    """A client's: see ``_client/link.py``."""
+    """A client's query that goes on waiting after each answer: see ``trio_raft/_client/link.py``."""
 
     settled: bool
 
@@ -51,12 +66,16 @@ class OpenQuery(Protocol):
 
 @attrs.define
 class Calls:
-    """Each command is applied once.  All methods raise InvalidArgument for what only format 2 can do, if it must."""
+    """Sends the calls of one store.  Each command is applied once.
+
+    A call raises UpgradeNeeded if it needs a format that a member does not know.
+    """
 
     _propose: Send
     _propose_urgent: Send
     _query: Send
     why_not_connected: Callable[[], str]
+    """Gives an empty text while a leader is known."""
     patience: float
     """Seconds without a leader, after which a call raises NoLeader."""
     _outcome_timeout: float
@@ -72,8 +91,11 @@ class Calls:
     """Has this store changed the cluster to format 2, or is it trying to?"""
     _has_format_2: bool = attrs.field(default=False, init=False)
     _format_1_until: float | None = attrs.field(default=None, init=False)
+    """On Trio's clock."""
     _finishing: set[trio.CancelScope] = attrs.field(factory=set[trio.CancelScope], init=False)
+    """Around each command under way that may finish a job.  A restore cancels them."""
     _lost_leases: set[str] = attrs.field(factory=set[str], init=False)
+    """The ids of the leases that were held at the last restore."""
     writes: Writes = attrs.field(factory=Writes, init=False)
     _fenced: int = attrs.field(default=0, init=False)
     """How many of the writes in doubt can no longer be applied."""
@@ -84,7 +106,8 @@ class Calls:
 
     def __attrs_post_init__(self) -> None:
         self.format_switch = FormatSwitch(self.nursery, self._propose)
-        commit, get = partial(self._send, partial(self._in_order, self._propose)), partial(self._send, self._query)
+        commit = partial(self._send, partial(self._in_order, self._propose))
+        get = partial(self._send, self._query)
         closed = OutcomeUnknown("the store was closed")
         self._commits = Batcher(self.nursery, pack_commit, self._commit_together, commit, if_interrupted=closed)
         self._gets = Batcher(self.nursery, _packed_key, self._get_together, get, if_interrupted=None)
@@ -104,16 +127,19 @@ class Calls:
             send = partial(self._until_restore, send)
         if self.prefix:
             command = self.inside(command)
-        return send(command) if urgent else self.writes.run(send, command)
+        if urgent:
+            return send(command)
+        return self.writes.run(send, command)
 
     def inside(self, call: CallT) -> CallT:
-        """As the cluster must get it.  The prefix would hide that a name is empty, so this validates first."""
+        """The call with the namespace's prefix.  The prefix would hide an empty name, so this validates first."""
         if not self.prefix:
             return call
         call.validate()
         return with_prefix(self.prefix, call)
 
     def outside(self, answer: list[Any]) -> list[Any]:
+        """The answer without the namespace's prefix."""
         return without_prefix(self.prefix, answer) if self.prefix else answer
 
     def renewal_time(self, confirmed_at: float, ttl: float) -> float:
@@ -128,7 +154,8 @@ class Calls:
         writes, which tells the cluster to refuse the numbers that it has given up (``_calls/session.py``).
         """
         await self.writes.wait()
-        if (in_doubt := self.writes.in_doubt) == self._fenced:
+        in_doubt = self.writes.in_doubt
+        if in_doubt == self._fenced:
             return partial(self.propose, urgent=True)
         await self.writes.wait()  # A session gives up a number only when all lower ones have ended.
 
@@ -141,14 +168,15 @@ class Calls:
 
     @property
     def writes_are_settled(self) -> bool:
-        """Is no write under way, or in doubt?"""
+        """True if no write is under way, and none that is in doubt can still be applied."""
         return self.writes.in_doubt == self._fenced and self.writes.are_idle
 
     async def settle_writes(self) -> None:
         """After this, none of the writes under way can follow an urgent command."""
         await self.writes.wait()
         if self.writes.in_doubt != self._fenced:
-            await (await self.after_writes())(v1.StoreCommitV1([], {}, "", ""))
+            send = await self.after_writes()
+            await send(v1.StoreCommitV1([], {}, "", ""))  # It changes nothing, but fences the writes in doubt.
 
     def refuse_to_finish(self, leases: set[str]) -> None:
         """A commit names only the lease of its job.  In a restored cluster, it could finish a job that nobody did."""
@@ -157,8 +185,9 @@ class Calls:
             scope.cancel()
 
     async def _until_restore(self, send: Send, command: v3.Command) -> Any:
-        """For a command that may finish a job."""
-        self._finishing.add(scope := trio.CancelScope())
+        """Send a command that may finish a job.  Raises OutcomeUnknown if the cluster is restored meanwhile."""
+        scope = trio.CancelScope()
+        self._finishing.add(scope)
         try:
             with scope:
                 return await send(command)
@@ -173,10 +202,12 @@ class Calls:
             return self._gets.call(query)
         if query.__class__ is v2.StoreReadV2:
             return self._reads.call(query)
-        has_names = self.prefix and query.__class__ is not v2.StoreUrlsV2
-        return self._query_for_names(query) if has_names else self._send(self._query, query)
+        if self.prefix and query.__class__ is not v2.StoreUrlsV2:
+            return self._query_for_names(query)
+        return self._send(self._query, query)
 
     async def _query_for_names(self, query: v3.Query) -> Any:
+        """For a query whose answer may have names of the namespace."""
         return self.outside(await self._send(self._query, query))
 
     def propose_as_is(self, command: object) -> Awaitable[Any]:
@@ -187,6 +218,7 @@ class Calls:
         return self._query(query)
 
     async def _send(self, send: Send, call: Any) -> Any:
+        """Send one call in the format that the table at the top of this module gives."""
         call.validate()
         if call.__class__ in _OF_FORMAT_3:
             return await _send_format_3(send, call)
@@ -194,11 +226,10 @@ class Calls:
             self._format_1_until = None
         # A commit means the same in both formats.  In format 2, a leader might refuse its second copy, and so leave
         # the outcome of the first unknown.
-        is_commit = isinstance(call, v2.StoreCommitV2)
-        if (is_commit or self._format_1_until is not None) and (older := v2.as_v1(call)) is not None:
-            if not self._is_upgrading and self._format_1_until is None and not self.nursery.cancel_scope.cancel_called:
-                self._is_upgrading = True
-                self.nursery.start_soon(self._upgrade)
+        prefers_format_1 = isinstance(call, v2.StoreCommitV2) or self._format_1_until is not None
+        if prefers_format_1 and (older := v2.as_v1(call)) is not None:
+            if not self._is_upgrading:
+                self._start_upgrade()
             return await send(older)
         try:
             return await send(call)
@@ -206,16 +237,23 @@ class Calls:
             if not needs_format_2(error, call):
                 raise
             self._format_1_until = trio.current_time() + FORMAT_1_SECONDS
-            if (older := v2.as_v1(call)) is None:
+            older = v2.as_v1(call)
+            if older is None:
                 problem = "this call needs format 2 of the store. Upgrade all members to trio_raft 0.4 or later"
                 raise UpgradeNeeded(f"{problem} ({error})") from None
         return await send(older)
 
     async def require_format_2(self) -> None:
-        """Change the cluster to it, unless this store has seen that."""
+        """Change the cluster to format 2, unless this store knows that it has that format."""
         if not self._has_format_2:
             await self.propose(v2.StoreTransactV2(pack_operation(Transaction())))
             self._has_format_2 = True
+
+    def _start_upgrade(self) -> None:
+        """Not soon after a refusal, and not while the store closes."""
+        if self._format_1_until is None and not self.nursery.cancel_scope.cancel_called:
+            self._is_upgrading = True
+            self.nursery.start_soon(self._upgrade)
 
     async def _upgrade(self) -> None:
         """Try to change the cluster to format 2, with a commit that changes nothing else."""
@@ -231,11 +269,13 @@ class Calls:
     # ------------------------------------------------------------------------------------ batches
 
     async def _commit_together(self, commits: list[bytes]) -> Sequence[Any]:
+        """Like the next two, it returns no outcomes if each caller must send its call alone."""
         # A write that waits alone can still be withdrawn.
         if self._commits.with_cancelled or self.why_not_connected():
             return []
         try:
-            return outcomes_in(await self._until_restore(self._propose, batch_of(commits)))
+            result = await self._until_restore(self._propose, batch_of(commits))
+            return outcomes_in(result)
         except (Rejected, ValueError):  # For example, a member's limit is smaller.
             return []
 
@@ -243,8 +283,8 @@ class Calls:
         if self._format_1_until is not None or self.why_not_connected():
             return []
         try:
-            revision, *records = await self._query(v2.StoreGetsV2([*map(bytes.decode, keys)]))
-        except (TypeError, ValueError):  # Likewise, or it knows only format 1.
+            revision, *records = await self._query(v2.StoreGetsV2([key.decode() for key in keys]))
+        except (TypeError, ValueError):  # A member's limit is smaller, or it knows only format 1.
             return []
         return [[record, revision] if record else [] for record in records]
 
@@ -253,7 +293,7 @@ class Calls:
             return []
         try:
             return [[outcome] for outcome in await self._query(v2.StoreReadV2(operations))]
-        except (TypeError, ValueError):  # Likewise, or the first one is refused.
+        except (TypeError, ValueError):  # A member's limit is smaller, or the first operation is refused.
             return []
 
     def end_batching(self) -> list[trio.Event]:
@@ -263,17 +303,19 @@ class Calls:
         return self._commits.close()
 
     def _in_order(self, send: Send, command: object) -> Awaitable[Any]:
+        """Send a write so that it overtakes no cancelled one."""
         if self._commits.with_cancelled:
-            return self._send_after([*self._commits.with_cancelled], send, command)
+            return self._send_after(list(self._commits.with_cancelled), send, command)
         return send(command)
 
     async def _send_after(self, batches: list[trio.Event], send: Send, command: object) -> Any:
         """These batches may still be sent for their other callers, with the cancelled writes in them."""
         began = trio.current_time()
-        with trio.move_on_after(longest := min(self.patience, self._outcome_timeout)) as waiting:
+        longest = min(self.patience, self._outcome_timeout)
+        with trio.move_on_after(longest) as waiting:
             for ended in batches:
                 await ended.wait()
-            # Or the call would wait for a leader a second time.
+            # Wait for a leader within the same limit.  Otherwise ``send`` would wait for one a second time.
             while self.why_not_connected() and not self.nursery.cancel_scope.cancel_called:  # noqa: ASYNC110
                 await trio.sleep(RETRY_SECONDS)
         if waiting.cancelled_caught:

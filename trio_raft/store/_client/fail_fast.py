@@ -7,7 +7,8 @@ from typing import Any, Protocol, cast
 
 from trio_raft.store._client.calls import Calls
 
-_WAITING = "propose", "propose_as_is", "query", "query_as_is", "require_format_2"
+_WAITING = ("propose", "propose_as_is", "query", "query_as_is", "require_format_2")
+"""The methods of ``Calls`` that may wait for a leader."""
 
 
 class Guard(Protocol):
@@ -20,10 +21,15 @@ def no_guard(*, may_write: bool = True) -> AbstractContextManager[None]:  # noqa
     return nullcontext()
 
 
-class _ImpatientCalls:
+class _GuardedCalls:
+    """Stands in for ``Calls``.  The methods that wait run inside the guard; all else is that of ``calls``."""
+
     def __init__(self, calls: Calls, guard: Guard) -> None:
-        self._calls, self._guard = calls, guard
-        vars(self).update({name: partial(self._guarded, getattr(calls, name)) for name in _WAITING})
+        self._calls = calls
+        self._guard = guard
+        for name in _WAITING:
+            method = getattr(calls, name)
+            setattr(self, name, partial(self._guarded, method))
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._calls, name)
@@ -35,4 +41,6 @@ class _ImpatientCalls:
 
 def guarded(calls: Calls, guard: Guard) -> Calls:
     """The same calls, each inside the guard."""
-    return calls if guard is no_guard else cast("Calls", _ImpatientCalls(calls, guard))
+    if guard is no_guard:
+        return calls
+    return cast("Calls", _GuardedCalls(calls, guard))

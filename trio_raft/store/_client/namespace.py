@@ -30,15 +30,29 @@ def without_prefix(prefix: str, answer: Sequence[Any]) -> list[Any]:
 
 
 def _by_rule(prefix: str, call: Any) -> Any:
-    fields = {name: _PREFIXERS[test](prefix, getattr(call, name)) for name, test in rules.RULES[type(call)].items()}
+    """Prefix each field that the cluster checks for a namespace."""
+    fields: dict[str, object] = {}
+    for name, test in rules.RULES[type(call)].items():
+        prefixer = _PREFIXERS[test]
+        fields[name] = prefixer(prefix, getattr(call, name))
     return attrs.evolve(call, **fields)
 
 
 def _commit(prefix: str, commit: v2.StoreCommitV2) -> v2.StoreCommitV2:
     changes = [with_prefix(prefix, change) for change in commit.changes]
-    expect = commit.expect and {prefix + key: revision for key, revision in commit.expect.items()}
-    holding, finish = commit.holding, commit.finish
-    return v2.StoreCommitV2(changes, expect, holding and prefix + holding, finish and prefix + finish)
+    expect = {prefix + key: revision for key, revision in commit.expect.items()}
+    holding = _name_or_empty(prefix, commit.holding)
+    finish = _name_or_empty(prefix, commit.finish)
+    return v2.StoreCommitV2(changes, expect, holding, finish)
+
+
+def _put(prefix: str, put: v1.PutV1) -> v1.PutV1:
+    return v1.PutV1(prefix + put.key, put.value, put.ttl, _name_or_empty(prefix, put.lease))
+
+
+def _name_or_empty(prefix: str, name: str) -> str:
+    """An empty name stands for none, and stays empty."""
+    return prefix + name if name else ""
 
 
 def _names(prefix: str, names: list[str] | dict[str, bytes]) -> object:
@@ -61,7 +75,7 @@ _PREFIXERS: dict[rules.Test, Callable[[str, Any], object]] = {
     rules.is_name: str.__add__,
     rules.is_worker: str.__add__,
     rules.is_prefix: str.__add__,
-    rules.is_name_or_empty: lambda prefix, name: name and prefix + name,
+    rules.is_name_or_empty: _name_or_empty,
     rules.is_end: lambda prefix, end: None if end is None else prefix + end,
     rules.is_numbered_lease: lambda _, lease: lease,
     rules.is_queue: _queue,
@@ -70,13 +84,14 @@ _PREFIXERS: dict[rules.Test, Callable[[str, Any], object]] = {
     rules.are_operations: lambda prefix, operations: [_operation(prefix, each) for each in operations],
     rules.are_inside: lambda prefix, parts: [with_prefix(prefix, part) for part in parts],
 }
-"""A batch is made of commits that have their prefix."""
+"""How to prefix a field, by the test that it must pass.  A batch needs none: its commits have their prefix."""
 
 _BY_CLASS: dict[type, Callable[[str, Any], Any]] = {
     **dict.fromkeys(rules.OF_WHOLE_STORE, lambda _, call: call),
     v2.StoreRepairJobV2: lambda prefix, call: v3.StoreRepairJobV3(call.job, call.delete, prefix),
     # The frequent calls.  ``_by_rule`` gives the same, but takes five times as long.
     v2.StoreGetV2: lambda prefix, get: v2.StoreGetV2(prefix + get.key),
-    v1.PutV1: lambda prefix, put: v1.PutV1(prefix + put.key, put.value, put.ttl, put.lease and prefix + put.lease),
+    v1.PutV1: _put,
     v2.StoreCommitV2: _commit,
 }
+"""The calls that do not go through ``_by_rule``."""

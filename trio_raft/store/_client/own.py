@@ -37,7 +37,8 @@ class OwnCalls:
     """Each method takes its argument at once, in any thread, and returns the rest of the call."""
 
     def __init__(self, calls: Calls, source: "trio_raft.Node[Any] | Client[Any]") -> None:
-        self._calls, self._guest_calls = calls, GuestCalls.of(source)
+        self._calls = calls
+        self._guest_calls = GuestCalls.of(source)
 
     @property
     def _guest(self) -> GuestCalls:
@@ -48,7 +49,8 @@ class OwnCalls:
     def proposal(self, command: object, holding: str) -> Callable[[], Awaitable[Any]]:
         guest = self._guest
         guest.results.check_type()
-        taken = guest.take_command(OwnMachineCommand(command, holding and self._calls.prefix + holding))
+        lease = self._calls.prefix + holding if holding else ""
+        taken = guest.take_command(OwnMachineCommand(command, lease))
 
         async def propose() -> Any:
             with _name_missing_machine():
@@ -58,12 +60,15 @@ class OwnCalls:
         return propose
 
     def inquiry(self, question: object) -> Callable[[], Awaitable[Any]]:
-        guest, is_local = self._guest, self._calls.is_member
+        guest = self._guest
+        is_local = self._calls.is_member  # Then neither the query nor its answer is encoded.
         taken = guest.take_question(LocalQuery(question) if is_local else OwnMachineQuery(question))
 
         async def ask() -> Any:
             with _name_missing_machine():
                 answer = await self._calls.query_as_is(taken)
-            return answer if is_local else guest.answers.decode(answer[0])
+            if is_local:
+                return answer
+            return guest.answers.decode(answer[0])
 
         return ask

@@ -35,13 +35,17 @@ def is_unknown_class(error: Exception, kind: type) -> bool:
     """Was a command or query of this class refused, before the log, because a member cannot decode the class?"""
     if not isinstance(error, ValueError) or isinstance(error, Rejected):
         return False
-    matches = (pattern.fullmatch(str(error)) for pattern in _UNKNOWN_CLASS)
-    return any(match and match["name"] == kind.__name__ for match in matches)
+    for pattern in _UNKNOWN_CLASS:
+        match = pattern.fullmatch(str(error))
+        if match and match["name"] == kind.__name__:
+            return True
+    return False
 
 
 def needs_format_2(error: Exception, call: v2.Command | v2.Query) -> bool:
     """Was the call refused because a member knows only store format 1?"""
-    return type(call).__module__ == v2.__name__ and is_unknown_class(error, type(call))
+    is_of_format_2 = type(call).__module__ == v2.__name__
+    return is_of_format_2 and is_unknown_class(error, type(call))
 
 
 def is_other_limit(error: Conflict) -> bool:

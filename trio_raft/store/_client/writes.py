@@ -1,4 +1,12 @@
-"""The writes of one store that are under way, so that the end of a block can wait for them (X9)."""
+"""The writes of one store that are under way, so that the end of a block can wait for them (X9).
+
+Writes are counted in groups, so that a wait covers the writes before it and no later ones.
+
+    a group is   shown by               a new write   until
+    open         it is ``_newest``      joins it      somebody waits while it has a write: *awaited*
+    awaited      it is in ``_older``    -             its last write ends: *ended*
+    ended        ``ended`` is set       -             -
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -18,7 +26,7 @@ class _Group:
 
 
 class Writes:
-    """See the top of this module."""
+    """Counts the writes of one store."""
 
     def __init__(self) -> None:
         self.in_doubt = 0
@@ -39,7 +47,8 @@ class Writes:
         try:
             return await send(command)
         except BaseException as error:
-            self.in_doubt += not isinstance(error, Rejected)
+            if not isinstance(error, Rejected):
+                self.in_doubt += 1
             raise
         finally:
             group.running -= 1
@@ -52,7 +61,8 @@ class Writes:
     async def wait(self) -> None:
         """Return when all writes have ended that are under way now.  If there are none, this is no checkpoint."""
         if self._newest.running:
-            self._older[self._newest], self._newest = None, _Group()
-        for group in [*self._older]:
+            self._older[self._newest] = None
+            self._newest = _Group()
+        for group in list(self._older):
             if group.running:
                 await group.ended.wait()
