@@ -1,4 +1,11 @@
-"""The calls about schedules, for singletons and the shell.  Each raises UpgradeNeeded while a member runs 0.4.0."""
+"""The calls about schedules, for singletons and the shell.  Each raises UpgradeNeeded while a member runs 0.4.0.
+
+an ``Attempt``                          ``may_have_run``   its caller must
+has not claimed                         False              -
+claims, or its claim is in doubt        True               ``report``
+was refused, or has got no run          False              -
+has got a run                           True               ``report``
+"""
 
 import secrets
 from collections.abc import AsyncGenerator
@@ -16,6 +23,7 @@ from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.outcomes import JobOutcome
+from trio_raft.store._format.results import unpack_page
 from trio_raft.store._format.schedules import Claim, Schedule, schedule_in
 
 
@@ -29,9 +37,11 @@ class Attempt:
     may_have_run: bool = attrs.field(default=False, init=False)
     """Has the store given it a run, or is that in doubt?"""
     _sent: float = attrs.field(default=0.0, init=False)
+    """When the claim was sent, on Trio's clock."""
 
     async def claim(self, command: v3.StoreClaimV3) -> Claim:
-        self.may_have_run, self._sent = True, trio.current_time()
+        self.may_have_run = True
+        self._sent = trio.current_time()
         try:
             [packed] = await self._calls.propose(command)
         except (Rejected, NoLeader):
@@ -43,13 +53,16 @@ class Attempt:
 
     async def report(self, outcome: JobOutcome, error: str = "", began: float | None = None) -> None:
         """Try until the store has it.  UNUSED gives the run back.  ``began``: on Trio's clock."""
-        text = error_bytes(error)[: v3.RUN_ERROR_BYTES].decode(errors="ignore").encode()
-        began = self._sent if began is None else began
+        cut = error_bytes(error)[: v3.RUN_ERROR_BYTES]
+        text = cut.decode(errors="ignore").encode()  # Without a character that the cut has split.
+        if began is None:
+            began = self._sent
+        delay = max(began - self._sent, 0.0)
         while True:
             try:
                 if outcome == JobOutcome.UNUSED:
                     await self._calls.writes.wait()  # So a claim that is in doubt cannot follow: see ``after_writes``.
-                delay, seconds = max(began - self._sent, 0.0), max(trio.current_time() - began, 0.0)
+                seconds = max(trio.current_time() - began, 0.0)
                 await self._calls.propose(v3.StoreEndRunV3(self._name, self.id, int(outcome), text, delay, seconds))
             except (Rejected, ValueError):
                 return  # A member runs 0.4.0, so the claim had no effect either.
@@ -60,6 +73,8 @@ class Attempt:
 
 
 class Listed(NamedTuple):
+    """One row of ``list_schedules``."""
+
     schedule: Schedule
     """Its last run counts as lost if that has neither an outcome nor its lock."""
     is_held: bool
@@ -75,10 +90,17 @@ async def list_schedules(calls: Calls, prefix: str = "") -> AsyncGenerator[list[
         await calls.propose(v2.StoreCommitV2([], {}, "", ""))  # Only an entry tells the store the time.
     start = ""
     while True:
-        _, start, *rows = await calls.query(v3.StoreSchedulesV3(prefix, start, v1.MOST_ITEMS))
-        fields = [unpack(row) for row in rows]
-        for schedule, *_ in fields:
-            schedule[0] = schedule[0].removeprefix(calls.prefix)
-        yield [Listed(schedule_in(each), held, unpack(value) if held else None, at) for each, held, value, at in fields]
+        page = unpack_page(await calls.query(v3.StoreSchedulesV3(prefix, start, v1.MOST_ITEMS)))
+        yield [_listed(row, calls.prefix) for row in page.parts]
+        start = page.next
         if not start:
             return
+
+
+def _listed(row: bytes, namespace_prefix: str) -> Listed:
+    """A row is packed, so ``Calls`` has not removed the prefix from its name."""
+    fields, is_held, packed_holder, time = unpack(row)
+    schedule = schedule_in(fields)
+    name = schedule.name.removeprefix(namespace_prefix)
+    holder = unpack(packed_holder) if is_held else None
+    return Listed(schedule._replace(name=name), is_held, holder, time)

@@ -1,5 +1,10 @@
 """Following the changes of keys.
 
+    a watch is   shown by                ``_fill``                            until
+    new          ``_after`` is None      reads all keys, as one batch         it has read them: *filled*
+    empty        no ``_batches``         asks for changes after ``_after``    there are some: *filled*
+    filled       ``_batches``            does nothing                         ``_pop`` takes the last: *empty*
+
 House rule: ``_fill`` delivers nothing, so it may be cancelled at any time.  Only ``_pop`` moves ``revision`` past a
 batch; ``trio_raft.aio`` and ``trio_raft.sync`` call it in the caller's thread.
 """
@@ -7,7 +12,7 @@ batch; ``trio_raft.aio`` and ``trio_raft.sync`` call it in the caller's thread.
 from collections import deque
 from contextlib import AbstractContextManager, suppress
 from itertools import groupby
-from typing import Any, Generic, Literal, Self
+from typing import Any, Generic, Literal, NamedTuple, Self
 
 import attrs
 import trio
@@ -18,13 +23,33 @@ from trio_raft.store._client.values import Batch, Change, unpack
 from trio_raft.store._errors import HistoryGone, InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format.commands_v1 import as_text
-from trio_raft.store._format.records import revision_of
+from trio_raft.store._format.records import DELETED, EXPIRED, PUT, revision_of
+from trio_raft.store._format.results import unpack_page
 from trio_raft.store._typed.values import ANY, from_plain
 
 STARTS = 5
 """Attempts to read the first batch."""
 
-_KINDS: tuple[Literal["put", "deleted", "expired"], ...] = "put", "deleted", "expired"
+_KINDS: dict[int, Literal["put", "deleted", "expired"]] = {PUT: "put", DELETED: "deleted", EXPIRED: "expired"}
+
+
+class Poll(NamedTuple):
+    """What a watch has got by asking the store once."""
+
+    batches: list[Batch]
+    """Their values are plain."""
+    is_complete: bool
+    """Do they have all changes from before the call?"""
+
+
+class _Changes(NamedTuple):
+    """The answer to ``StoreWatchV1``."""
+
+    reached: bytes
+    """The revision up to which it has all changes."""
+    batches: list[Batch]
+    is_complete: bool
+    """False if the store may have cut it short."""
 
 
 class Watch(Generic[ValueT]):
@@ -37,6 +62,7 @@ class Watch(Generic[ValueT]):
         self._after = after
         """The revision up to which all changes were returned, or are in ``_batches``."""
         self._batches: deque[Batch | InvalidArgument] = deque()
+        """Not returned yet.  An error comes before the batch that lacks the values which it names."""
         self._filling = trio.Lock()
         """After Ctrl-C, a plain thread may call again before its last call has ended."""
         self.revision = None if after is None else as_text(after)
@@ -61,90 +87,124 @@ class Watch(Generic[ValueT]):
             while not self._batches:
                 if self._after is not None:
                     self.revision = as_text(self._after)
-                batches, _ = await self._poll(wait=wait)
-                self._batches += batches if self._value_type is ANY else _typed(batches, self._value_type)
+                poll = await self._poll(wait=wait)
+                if self._value_type is ANY:
+                    self._batches += poll.batches
+                else:
+                    self._batches += _typed(poll.batches, self._value_type)
                 if not wait:
                     return
 
-    async def _poll(self, *, wait: bool) -> tuple[list[Batch], bool]:
-        """Ask the store once.  Returns the plain batches, and whether they have all changes from before this call."""
+    async def _poll(self, *, wait: bool) -> Poll:
+        """Ask the store once, and move ``_after`` past the batches."""
         if self._after is None:
-            self._after, batches = await self._present_items()
-            return batches, True
-        self._after, batches, is_complete = await self._changes(self._after, wait=wait)
-        return batches, is_complete
+            changes = await self._present_items()
+        else:
+            changes = await self._changes(self._after, wait=wait)
+        self._after = changes.reached
+        return Poll(changes.batches, changes.is_complete)
 
     def _open(self) -> AbstractContextManager[OpenQuery | None]:
-        """In place of polls that wait.  Pass each answer to ``_note``."""
-        return self._calls.open_query(self._calls.inside(v1.StoreWatchV1(self._prefix, self._after or b"", wait=True)))
+        """A query that stays open, in place of polls that wait.  Pass each of its answers to ``_note``."""
+        query = v1.StoreWatchV1(self._prefix, self._after or b"", wait=True)
+        return self._calls.open_query(self._calls.inside(query))
 
     def _note(self, answer: list[Any]) -> list[Batch]:
-        self._after, *parts = self._calls.outside(answer)
+        """Move ``_after`` past an answer to the open query, and return its plain batches."""
+        reached, *parts = self._calls.outside(answer)
+        self._after = reached
         return _batches_in(parts)
 
     def _pop(self) -> Batch[ValueT]:
-        """The next batch.  No call is between its two changes, so that Python runs no handler of a signal there."""
-        if isinstance(batch := self._batches[0], InvalidArgument):
+        """Take the next batch, or raise the error that comes before it."""
+        batch = self._batches[0]
+        if isinstance(batch, InvalidArgument):
             del self._batches[0]
             raise batch
+        # Not ``popleft``: after any call, a signal's handler may raise, and the batch would be skipped.
         self.revision = batch.revision
         del self._batches[0]
         return batch
 
-    async def _changes(self, after: bytes, *, wait: bool) -> tuple[bytes, list[Batch], bool]:
-        revision, *parts = await self._calls.query(v1.StoreWatchV1(self._prefix, after, wait))
+    async def _changes(self, after: bytes, *, wait: bool) -> _Changes:
+        reached, *parts = await self._calls.query(v1.StoreWatchV1(self._prefix, after, wait))
         batches = _batches_in(parts)
-        size = sum(map(len, parts[::3] + parts[1::3])) + len(parts) // 3 * len(self._calls.prefix)
-        return revision, batches, len(parts) < 3 * v1.MOST_ITEMS and size < v1.ANSWER_BYTES
+        keys = parts[::3]
+        records = parts[1::3]
+        prefixes_size = len(keys) * len(self._calls.prefix)  # The store has counted them, and ``Calls`` removed them.
+        size = prefixes_size + sum(map(len, keys)) + sum(map(len, records))
+        is_complete = len(keys) < v1.MOST_ITEMS and size < v1.ANSWER_BYTES
+        return _Changes(reached, batches, is_complete)
 
-    async def _present_items(self) -> tuple[bytes, list[Batch]]:
+    async def _present_items(self) -> _Changes:
+        """All keys, as one batch of puts."""
         for _ in range(STARTS - 1):
             with suppress(HistoryGone):  # This process was paused between two pages, or the store was restored.
                 return await self._read_pages()
         return await self._read_pages()
 
-    async def _read_pages(self) -> tuple[bytes, list[Batch]]:
+    async def _read_pages(self) -> _Changes:
         """Each page is from a later state than the one before.  The changes in between make them one state."""
         items: dict[str, Change] = {}
-        start, reached = "", b""
+        start = ""
+        reached = b""  # The revision of ``items``; empty before the first page.
         while start or not reached:
-            revision, start, *parts = await self._calls.query(v1.StoreListV1(self._prefix, start, v1.MOST_ITEMS))
-            if revision < reached:
+            page = unpack_page(await self._calls.query(v1.StoreListV1(self._prefix, start, v1.MOST_ITEMS)))
+            if page.revision < reached:
                 raise HistoryGone("the store was restored while this watch began. Watch again")
-            items.update({key: _change(key, record, 0) for key, record in zip(parts[::2], parts[1::2], strict=True)})
-            # After each page, because writers may replace the whole history before the last one.
-            reached = reached or revision
-            while reached < revision:
-                reached, batches, _ = await self._changes(reached, wait=False)
-                items.update({change.key: change for batch in batches for change in batch.changes})
+            start = page.next
+            for key, record in zip(page.parts[::2], page.parts[1::2], strict=True):
+                items[key] = _change(key, record, PUT)
+            if not reached:
+                reached = page.revision
+            # Catch up after each page, because writers may replace the whole history before the last one.
+            while reached < page.revision:
+                changes = await self._changes(reached, wait=False)
+                reached = changes.reached
+                for batch in changes.batches:
+                    items.update({change.key: change for change in batch.changes})
         present = [change for _, change in sorted(items.items()) if change.kind == "put"]
-        return reached, [Batch(as_text(reached), present)]
+        return _Changes(reached, [Batch(as_text(reached), present)], is_complete=True)
 
 
 def _batches_in(parts: list[Any]) -> list[Batch]:
-    changes = zip(parts[::3], parts[1::3], parts[2::3], strict=True)
-    return [Batch(as_text(stamp), [_change(*each) for each in group]) for stamp, group in groupby(changes, revision_of)]
+    """``parts`` has the key, record and kind of each change, in the order of their revisions."""
+    rows = zip(parts[::3], parts[1::3], parts[2::3], strict=True)
+    batches: list[Batch] = []
+    for revision, group in groupby(rows, revision_of):
+        changes = [_change(key, record, kind) for key, record, kind in group]
+        batches.append(Batch(as_text(revision), changes))
+    return batches
 
 
 def _typed(batches: list[Batch], value_type: Any) -> list[Batch | InvalidArgument]:
-    """Each batch with its values converted, after an error if some do not fit."""
+    """Each batch with its values converted.  If some do not fit, it lacks them, and one error comes before it."""
     found: list[Batch | InvalidArgument] = []
     for batch in batches:
-        changes, errors = list[Change](), list[InvalidArgument]()
+        changes: list[Change] = []
+        errors: list[InvalidArgument] = []
         for change in batch.changes:
             try:
-                value = (
-                    from_plain(change.value, value_type, f"the key {change.key!r}") if change.kind == "put" else None
-                )
-                changes.append(attrs.evolve(change, value=value))
+                changes.append(_typed_change(change, value_type))
             except InvalidArgument as error:
                 errors.append(error)
-        if errors[1:]:
-            errors[0].add_note(f"{len(errors) - 1} other values of this batch do not fit either")
-        found += [*errors[:1], Batch(batch.revision, changes)]
+        if errors:
+            first, *others = errors
+            if others:
+                first.add_note(f"{len(others)} other values of this batch do not fit either")
+            found.append(first)
+        found.append(Batch(batch.revision, changes))
     return found
 
 
+def _typed_change(change: Change, value_type: Any) -> Change:
+    """Raises InvalidArgument if its value does not fit."""
+    if change.kind != "put":
+        return change
+    value = from_plain(change.value, value_type, f"the key {change.key!r}")
+    return attrs.evolve(change, value=value)
+
+
 def _change(key: str, record: bytes, kind: int) -> Change:
-    value: Any = None if kind else unpack(record[v1.STAMP.size :])
+    value: Any = unpack(record[v1.STAMP.size :]) if kind == PUT else None
     return Change(_KINDS[kind], key, value)
