@@ -32,11 +32,13 @@ class AsyncBlocks(AsyncContextDecorator, Generic[T]):
         self._make = make
         self._current_task = current_task
         self._uses: list[_Use] = []
-        self.note_entered: Callable[[], object] = bool
+        self.note_entered: Callable[[], object] = lambda: None
+        """See ``must_be_entered``."""
 
     async def __aenter__(self) -> T:
         self.note_entered()
-        use = _Use(manager := self._make(), _caller(), self._current_task())
+        manager = self._make()
+        use = _Use(manager, _caller(), self._current_task())
         value = await manager.__aenter__()
         self._uses.append(use)
         return value
@@ -52,17 +54,21 @@ class Blocks(ContextDecorator, Generic[T]):
     def __init__(self, make: Callable[[], AbstractContextManager[T]]) -> None:
         self._make = make
         self._uses: list[_Use] = []
-        self.note_entered: Callable[[], object] = bool
+        self.note_entered: Callable[[], object] = lambda: None
+        """See ``must_be_entered``."""
 
     def __enter__(self) -> T:
         self.note_entered()
-        use = _Use(manager := self._make(), _caller(), get_ident())
+        manager = self._make()
+        use = _Use(manager, _caller(), get_ident())
         value = manager.__enter__()
-        self._uses += [use]  # No call: Ctrl-C could arrive after it, and nothing would leave the block.
+        # Not ``append``: Ctrl-C can arrive after any call, and then nothing would leave the block.
+        self._uses += [use]
         return value
 
     def __exit__(self, *error: object) -> bool | None:
-        return _end(self._uses, _caller(), get_ident()).__exit__(*error)  # type: ignore[no-any-return]
+        manager = _end(self._uses, _caller(), get_ident())
+        return manager.__exit__(*error)  # type: ignore[no-any-return]
 
 
 BlocksT = TypeVar("BlocksT", AsyncBlocks[None], Blocks[None])
@@ -72,7 +78,8 @@ def must_be_entered(blocks: BlocksT, call: str) -> BlocksT:
     """Warn, as Python does of a coroutine that is never awaited.  Nothing else would show the mistake."""
     text = f"store.{call}(...) was never entered, so its function never ran. Use it in a with statement"
     warning = weakref.finalize(blocks, warnings.warn, text, RuntimeWarning)
-    warning.atexit, blocks.note_entered = False, warning.detach
+    warning.atexit = False
+    blocks.note_entered = warning.detach
     return blocks
 
 
@@ -82,28 +89,44 @@ class _Use:
 
     manager: Any
     caller: object
+    """See ``_caller``."""
     owner: object
     """The task or thread that has entered it."""
 
 
 def _caller() -> object:
-    """The run of the function that has the ``with``.  That of a generator may go on in another task or thread."""
+    """Identifies the frame that has the ``with``.  A generator's frame may go on in another task or thread."""
     frame = sys._getframe(2)  # noqa: SLF001
     return id(frame), frame.f_code
 
 
 def _end(uses: list[_Use], caller: object, owner: object) -> Any:
-    """Remove the innermost block of this caller; else, as for an ``ExitStack``, of this owner; else the only one."""
-    running = uses.copy()
-    found = [use for use in running if use.caller == caller]
-    found = [use for use in found or running if use.owner == owner] or found
-    if not found and len(running) != 1:
+    """Remove the block that has ended, and return its context manager.
+
+    That is the innermost block of the first kind that exists:
+
+    1. of this caller and this owner;
+    2. of this caller: a generator that has gone on in another task or thread;
+    3. of this owner: an ``ExitStack`` enters and leaves in different frames;
+    4. the only block.
+    """
+    running = uses.copy()  # Other threads may enter and leave meanwhile.
+    of_caller = [use for use in running if use.caller == caller]
+    if of_caller:
+        of_both = [use for use in of_caller if use.owner == owner]
+        found = of_both or of_caller
+    else:
+        found = [use for use in running if use.owner == owner]
+    if not found and len(running) == 1:
+        found = running
+    if not found:
         raise RuntimeError(
             f"this object has {len(running)} open blocks, and none is of this task or thread. To leave a block "
             f"elsewhere than it was entered, call store.lock, store.lease or store.take for each block"
         )
-    uses.remove(use := (found or running)[-1])
-    return use.manager
+    innermost = found[-1]
+    uses.remove(innermost)
+    return innermost.manager
 
 
 @asynccontextmanager

@@ -1,4 +1,12 @@
-"""A job on its way through a worker, and what the worker's session needs from the worker."""
+"""A job on its way through a worker, and what the worker's session needs from the worker.
+
+    a delivery is   shown by             until
+    received        not ``has_begun``    the function gets it: *begun*; or it is given back: *reported*
+    begun           ``has_begun``        the work on it ends: *reported*
+    reported        a ``Report`` of it   the store confirms the report
+
+In each state it may also be *lost*: ``job.lost`` is set and ``scope`` is cancelled.  It must still be reported.
+"""
 
 from typing import Any, NamedTuple, Protocol
 
@@ -22,7 +30,7 @@ class Delivery:
     has_begun: bool = False
     """Has it reached the function?  Any thread may set this."""
     to_taker: "trio.MemorySendChannel[Report] | None" = None
-    """In store formats 1 and 2: to the task that has taken it."""
+    """In store formats 1 and 2: carries its report to the task that has taken the job."""
 
     @property
     def was_taken_away(self) -> bool:
@@ -30,7 +38,7 @@ class Delivery:
         return self.job._was_taken_away  # noqa: SLF001
 
     def prolong(self, deadline: float, safe_until: float) -> None:
-        """Both are the same moment: on Trio's clock, and on the clock of leases."""
+        """After a renewal.  Both arguments are the same moment: on Trio's clock, and on the clock of leases."""
         # A call that outlasts its worker's stop is cancelled too, but keeps its lease.
         if not self.job.lost.is_set() and trio.current_time() < self.scope.deadline:
             self.scope.deadline = deadline

@@ -1,4 +1,10 @@
-"""What a block holds: a lease, a lock or a job.  ``lease_renewer.py`` or ``worker_session.py`` keeps it."""
+"""What a block holds: a lease, a lock or a job.  ``lease_renewer.py`` or ``worker_session.py`` keeps it.
+
+a lease is   shown by                              ``check``          until
+safe         ``_now()`` is before ``_safe_until``  returns            that time, which each renewal puts off
+unsafe       ``_safe_until`` has passed            raises LeaseLost   a grant or renewal: *safe*; or its end: *lost*
+lost         ``lost`` is set                       raises LeaseLost   for good
+"""
 
 import copy
 import math
@@ -28,7 +34,7 @@ class Lease:
         """Seconds."""
         self._lost = threading.Event()
         self._process = os.getpid()
-        """The one that renews it."""
+        """The id of the process that renews it."""
         self._now = lease_clock()
         self._safe_until = -math.inf
         """The holder's deadline, on the clock ``_now``."""
@@ -66,7 +72,9 @@ class Lock(Lease):
     def _for_run(self, due: datetime) -> "Lock":
         """The same lock.  A function may keep it, and must not see the instant of a later run."""
         lock = copy.copy(self)
-        vars(lock).update(due=due, check=self.check)
+        lock.due = due
+        # Renewals move only the deadline of the original.
+        lock.check = self.check  # type: ignore[method-assign]
         return lock
 
 

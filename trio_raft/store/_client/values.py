@@ -40,6 +40,9 @@ Duration = float | timedelta | str
 
 _STAMP_TEXT = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}")
 
+_HUGE_SECONDS = 1 << 1000
+"""An int from here on counts as infinite, because ``float`` raises OverflowError a little later."""
+
 
 @attrs.frozen
 class Put:
@@ -211,6 +214,7 @@ def pack(value: Any, name: object) -> bytes:
         return value.data
     if type(value) is bytes and len(value) <= VALUE_BYTES:
         return msgpack.packb(value)
+    # Check the value level by level, so that a huge or endless one is refused before msgpack sees it.
     room = VALUE_BYTES
     level: list[Any] = [value]
     converted: _Converted | None = None
@@ -218,7 +222,8 @@ def pack(value: Any, name: object) -> bytes:
         inner: list[Any] = []
         for each in level:
             kind: Any = type(each)  # pyright: ignore[reportUnknownVariableType]
-            room -= len(each) if kind in (str, bytes, list, dict) else 0
+            if kind in (str, bytes, list, dict):
+                room -= len(each)  # Each item needs at least one byte.
             if room < 0:
                 raise InvalidArgument(f"the value has more than {VALUE_BYTES} bytes")
             if kind is dict:
@@ -229,22 +234,33 @@ def pack(value: Any, name: object) -> bytes:
             elif kind is float and not math.isfinite(each):
                 raise InvalidArgument(f"the value contains {each}, which JSON does not have")
             elif each is not None and kind not in (str, bytes, bool, int, float):
-                inner += (converted := converted or _Converted(value, name)).add(each)
-        if not (level := inner):
-            try:
-                return converted.packed() if converted else msgpack.packb(value)
-            except (OverflowError, UnicodeEncodeError):
-                raise InvalidArgument("the value contains an integer beyond 64 bits, or a lone surrogate") from None
+                converted = converted or _Converted(value, name)
+                inner += converted.add(each)
+        if not inner:
+            return _pack_checked(value, converted)
+        level = inner
     raise InvalidArgument(f"the value contains itself, or is nested more than {DEEPEST} levels deep")
+
+
+def _pack_checked(value: Any, converted: "_Converted | None") -> bytes:
+    try:
+        return converted.packed() if converted else msgpack.packb(value)
+    except (OverflowError, UnicodeEncodeError):
+        raise InvalidArgument("the value contains an integer beyond 64 bits, or a lone surrogate") from None
 
 
 class _Converted:
     """The plain forms of the typed values and subclasses inside one value."""
 
     def __init__(self, whole: object, name: object) -> None:
-        self._whole, self._has_subclasses = whole, False
-        self._what, self._room = f"the value for {name!r:.100}", VALUE_BYTES
+        self._whole = whole
+        self._what = f"the value for {name!r:.100}"
+        """For errors."""
+        self._room = VALUE_BYTES
+        """Bytes that the plain forms may still take."""
+        self._has_subclasses = False
         self._forms: dict[int, Any] = {}
+        """By the ``id`` of what they stand for."""
 
     def add(self, value: object) -> list[Any]:
         """Convert a value, and return what is inside it."""
@@ -254,21 +270,33 @@ class _Converted:
             except Misfit as misfit:
                 problem = Misfit(misfit.problem, *self._path_to(value))
                 raise TypeError(f"{self._what} cannot be stored: {problem}") from None
-        plain = self._forms[id(value)] = to_plain(value, self._what)
+        plain = to_plain(value, self._what)
+        self._forms[id(value)] = plain
         self._use(len(msgpack.packb(plain)))  # At once, because many small objects may share one huge field.
-        return [*plain.values()] if plain.__class__ is dict else [plain]
+        if plain.__class__ is dict:
+            return list(plain.values())
+        return [plain]
 
     def _add_subclass(self, value: Any) -> list[Any]:
-        if (base := base_of(type_of(value))) is None:
+        """As ``add``, for an instance of a subclass of a plain type.  Raises Misfit for any other value."""
+        base = base_of(type_of(value))
+        if base is None:
             usual = "; convert it to JSON types or bytes, or make it a field of a dataclass"
             advice = lazy_advice(value) or version_advice(type(value)) or usual
             raise Misfit(f"the value contains a {type(value).__name__}{advice}")
-        self._use(0 if base in (int, float) else base.__len__(value))
-        plain = self._forms[id(value)] = as_base(value)
+        if base not in (int, float):
+            self._use(base.__len__(value))
+        plain: Any = as_base(value)
+        self._forms[id(value)] = plain
         self._has_subclasses = True
         if base is dict:
-            return [*(typed("each key of a dict", key, str) for key in plain), *plain.values()]
-        return plain if base is list else [plain] if base is float else []
+            keys = [typed("each key of a dict", key, str) for key in plain]
+            return [*keys, *plain.values()]
+        if base is list:
+            return cast("list[Any]", plain)
+        if base is float:
+            return [plain]  # ``pack`` must check that it is finite.
+        return []
 
     def _use(self, size: int) -> None:
         self._room -= size
@@ -276,12 +304,13 @@ class _Converted:
             raise InvalidArgument(f"{self._what} has more than {VALUE_BYTES} bytes")
 
     def _path_to(self, wanted: object) -> tuple[object, ...]:
-        """Searches in the order of ``pack``, and so within its limits."""
+        """Where a part is in the whole value.  Searches in the order of ``pack``, and so within its limits."""
         places: list[tuple[Any, tuple[object, ...]]] = [(self._whole, ())]
         for part, path in places:
             if part is wanted:
                 return path
-            if (plain := self._forms.get(id(part), part)).__class__ is dict:
+            plain = self._forms.get(id(part), part)
+            if plain.__class__ is dict:
                 places += [(item, (*path, [key])) for key, item in plain.items()]
             elif plain.__class__ is list:
                 places += [(item, (*path, index)) for index, item in enumerate(plain)]
@@ -294,7 +323,9 @@ class _Converted:
         """With strict types, msgpack also asks for the keys of dicts, and for integers that are too large."""
         if type(value) is int:
             raise OverflowError
-        return self._forms[id(value)] if id(value) in self._forms else str.__str__(value)
+        if id(value) in self._forms:
+            return self._forms[id(value)]
+        return str.__str__(value)
 
 
 def unpack(data: bytes) -> Any:
@@ -351,7 +382,9 @@ def as_stamp(what: str, text: str) -> bytes:
 
 def as_seconds(seconds: Duration, what: str = "ttl") -> float:
     if isinstance(seconds, int) and type(seconds) is not bool:
-        return float(seconds) if abs(seconds) < 1 << 1000 else math.inf if seconds > 0 else -math.inf
+        if abs(seconds) < _HUGE_SECONDS:
+            return float(seconds)
+        return math.inf if seconds > 0 else -math.inf
     if isinstance(seconds, float):
         return float(seconds)
     if isinstance(seconds, timedelta):
@@ -360,7 +393,8 @@ def as_seconds(seconds: Duration, what: str = "ttl") -> float:
     if isinstance(given, str):
         # Release 0.4.0 takes "1 M" and "1M30s".
         read = units.as_seconds if re.search(r"\dM\b", given) else units.as_seconds_leniently
-        if (parsed := cast("object", read(given))) is not given:
+        parsed = cast("object", read(given))
+        if parsed is not given:  # Both return a text that they cannot read as it is.
             return cast("float", parsed)
         if units.is_ambiguous(given):
             raise InvalidArgument(f"{what} is {given[:40]!r}, but {units.ABOUT_M}")
@@ -371,7 +405,10 @@ def as_seconds(seconds: Duration, what: str = "ttl") -> float:
 
 
 def held_id(what: str, lease: Lease | None, kind: type[Lease] = Lease) -> str:
-    return "" if lease is None else typed(what, lease, kind).lease_id
+    """The id of the lease, or an empty text for None.  Raises TypeError if it is not of this kind."""
+    if lease is None:
+        return ""
+    return typed(what, lease, kind).lease_id
 
 
 def typed(what: str, value: T, kind: type[Any]) -> T:
@@ -380,7 +417,9 @@ def typed(what: str, value: T, kind: type[Any]) -> T:
         return value
     if not isinstance(value, kind) or (kind is int and type(value) is bool):
         raise TypeError(f"{what} must be of type {kind.__name__}, not {type(value).__name__}{lazy_advice(value)}")
-    # An enum's member means its value.
-    return cast(
-        "T", str.__str__(value) if isinstance(value, str) else int(cast("Any", value)) if kind is int else value
-    )
+    # An instance of a subclass, such as an enum's member, means its plain value.
+    if isinstance(value, str):
+        return cast("T", str.__str__(value))
+    if kind is int:
+        return cast("T", int(cast("Any", value)))
+    return cast("T", value)
