@@ -183,11 +183,12 @@ class LeaseRenewer:
 
     async def _notice_end(self) -> None:
         """Raises LeaseLost, or waits for ever."""
+        lease_id = self._lease.lease_id
         operator_may_end_it = self._is_granted and isinstance(self._lease, (Lock, Job))
         if operator_may_end_it and len(self._renewers) <= MOST_WATCHED:
             await trio.sleep(WATCH_AFTER)
             try:
-                await self._calls.query(v2.StoreEndV2(self._lease.lease_id))
+                await self._calls.query(v2.StoreEndV2(lease_id))
             except LeaseLost:
                 raise
             except (RaftError, ValueError):

@@ -100,4 +100,4 @@ async def _wait_for_report(delivery: Delivery, reports: trio.MemoryReceiveChanne
         delivery.lose()
         with trio.CancelScope(shield=True):
             report = await reports.receive()
-    return report
+    return report  # pyright: ignore[reportPossiblyUnboundVariable]  # Nothing cancels the shielded scope.
