@@ -31,7 +31,7 @@ async def open_group(
 
     Raises OSError if the command cannot start.
     """
-    with _start_guard() as guard:
+    with start_helper(["-c", _GUARD]) as guard:
         to_guard = cast("IO[bytes]", guard.stdin)
         try:
             # A session, because a mere process group would be stopped when it reads from the terminal.
@@ -60,12 +60,13 @@ def signal_group(process: trio.Process, number: int) -> bool:
     return True
 
 
-def _start_guard() -> "subprocess.Popen[bytes]":
-    command = [sys.executable, "-I", "-S", "-c", _GUARD]
-    # The guard inherits the mask, so it survives a signal that is sent to all processes of a service.
+def start_helper(arguments: Sequence[str], descriptors: Sequence[int] = ()) -> "subprocess.Popen[bytes]":
+    """Start a bare Python that outlasts this process.  Its input is a pipe, which ends when this process dies."""
+    command = [sys.executable, "-I", "-S", *arguments]
+    # It inherits the mask, so it survives a signal that is sent to all processes of a service.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
-        return subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0, start_new_session=True)
+        return subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0, pass_fds=descriptors, start_new_session=True)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
