@@ -37,13 +37,10 @@ USE_TRIOS_CLOCK = (
 KEEP_EXCEPTIONS = (
     *("_node.py", "_server/services.py", "_client/client.py", "store/_opening.py"),
     *("_runtime/threads.py", "_bridge/thread.py", "_bridge/from_asyncio.py", "testing/_store/from_trio.py"),
-    *(
-        "store/_background/attempt.py",
-        "store/_background/function.py",
-        "_bridge/blocking.py",
-        "store/_client/take_fallback.py",
-        "_cli/worker/run.py",
-    ),
+    *("store/_background/attempt.py", "store/_background/function.py"),
+    *("_bridge/blocking.py", "store/_client/take_fallback.py"),
+    # These log it, or a substitute.
+    *("_cli/worker/styles.py", "_cli/serve/log.py"),
 )
 
 # trio_raft/__init__.py imports none of these, so they can use its names without a cycle.

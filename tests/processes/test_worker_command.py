@@ -3,19 +3,18 @@
 import json
 import re
 import signal
-from itertools import count
 
 import pytest
 
 from tests.processes.programs import TIMEOUT_SECONDS
-from tests.processes.terminals import open_terminals, until
+from tests.processes.terminals import until
+from tests.processes.worker_fixtures import READY, name, start, store, terminals, wait_until_failed, wait_until_gone
 from tests.support.ports import held_ports
 from trio_raft.store import Push
 
-pytestmark = pytest.mark.usefixtures("warm_starts")
+__all__ = ["name", "start", "store", "terminals"]
 
-READY = "is working on the queue"
-NUMBERS = count()
+pytestmark = pytest.mark.usefixtures("warm_starts")
 
 STYLES = {
     "threads": ("from time import sleep", "def", ""),
@@ -74,37 +73,6 @@ async def work(job):
     await trio.to_thread.run_sync(time.sleep, 1000)
 """,
 }
-
-
-@pytest.fixture(scope="module")
-def terminals(tmp_path_factory):
-    with open_terminals(tmp_path_factory.mktemp("worker")) as terminals:
-        yield terminals
-
-
-@pytest.fixture
-def store(terminals):
-    return terminals.store
-
-
-@pytest.fixture
-def name():
-    """Of the test's module and queue."""
-    return f"tasks{next(NUMBERS)}"
-
-
-@pytest.fixture
-def start(terminals, name):
-    def start(source, flags="", function="{}:work", **variables):
-        (terminals.directory / f"{name}.py").write_text(source)
-        return terminals.start(f"trio-raft worker {function.format(name)} --queue {name} {flags}", **variables)
-
-    return start
-
-
-def wait_until_gone(store, job_id):
-    until(lambda: (job := store.get_job(job_id)) is None or job.state == "failed")
-    assert store.get_job(job_id) is None
 
 
 @pytest.mark.parametrize("style", STYLES)
@@ -213,6 +181,100 @@ def test_the_function_and_its_module_choose_the_style(store, start, name, source
     wait_until_gone(store, store.push(name, 1))
     assert f"({style}, " in worker.output
     assert worker.end(signal.SIGTERM) == 0
+
+
+ODD = """
+import asyncio, dataclasses, trio
+
+@dataclasses.dataclass(frozen=True)
+class Frozen(Exception):
+    why: str = "cold"
+
+class Mute(BaseException):
+    def __repr__(self):
+        raise SystemExit
+    __str__ = __repr__
+
+class Rows(Exception):
+    exceptions = ["row 3"]
+
+class Noted(Exception):
+    __notes__ = property(lambda self: 1 / 0)
+
+class Empty(Exception):
+    def __len__(self):
+        return 0
+
+class CancelledError(Exception): ...
+class Group(BaseExceptionGroup): ...
+
+ERRORS = [
+    Frozen(), Mute(), Rows(), Noted(), Empty(), CancelledError(), asyncio.CancelledError(), GeneratorExit(),
+    StopIteration(), Group("", [Rows()]), BaseExceptionGroup("", [Frozen(), Mute()]),
+    BaseExceptionGroup("", [asyncio.CancelledError()]),
+]
+
+{} work(job):
+    if job.value < len(ERRORS):
+        raise ERRORS[job.value]
+"""
+
+
+@pytest.mark.parametrize("flags", [""])
+@pytest.mark.parametrize("style", STYLES)
+def test_an_odd_exception_fails_only_its_attempt_and_is_logged(store, start, name, style, flags):
+    worker = start(ODD.format(STYLES[style][1]), f"--attempts 1 --run-in {style} {flags}")
+    *bad, sound = (store.push(name, number) for number in range(13))
+    wait_until_gone(store, sound)
+    for job_id in bad:
+        assert wait_until_failed(store, job_id).attempts == 1
+        assert worker.output.count(f"attempt 1 at the job {job_id} has failed") == 1
+    assert worker.output.count(READY) == 1
+    assert "Logging error" not in worker.output
+    assert worker.end(signal.SIGTERM) == 0
+
+
+BREAKS_THE_STORE = """
+import asyncio, time, trio
+from trio_raft.store._client.worker_session import WorkerSession
+
+async def report(*_):
+    raise MemoryError("a bug of the library")
+
+WorkerSession.report = report
+
+def in_threads(job): ...
+async def in_trio(job): ...
+async def in_asyncio(job):
+    asyncio.get_running_loop().run_in_executor(None, time.sleep, 1000)
+"""
+
+
+def test_it_exits_with_the_cause_when_its_store_has_ended(terminals, store, name):
+    """Also if Python's exit would wait for a job's thread.  Side by side."""
+    (terminals.directory / f"{name}.py").write_text(BREAKS_THE_STORE)
+    command = "trio-raft worker {0}:in_{1} --run-in {1} --queue {0}{1}"
+    workers = [terminals.start(command.format(name, style)) for style in STYLES]
+    store.commit([Push(name + style, 1) for style in STYLES])
+    for worker in workers:
+        assert worker.end() == 1
+        assert re.search("the worker has failed.*MemoryError: a bug of the library", worker.output)
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_each_queue_is_served_once_with_its_own_concurrency(terminals, store, start, name, style):
+    comma = f"{name}a,{name}b"
+    worker = start(MODULE.format(*STYLES[style]), f"--queue {comma} --queue {name} --grace 1min")
+    jobs = [store.push(queue, {"what": "wait"}) for queue in (name, comma, name, comma)]
+    worker.wait_for("began wait", count=2)
+    worker.process.send_signal(signal.SIGTERM)
+    worker.wait_for("is stopping")
+    for job_id in jobs[:2]:
+        (terminals.directory / job_id).touch()
+    assert worker.end() == 0
+    assert [job and job.attempts for job in map(store.get_job, jobs)] == [None, None, 0, 0]
+    assert worker.output.count(READY) == worker.output.count("began wait") == 2
+    assert worker.output.count(f"'{comma}' is one queue with a comma in its name") == 1
 
 
 GOOD = "def work(job): ..."

@@ -2,9 +2,11 @@
 
 import json
 import logging
+import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from typing import Any
 
 from trio_raft._cli.console import escape_as_json
 from trio_raft._errors import one_line
@@ -33,15 +35,21 @@ def holding_warnings() -> Iterator[None]:
                 library.handle(record)
 
 
-def start_logging(log_format: str, level: str, node_id: str | None, *, longest: int = 2 * LONGEST_LINE) -> None:
-    handler = logging.StreamHandler()
-    if log_format == "json":
-        escape_as_json(handler.stream)
-    handler.setFormatter(_Lines(node_id, as_json=log_format == "json", longest=longest))
+def start_logging(log_format: str, level: str, node_id: str | None) -> None:
+    handler = line_handler(log_format, node_id, longest=2 * LONGEST_LINE)
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
     logging.captureWarnings(capture=True)
     # Scripts wait for the line that says where the node serves.
     logger.setLevel(logging.INFO)
+
+
+def line_handler(log_format: str, node_id: str | None, *, longest: int) -> logging.Handler:
+    """Writes each record as one line.  Text is cut after ``longest`` characters."""
+    handler = logging.StreamHandler()
+    if log_format == "json":
+        escape_as_json(handler.stream)
+    handler.setFormatter(_Lines(node_id, as_json=log_format == "json", longest=longest))
+    return handler
 
 
 class _Lines(logging.Formatter):
@@ -50,6 +58,13 @@ class _Lines(logging.Formatter):
         self._node_id = node_id
         self._as_json = as_json
         self._longest = longest
+
+    def formatException(self, ei: Any) -> str:  # noqa: N802
+        try:
+            return super().formatException(ei)
+        except BaseException:  # The attributes of a program's exception may raise anything.
+            frames = "".join(traceback.format_tb(ei[2]))
+            return f"Traceback (most recent call last):\n{frames}{ei[0].__name__}: (it cannot be printed)"
 
     def format(self, record: logging.LogRecord) -> str:
         time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -25,8 +25,9 @@ def add_worker(verbs: Verbs) -> None:
     parser.set_defaults(command=lazily("worker.run", "run"), group="worker", json=False)
     text = "for example tasks:send; the current directory is searched first"
     parser.add_argument("function", type=_reference, metavar="MODULE:FUNCTION", help=text)
-    parser.add_argument("--queue", required=True, help="the name of the queue")
-    parser.add_argument("--concurrency", type=int, metavar="N", default=1, help="jobs at a time (default: 1)")
+    parser.add_argument("--queue", required=True, action="append", help="the name of a queue; repeatable")
+    text = "jobs at a time, for each queue (default: 1)"
+    parser.add_argument("--concurrency", type=int, metavar="N", default=1, help=text)
     text = "after so many, a job moves to QUEUE/failed (default: 5)"
     parser.add_argument("--attempts", type=int, metavar="N", default=5, help=text)
     for flag, read, default, text in (

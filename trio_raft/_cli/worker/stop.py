@@ -11,6 +11,7 @@ import threading
 from concurrent.futures import Future  # noqa: TID251
 
 from trio_raft._cli.console import ignore_sigpipe
+from trio_raft._cli.worker.log import logger
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
@@ -19,18 +20,23 @@ STOP_SECONDS = 10.0
 EXIT_SECONDS = 5.0
 """After that block, for closing the connection and for Python's exit, which would wait for threads that hang."""
 
-logger = logging.getLogger("trio_raft.worker")
-
 
 class Stop:
-    """Takes over the signals.  Until ``watch``, they raise KeyboardInterrupt, so that they end a slow import."""
+    """Takes over the signals.  Until ``watch``, they raise KeyboardInterrupt, so that they end a slow import.
 
-    def __init__(self) -> None:
+    ``name`` is for the log.  Without ``counts_signals``, a second signal means no more than the first.
+    """
+
+    def __init__(self, name: str = "the worker", *, counts_signals: bool = True) -> None:
+        self.name = name
+        self._counts_signals = counts_signals
         self.due: Future[None] = Future()
         self.status = 1
         self.worker_ended = threading.Event()
         self._requests: queue.SimpleQueue[tuple[int, str]] = queue.SimpleQueue()  # A signal's handler may use it.
-        self._is_watching = self._was_signalled = False
+        self._is_watching = False
+        self._was_signalled = False
+        self._has_failed = False
         self._forking = threading.local()
         self._take_signals()
         if hasattr(os, "register_at_fork"):
@@ -45,15 +51,25 @@ class Stop:
         """From any thread.  The first request counts."""
         self._requests.put((status, reason))
 
+    def fail(self, error: BaseException) -> None:
+        """The worker's blocks have ended with this error."""
+        if not self._has_failed:
+            self._has_failed = True
+            self.status = 1
+            logger.error("%s has failed", self.name, exc_info=(type(error), error, error.__traceback__))
+            self.request(1, "it has failed")
+            self.worker_ended.set()
+
     def _enforce(self, grace: float) -> None:
-        self.status, reason = self._requests.get()
+        status, reason = self._requests.get()
+        self.status = 1 if self._has_failed else status
         self.due.set_result(None)
-        logger.log(logging.ERROR if self.status else logging.INFO, "the worker is stopping: %s", reason)
+        logger.log(logging.ERROR if self.status else logging.INFO, "%s is stopping: %s", self.name, reason)
         if not self.worker_ended.wait(min(grace + STOP_SECONDS, threading.TIMEOUT_MAX)):
-            logger.error("the worker exits without giving its jobs back, because a job blocks the event loop")
+            logger.error("%s exits without giving its jobs back, because a job blocks the event loop", self.name)
             os._exit(1)
         threading.Event().wait(EXIT_SECONDS)
-        logger.warning("the worker exits without waiting for the threads and tasks that still run")
+        logger.warning("%s exits without waiting for the threads and tasks that still run", self.name)
         os._exit(self.status)
 
     # ------------------------------------------------------------------------------------ signals
@@ -64,6 +80,8 @@ class Stop:
             signal.signal(number, self._on_signal)
 
     def _on_signal(self, number: int, _frame: object) -> None:
+        if self._was_signalled and not self._counts_signals:
+            return
         if self._was_signalled:
             os._exit(128 + number)  # Not by the default action, which a container's first process does not have.
         self._was_signalled = True
