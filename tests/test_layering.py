@@ -23,6 +23,7 @@ USE_REAL_FILES = (
     *("_storage/files.py", "_runtime/forks.py", "_runtime/platform.py"),
     # No simulation has a control socket, runs backup or lock, or copies the files of a user's machine.
     *("_control/address.py", "_cli/cluster/backup.py", "_cli/store/lock.py", "testing/_machine_check/files.py"),
+    "_cli/worker/processes/",  # Pipes and /proc.
 )
 READ_REAL_FILES = ("_settings/config.py", "_transport/credentials.py", "monitoring/_application.py")
 
@@ -40,7 +41,7 @@ KEEP_EXCEPTIONS = (
     *("store/_background/attempt.py", "store/_background/function.py"),
     *("_bridge/blocking.py", "store/_client/take_fallback.py"),
     # These log it, or a substitute.
-    *("_cli/worker/styles.py", "_cli/serve/log.py"),
+    *("_cli/worker/styles.py", "_cli/worker/processes/tasks.py", "_cli/serve/log.py"),
 )
 
 # trio_raft/__init__.py imports none of these, so they can use its names without a cycle.

@@ -220,7 +220,7 @@ ERRORS = [
 """
 
 
-@pytest.mark.parametrize("flags", [""])
+@pytest.mark.parametrize("flags", ["", "--processes 1"])
 @pytest.mark.parametrize("style", STYLES)
 def test_an_odd_exception_fails_only_its_attempt_and_is_logged(store, start, name, style, flags):
     worker = start(ODD.format(STYLES[style][1]), f"--attempts 1 --run-in {style} {flags}")
@@ -286,6 +286,7 @@ WRAPPED = "import functools\nasync def f(job): ...\nwork = functools.wraps(f)(la
     [
         *((GOOD, "{}:work", f"--time-limit={text}", "--time-limit") for text in ("-1", "nan", "1e300", "1M")),
         (GOOD, "{}:work", "--concurrency 0", "--concurrency must be"),
+        *((GOOD, "{}:work", f"--processes={text}", "--processes: must be a whole number") for text in (0, -1, "two")),
         (GOOD, "{}:work", "--attempts 0", "attempts"),
         (GOOD, "{}:work", "--ttl 1ms", "ttl"),
         (GOOD, "{}:work", "--queue ''", "queue must not be empty"),

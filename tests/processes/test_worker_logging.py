@@ -93,7 +93,7 @@ def test_a_set_up_is_respected_and_each_line_comes_once(run, set_up, failure, re
     [
         ("logging.basicConfig(filename=FILE)", "", IN_FILE),
         ("configure(CONSOLE, root={'handlers': ['it']})", "", APPLICATIONS),
-        ("configure(TO_FILE, root={'handlers': ['it']})", "", IN_FILE),
+        ("configure(TO_FILE, root={'handlers': ['it']})", "--processes 1", IN_FILE),
     ],
 )
 def test_a_set_up_in_the_first_job_counts_too(run, set_up, flags, place):

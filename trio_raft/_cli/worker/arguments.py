@@ -10,6 +10,9 @@ from trio_raft._cli.store.arguments import add_connection
 from trio_raft._settings.mistakes import shown
 from trio_raft._settings.units import as_seconds
 
+MOST_PROCESSES = 256
+"""The parent has two pipes for each, and often may open only 1024 files."""
+
 
 def add_worker(verbs: Verbs) -> None:
     parser = verbs.add_parser(
@@ -26,8 +29,10 @@ def add_worker(verbs: Verbs) -> None:
     text = "for example tasks:send; the current directory is searched first"
     parser.add_argument("function", type=_reference, metavar="MODULE:FUNCTION", help=text)
     parser.add_argument("--queue", required=True, action="append", help="the name of a queue; repeatable")
-    text = "jobs at a time, for each queue (default: 1)"
+    text = "jobs at a time, for each queue and process (default: 1)"
     parser.add_argument("--concurrency", type=int, metavar="N", default=1, help=text)
+    text = "work in N child processes. A job beyond --time-limit or --grace then ends with its process and its programs"
+    parser.add_argument("--processes", type=_processes, metavar="N", help=text)
     text = "after so many, a job moves to QUEUE/failed (default: 5)"
     parser.add_argument("--attempts", type=int, metavar="N", default=5, help=text)
     for flag, read, default, text in (
@@ -48,6 +53,13 @@ def add_worker(verbs: Verbs) -> None:
     parser.add_argument("--log-format", choices=LOG_FORMATS, help="default: TRIO_RAFT_LOG_FORMAT, or text")
     parser.add_argument("--log-level", choices=LOG_LEVELS, help="default: TRIO_RAFT_LOG_LEVEL, or info")
     add_connection(parser)
+
+
+def _processes(text: str) -> int:
+    with suppress(ValueError):
+        if 1 <= int(text) <= MOST_PROCESSES:
+            return int(text)
+    raise argparse.ArgumentTypeError(f"must be a whole number from 1 to {MOST_PROCESSES}, not {shown(text)}")
 
 
 def _reference(text: str) -> str:

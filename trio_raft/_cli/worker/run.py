@@ -9,6 +9,7 @@ from trio_raft._cli.serve.arguments import LOG_FORMATS, LOG_LEVELS
 from trio_raft._cli.store.connection import connection_arguments
 from trio_raft._cli.worker.function import load_function
 from trio_raft._cli.worker.log import logger
+from trio_raft._cli.worker.processes.parent import Parent
 from trio_raft._cli.worker.settings import Settings, start_output
 from trio_raft._cli.worker.stop import Stop
 from trio_raft._cli.worker.styles import Work, work_until_stopped
@@ -25,6 +26,12 @@ from trio_raft.store._format import commands_v2 as v2
 
 def run(options: argparse.Namespace) -> int:
     _check_limits(options)
+    if options.processes is None:
+        return _work_here(options)
+    return _work_in_children(options)
+
+
+def _work_here(options: argparse.Namespace) -> int:
     try:
         stop = Stop()
         settings = _prepare(options)
@@ -33,6 +40,16 @@ def run(options: argparse.Namespace) -> int:
     except KeyboardInterrupt:
         return 0
     return work_until_stopped(Work(settings, function, stop, f"{function.style}, concurrency {settings.concurrency}"))
+
+
+def _work_in_children(options: argparse.Namespace) -> int:
+    if not hasattr(os, "setsid"):
+        raise InvalidArgument("--processes needs process groups, which Windows lacks. Start several workers instead")
+    try:
+        parent = Parent(_prepare(options), options.processes)
+    except KeyboardInterrupt:
+        return 0
+    return parent.run()
 
 
 def _check_limits(options: argparse.Namespace) -> None:

@@ -1,0 +1,123 @@
+"""The parent: keeps its children at work, and stops them.  It imports no user's code, and takes no job.
+
+==========================================  ================================  ===========
+event                                       what the parent does              exit status
+==========================================  ================================  ===========
+a child has stopped, or was killed by it    replaces it
+a child has died after its import           replaces it, after a pause
+a child has died in its import, or refused  stops the others                  2
+the system cannot start a child             stops the others                  1
+a signal                                    stops all                         0
+a second signal                             kills all                         130 or 143
+==========================================  ================================  ===========
+"""
+
+import signal
+import time
+
+import attrs
+
+from trio_raft._cli.console import ignore_sigpipe, say_error
+from trio_raft._cli.worker.log import logger
+from trio_raft._cli.worker.processes.watched import State, WatchedChild
+from trio_raft._cli.worker.settings import Settings
+from trio_raft._cli.worker.stop import SIGNALS
+
+LOOK_SECONDS = 0.05
+"""The parent polls, so that the reports of a busy child do not wake it for each job."""
+SIGNAL_SECONDS = 0.25
+"""A signal to all processes of a service may reach a child so much earlier than the parent."""
+FIRST_PAUSE = 0.1
+LONGEST_PAUSE = 5.0
+"""Seconds before a dead child is replaced.  The pause doubles until a child has worked for so long."""
+
+
+@attrs.define
+class _Place:
+    """For one child, and then for its replacement."""
+
+    child: WatchedChild | None = None
+    pause: float = 0.0
+    start_at: float = 0.0
+
+
+class Parent:
+    """Takes over the signals."""
+
+    def __init__(self, settings: Settings, processes: int) -> None:
+        self._settings = settings
+        self._places = [_Place() for _ in range(processes)]
+        self._status: int | None = None
+        """Set when the stop begins."""
+        self._signals: list[int] = []
+        ignore_sigpipe()
+        for each in SIGNALS:
+            signal.signal(each, lambda number, _frame: self._signals.append(number))
+
+    def run(self) -> int:
+        """Returns the exit status, when all children have ended."""
+        while self._status is None or self._children():
+            self._heed_signals()
+            for place in self._places:
+                self._look_at(place)
+            time.sleep(LOOK_SECONDS)
+        if self._status == 0:
+            logger.info("the worker has stopped")
+        return self._status
+
+    def _children(self) -> list[WatchedChild]:
+        return [place.child for place in self._places if place.child is not None]
+
+    def _heed_signals(self) -> None:
+        if len(self._signals) > 1:
+            self._status = 128 + self._signals[1]
+            for child in self._children():
+                child.kill()
+        elif self._signals and self._status is None:
+            logger.info("the worker is stopping: %s", signal.Signals(self._signals[0]).name)
+            self._stop(0)
+
+    def _stop(self, status: int) -> None:
+        self._status = status
+        for child in self._children():
+            child.stop()
+
+    def _fail(self, status: int, cause: str) -> None:
+        """Only the first cause is told: the other children usually have the same."""
+        if self._status is None:
+            say_error("Failure", cause, as_json=False)
+            self._stop(status)
+
+    def _look_at(self, place: _Place) -> None:
+        if (child := place.child) is not None:
+            child.look()
+            if child.refusal:
+                self._fail(2, child.refusal)
+            if child.state is State.ENDED:
+                place.child = None
+                self._note_end(place, child)
+        elif self._status is None and time.monotonic() >= place.start_at:
+            try:
+                place.child = WatchedChild(self._settings)
+            except OSError as error:
+                self._fail(1, f"cannot start a process: {error}")
+
+    def _note_end(self, place: _Place, child: WatchedChild) -> None:
+        if child.refusal or not child.has_died:
+            return
+        if child.imported_at is None:
+            self._note_death_in_import(child)
+            return
+        if time.monotonic() >= child.imported_at + LONGEST_PAUSE:
+            place.pause = 0.0  # It worked for a while.
+        place.pause = min(max(2 * place.pause, FIRST_PAUSE), LONGEST_PAUSE)
+        place.start_at = time.monotonic() + place.pause
+        sequel = f", and is replaced in {place.pause:g} s" if self._status is None else ""
+        logger.error("process %s %s%s%s", child.pid, child.about_end(), sequel, child.about_jobs())
+
+    def _note_death_in_import(self, child: WatchedChild) -> None:
+        if self._status is None:
+            time.sleep(SIGNAL_SECONDS)
+            self._heed_signals()
+            module = self._settings.function.partition(":")[0]
+            self._fail(2, f"cannot import {module}: the process {child.about_end()}")
