@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import subprocess
 import time
 from functools import partial
 
@@ -18,10 +19,14 @@ def begin(job):
     kind, _, seconds = job.value
     if kind == "kills":
         os.kill(os.getpid(), signal.SIGKILL)
+    if kind == "spins":
+        sum(range(1 << 62))  # One loop in C, which keeps the GIL.
     return 1e6 if kind == "hangs" else seconds
 
 
 def finish(job):
+    if job.value[0] == "converts":
+        subprocess.run(["sleep", "1000000"], check=True)
     store.commit([Add(f"sent/{job.value[1]}"), Add("total")], finish=job)
 
 
