@@ -43,6 +43,7 @@ def impatient(monkeypatch):
     monkeypatch.setattr(settling, "PATIENCE", 20)
     monkeypatch.setattr(settling, "LATER_PATIENCE", 2)
     monkeypatch.setattr(settling, "MOST_ROUNDS", 100)
+    monkeypatch.setattr(settling, "LONGEST_GRACE", 0.5)
 
 
 # ---------------------------------------------------------------------------------------- time

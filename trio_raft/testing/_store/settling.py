@@ -33,7 +33,7 @@ LOOP_PATIENCE, MOST_TICKS = 600, 6000
 """Ticks for which an event loop may be blocked, and for which functions may keep following each other."""
 
 LONGEST_GRACE = 30.0
-"""Seconds.  At the end of its block, a function gets ``PATIENCE`` for each second of its grace period, up to this."""
+"""Seconds.  At the end of its block, a function gets its grace period in real time, up to this."""
 
 MOST_ROUNDS = 1000
 """Turns of the store and the application in which no function ends."""
@@ -48,7 +48,7 @@ class Grace:
 
     source: UserFunction
     awaited_until: float
-    """A tick."""
+    """On the real clock."""
     seconds: float
     is_extended: bool = False
     """By the time that a function has after its cancel."""
@@ -122,7 +122,7 @@ class Settling:
     @contextmanager
     def grace(self, source: UserFunction, seconds: float) -> Iterator[None]:
         """Around the end of this function's block.  Its calls get their grace period in real time."""
-        grace = Grace(source, self.ticks + PATIENCE * min(seconds, LONGEST_GRACE), seconds)
+        grace = Grace(source, time.monotonic() + min(seconds, LONGEST_GRACE), seconds)
         self.graces += (grace,)
         try:
             yield
@@ -159,11 +159,13 @@ class Settling:
             if function.lease is not None and function.lease.lost.is_set():
                 function.lease, function.awaited_until = None, self.ticks + PATIENCE
         # A loop may end without an answer, but only after its connection.
-        ticks: list[float] = [self._unanswered.get(ping, 0) for ping in self._pings()]
-        for function in self.functions.values():
-            ticks.append(function.awaited_until)
-            ticks += [grace.awaited_until for grace in self.graces if grace.source is function.source]
-        return self.ticks < max(ticks, default=0)
+        ticks = [self._unanswered.get(ping, 0) for ping in self._pings()]
+        ticks += [function.awaited_until for function in self.functions.values()]
+        return self.ticks < max(ticks, default=0) or any(map(self._is_in_grace, self.graces))
+
+    def _is_in_grace(self, grace: Grace) -> bool:
+        has_calls = any(function.source is grace.source for function in self.functions.values())
+        return has_calls and time.monotonic() < grace.awaited_until
 
     def _ping(self, ping: Ping) -> None:
         def note_answer() -> None:
