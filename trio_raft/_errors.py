@@ -20,7 +20,7 @@ import re
 import shlex
 import sys
 import types
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -602,6 +602,12 @@ def quoted(claim: str) -> str:
     return repr(claim if len(claim) <= 60 else f"{claim[:60]}…")
 
 
+# A user's class may give these names another meaning, so they are read as Python itself reads them.
+_cause_of: Callable[[BaseException], BaseException | None] = vars(BaseException)["__cause__"].__get__
+_context_of: Callable[[BaseException], BaseException | None] = vars(BaseException)["__context__"].__get__
+_members_of: Callable[[BaseException], tuple[BaseException, ...]] = vars(BaseExceptionGroup)["exceptions"].__get__
+
+
 def leaves(error: BaseException) -> list[BaseException]:
     """The single exceptions in nested groups, in order; for a single exception, itself."""
     found: list[BaseException] = []
@@ -609,7 +615,7 @@ def leaves(error: BaseException) -> list[BaseException]:
     while rest:  # No recursion: a user's groups may be nested to any depth.
         each = rest.pop()
         if isinstance(each, BaseExceptionGroup):
-            rest += reversed(cast("BaseExceptionGroup[BaseException]", each).exceptions)
+            rest += reversed(_members_of(each))
         else:
             found.append(each)
     return found
@@ -625,9 +631,9 @@ def forget_tracebacks(error: BaseException) -> None:
             continue
         seen.add(id(each))
         BaseException.with_traceback(each, None)
-        rest += each.__cause__, each.__context__
+        rest += _cause_of(each), _context_of(each)
         if isinstance(each, BaseExceptionGroup):
-            rest += cast("BaseExceptionGroup[BaseException]", each).exceptions
+            rest += _members_of(each)
 
 
 _BUILT_IN_FIELDS: dict[type, list[str]] = {

@@ -57,6 +57,18 @@ class CancelledError(Exception):
     """Of an order, say."""
 
 
+class TextAsCause(Exception):
+    __cause__ = "the text of a remote traceback"
+
+
+class HidesItsMembers(ExceptionGroup):
+    exceptions = ()
+
+
+def hidden_members():
+    return HidesItsMembers("filtered", [ValueError("is hidden")])
+
+
 def own_cause():
     error = ValueError("its own cause")
     error.__cause__ = error
@@ -106,6 +118,8 @@ CHEAP = {
     concurrent.futures.CancelledError: "CancelledError",
     MemoryError: "MemoryError",
     RecursionError: "RecursionError",
+    TextAsCause: "TextAsCause",
+    hidden_members: "is hidden",
     own_cause: "its own cause",
     frozen_cause: "has a frozen cause",
     frozen_group: "FrozenDataclass",
