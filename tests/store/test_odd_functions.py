@@ -120,18 +120,29 @@ async def test_an_odd_exception_in_the_block_of_take_uses_an_attempt(raft_cluste
         assert "LooksUpAttributes" in (await store.get_job(job_id)).error
 
 
-async def test_a_value_whose_class_exits_fails_its_job(raft_cluster):
-    @dataclasses.dataclass
-    class Order:
-        number: int
+@dataclasses.dataclass
+class Exits:
+    number: int
 
-        def __post_init__(self):
-            sys.exit("no such order")
+    def __post_init__(self):
+        sys.exit("no such order")
 
-    async with one_store(raft_cluster) as store, store.worker("mail", Runs(), attempts=1, value_type=Order):
-        job_id = await store.push("mail", {"number": 1})
-        await trio.sleep(1)
-        assert "no such order" in (await store.get_job(job_id)).error
+
+def test_a_value_whose_class_exits_fails_its_job(raft_store):
+    with raft_store.worker("mail", print, attempts=1, value_type=Exits):
+        job_id = raft_store.push("mail", {"number": 1})
+        raft_store.advance(1)
+        assert "no such order" in raft_store.get_job(job_id).error
+
+
+async def test_an_exit_during_the_conversion_ends_the_block_on_trio(raft_cluster):
+    """It may come from the handler of a signal."""
+    async with two_stores(raft_cluster) as (cluster, other, _):
+        job_id = await other.push("mail", {"number": 1})
+        with pytest.raises(SystemExit):
+            async with client_store(cluster) as store, store.worker("mail", Runs(), attempts=1, value_type=Exits):
+                await trio.sleep(100)
+        assert (await other.get_job(job_id)).state == "waiting"
 
 
 @pytest.mark.parametrize("block", ["worker", "singleton"])

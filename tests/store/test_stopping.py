@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import trio_raft.store
-from tests.store.driving import one_store
+from tests.store.driving import one_store, two_stores
 from tests.store.styles import PATIENCE
 from tests.store.test_background import Runs
 from trio_raft.testing._store import settling
@@ -30,15 +30,34 @@ class CleansUp:
             self.is_clean = True
 
 
-@pytest.mark.parametrize(("block", "seconds"), [("singleton", 9), ("worker", 1.5)])
-async def test_a_function_can_clean_up_after_an_inner_block_has_used_all_its_time(raft_cluster, block, seconds):
-    function = CleansUp(seconds)
+async def test_a_singleton_can_clean_up_after_an_inner_block_has_used_all_its_time(raft_cluster):
+    function = CleansUp(9)
     async with one_store(raft_cluster) as store:
-        await store.push("outer", 1)
         await store.push("inner", 1)
-        async with getattr(store, block)("outer", function, grace=10), store.worker("inner", CleansUp(5), grace=20):
+        async with store.singleton("outer", function, grace=10), store.worker("inner", CleansUp(5), grace=20):
             await trio.sleep(2)
         assert function.is_clean
+
+
+@pytest.mark.parametrize("has_outage", [False, True])
+async def test_each_further_worker_adds_a_quarter_of_a_second(raft_cluster, has_outage):
+    """Whether its call cleans up, or waits for a write."""
+
+    async def write(_):
+        await trio.sleep(3)
+        await store.put("key", 1)
+
+    async with two_stores(raft_cluster) as (cluster, store, _):
+        async with AsyncExitStack() as blocks:
+            for tenant in range(8):
+                await store.push(f"mail/{tenant}", 1)
+                await blocks.enter_async_context(store.worker(f"mail/{tenant}", write if has_outage else CleansUp(1.9)))
+            await trio.sleep(2)
+            if has_outage:
+                cluster.partition(["app"])
+            began = trio.current_time()
+        assert 5 <= trio.current_time() - began <= 5 + 2 + 7 * 0.25 + 0.001
+        cluster.heal()
 
 
 async def test_a_longer_grace_period_outlasts_that_of_an_inner_block(raft_cluster):
@@ -107,7 +126,6 @@ def test_a_slow_thread_gets_its_grace_period_in_real_time(raft_store, monkeypatc
 
     monkeypatch.setattr(settling, "PATIENCE", 20)  # A tenth of a second.
     monkeypatch.setattr(settling, "LATER_PATIENCE", 1)
-    monkeypatch.setattr(settling, "LONGEST_GRACE", 1000)
     has_begun = threading.Event()
     job_id = raft_store.push("mail", 1)
     with raft_store.worker("mail", send, grace=1000):

@@ -104,6 +104,43 @@ async def test_a_retry_waits_for_an_abandoned_call_for_one_time_limit(raft_clust
     assert job is None or "an earlier call still runs" in job.error
 
 
+async def test_a_job_that_waits_for_its_earlier_call_goes_to_another_process(raft_cluster, caplog):
+    async with two_stores(raft_cluster) as (cluster, store, other):
+        job_id = await other.push("exports", ["hangs", 100])
+        healthy = Runs()
+        async with store.worker("exports", Deaf(), ttl=5, backoff=0, attempts=2, concurrency=4):
+            await cut_off(cluster, 8)
+            await trio.sleep(30)
+            async with other.worker("exports", healthy):
+                await trio.sleep(11)
+            assert (healthy.ends, await other.get_job(job_id)) == (["done"], None)
+            await trio.sleep(60)
+    assert sum("waits for an earlier call" in line for line in lines(caplog, "worker")) == 1
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+async def test_a_failed_job_runs_beside_its_abandoned_call_if_it_is_requeued(raft_cluster, attempts):
+    async with one_store(raft_cluster) as store:
+        job_id = await store.push("exports", ["hangs", 30])
+        export = Deaf()
+        async with store.worker("exports", export, time_limit=5, attempts=attempts, backoff=0):
+            await trio.sleep(15)
+            await store.requeue_job(job_id)
+            await trio.sleep(20)
+        assert (export.starts, await store.get_job(job_id)) == ([("hangs", 0), ("hangs", 15)], None)
+
+
+async def test_the_worker_of_failed_jobs_does_not_wait_for_their_calls(raft_cluster):
+    async with two_stores(raft_cluster) as (cluster, store, other):
+        await other.push("exports", ["hangs", 80])
+        alerts = Runs()
+        async with store.worker("exports", Deaf(), ttl=5, attempts=1), store.worker("exports/failed", alerts):
+            await cut_off(cluster, 8)
+            await trio.sleep(65)  # A job that seems to have killed its process first waits to run alone.
+            assert alerts.ends == ["done"]
+            await trio.sleep(10)
+
+
 @pytest.mark.usefixtures("impatient")
 def test_a_thread_that_outlasts_its_worker_keeps_its_job_from_the_next(raft_store):
     def export(job):

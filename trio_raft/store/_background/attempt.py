@@ -19,9 +19,12 @@ A call that must stop is interrupted.  Its attempt is then over, and its place f
     TAKEN_AWAY         when the attempt is over                 after a second
     EXPIRED, PAUSED    when it has ended, or after a second     after its time limit
 
-House rule: a process runs no job twice at once, unless an operator has taken the job from its first call (X14).
+House rule: a process runs no job twice at once, unless an operator has requeued it (X14).  A failed job keeps its id,
+but in its new queue it counts as another job.
 """
 
+import math
+import threading
 from enum import Enum, auto
 from typing import Any, NamedTuple, Protocol
 
@@ -34,6 +37,7 @@ from trio_raft.store._client.calls import REFUSAL_PAUSE
 from trio_raft.store._client.deliveries import Delivery
 from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._errors import LeaseLost
+from trio_raft.store._format.commands_v2 import StoreTakeV2
 from trio_raft.store._format.outcomes import Isolation, JobOutcome
 from trio_raft.store._log import error_text, log_error, logger
 from trio_raft.store._typed.values import from_plain
@@ -52,6 +56,9 @@ class Report(NamedTuple):
 
 DONE = Report(JobOutcome.DONE)
 UNUSED = Report(JobOutcome.UNUSED)
+_CANCELLED = Report(
+    JobOutcome.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout or sys.exit"
+)
 
 
 class Stop(Enum):
@@ -73,6 +80,7 @@ class Workplace(Protocol):
     holding: HeldLeases
     process: Process
     caller: Caller
+    request: StoreTakeV2
     value_type: Any
     stopping: trio.Event
 
@@ -96,6 +104,8 @@ class Attempt:
         self._time_limit = worker.caller.time_limit
         self.delivery = delivery
         self.job = delivery.job
+        self._key = (worker.request.queue, self.job.id)
+        self._is_last = self.job.attempt >= worker.request.attempts
         self.came = trio.current_time()
         self._call: FunctionCall | None = None
         self._is_cut_off = False
@@ -130,10 +140,13 @@ class Attempt:
         try:
             self.job.value = from_plain(self.job.value, self._worker.value_type, f"the job {self.job.id}")
         except BaseException as error:  # The value's class may raise anything.  No cancel arrives here.
+            if _may_be_a_signal(error):
+                self._worker.holding.abort(error)
+                return _CANCELLED
             return self._failure(error)
         with self.delivery.scope:
             if not await self._wait_for_earlier_call():
-                return self._failure_to_wait()
+                return self._give_up_waiting()
             await self._start()
             if self._call is not None:
                 await self._call.wait()
@@ -158,34 +171,41 @@ class Attempt:
         if self._call is None:
             return
         if not self._call.ended.is_set():
-            if self._stop is Stop.TAKEN_AWAY:
-                self._forget_call()
+            has_failed_for_good = self._stop is Stop.TIME_LIMIT and self._is_last
+            if has_failed_for_good or self._stop is Stop.TAKEN_AWAY:
+                self._forget_call()  # Only an operator can bring the job back.
             await self._call.ended.wait()
         self._forget_call()
 
     def _forget_call(self) -> None:
-        if self._process.calls.get(self.job.id) is self._call:
-            del self._process.calls[self.job.id]
+        if self._process.calls.get(self._key) is self._call:
+            del self._process.calls[self._key]
             self._process.note_change()
 
     # ------------------------------------------------------------------------------------ before the call
 
     async def _wait_for_earlier_call(self) -> bool:
-        """False if this process still runs the job after a whole time limit."""
+        """False if this process still runs the job after a whole time limit, or else after a ttl."""
 
         def is_over() -> bool:
-            return self.job.id not in self._process.calls or not self._worker.may_begin
+            return self._key not in self._process.calls or not self._worker.may_begin
 
         if is_over():
             return True
-        if not self._process.calls[self.job.id].ended.is_set():
+        earlier = self._process.calls[self._key]
+        if not earlier.ended.is_set() and not earlier.is_awaited:
+            earlier.is_awaited = True
             text = "%s: attempt %d at the job %s waits for an earlier call, which still runs in this process"
             logger.warning(text, self._name, self.job.attempt, self.job.id)
-        with trio.move_on_after(self._time_limit):
+        with trio.move_on_after(self.job.ttl if self._time_limit == math.inf else self._time_limit):
             await self._process.wait_until(is_over)
         return is_over()
 
-    def _failure_to_wait(self) -> Report:
+    def _give_up_waiting(self) -> Report:
+        if self._time_limit == math.inf:
+            return UNUSED  # Another process may be able to run it.
+        if self._is_last:
+            del self._process.calls[self._key]  # Only an operator can bring the job back.
         why = f"has exceeded its time limit of {self._time_limit:g} s, because an earlier call still runs"
         logger.error("%s: attempt %d at the job %s %s", self._name, self.job.attempt, self.job.id, why)
         return Report(JobOutcome.FAILED, f"the job {why}")
@@ -195,7 +215,7 @@ class Attempt:
         worker = self._worker
         if self.delivery.isolation == Isolation.ALONE:
             await self._process.isolator.run_alone(self._wait_for_others)
-        if not worker.may_begin or self.delivery.scope.cancel_called or self.job.id in self._process.calls:
+        if not worker.may_begin or self.delivery.scope.cancel_called or self._key in self._process.calls:
             return
         try:
             self._call = FunctionCall(worker.caller, self.job, self._note_begin)
@@ -204,7 +224,7 @@ class Attempt:
             with trio.move_on_after(REFUSAL_PAUSE):  # Or the job would come back at once.
                 await worker.stopping.wait()
         else:
-            self._process.calls[self.job.id] = self._call
+            self._process.calls[self._key] = self._call
 
     async def _wait_for_others(self) -> None:
         await self._process.wait_until(lambda: self._process.leases <= 1 or not self._worker.may_begin)
@@ -240,9 +260,7 @@ class Attempt:
             return failure
         if is_ctrl_c or (ending is Ending.CANCELLED and await self._is_worker_stopping()):
             return UNUSED
-        return Report(
-            JobOutcome.CANCELLED, "the worker was cancelled or stopped too often, perhaps by a timeout or sys.exit"
-        )
+        return _CANCELLED
 
     def _why_stopped(self, call: FunctionCall) -> Stop:
         late = self._worker.now() - self.job._safe_until  # noqa: SLF001
@@ -307,3 +325,9 @@ class Attempt:
     def _failure(self, error: BaseException) -> Report:
         log_error(error, "%s: attempt %d at the job %s has failed", self._name, self.job.attempt, self.job.id)
         return Report(JobOutcome.FAILED, error_text(error))
+
+
+def _may_be_a_signal(error: BaseException) -> bool:
+    """The handler of a signal ends the program from whatever task runs in the main thread."""
+    is_exit = isinstance(error, (KeyboardInterrupt, SystemExit))
+    return is_exit and threading.current_thread() is threading.main_thread()

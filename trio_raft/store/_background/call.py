@@ -76,6 +76,8 @@ class FunctionCall:
         self.was_in_time = False
         """Has it ended while its lease certainly lasted, and before ``lease.lost`` was set?"""
         self.ended = trio.Event()
+        self.is_awaited = False
+        """Has a later attempt at its job waited for it?"""
         self.was_abandoned = False
         self.released = trio.Event()
         """Set when it has ended or was abandoned."""

@@ -33,8 +33,8 @@ class Process:
         self._nursery = nursery
         self.id = secrets.token_hex(8)
         self.workers: dict[Neighbour, None] = {}
-        self.calls: dict[str, FunctionCall] = {}
-        """By the id of their job, until they end.  They may outlast their worker."""
+        self.calls: dict[tuple[str, str], FunctionCall] = {}
+        """By the queue and the id of their job, until they end.  They may outlast their worker."""
         self.isolator = Isolator(nursery, self._wake_workers)
         self.shutdowns: dict[object, Shutdown] = {}
         """By the task or thread that has made the blocks."""

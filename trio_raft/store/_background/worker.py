@@ -37,7 +37,7 @@ from trio_raft.store._format.outcomes import Isolation
 from trio_raft.store._log import logger
 
 FAREWELL_SECONDS = 0.25
-"""A worker that leaves waits at least so long for the store, even if the blocks inside it have used up its time."""
+"""A worker waits so long for its calls and the store, even if the blocks inside it have used up its time."""
 
 QUIET_SECONDS = 60.0
 """Between two errors about a lack of threads."""
@@ -69,6 +69,7 @@ class Worker:
         self._nursery = holding.calls.nursery
         self.holding = holding
         self.process = process
+        self.request = options.request
         self.value_type = options.value_type
         self.caller = Caller(self._name, function, options.time_limit, most_abandoned, self._nursery)
         self.now = lease_clock()
@@ -187,22 +188,19 @@ class Worker:
                 logger.warning("%s cancels %d unfinished calls after %g s", self._name, calls, self._options.grace)
             self.close()
         cut_off_at = trio.current_time()
-        with trio.move_on_after(LAST_SECONDS, shield=True):
+        last_moment = max(min(grace_ends, cut_off_at) + LAST_SECONDS, cut_off_at + FAREWELL_SECONDS)
+        with trio.move_on_at(last_moment, shield=True):
             await self._idle.wait()
         if any(not attempt.job.lost.is_set() for attempt in self._attempts):
             logger.warning("%s was stopped, but its function still runs, and keeps its lease", self._name)
             return
-        with trio.move_on_at(self._last_moment(grace_ends, cut_off_at), shield=True):
-            await self._session.ended.wait()
-
-    def _last_moment(self, grace_ends: float, cut_off_at: float) -> float:
-        """Until when the block waits for the store.  In an outage, only work that is done is worth a long wait."""
-        latest = min(grace_ends, cut_off_at) + LAST_SECONDS
+        # In an outage, only work that is done is worth a long wait for the store.
         if self._session.has_results or self._attempts:
-            moment = max(latest, grace_ends)
+            gives_up_at = max(last_moment, grace_ends)
         else:
-            moment = min(latest, cut_off_at + RELEASE_SECONDS)
-        return max(moment, min(trio.current_time() + FAREWELL_SECONDS, cut_off_at + LAST_SECONDS))
+            gives_up_at = min(last_moment, cut_off_at + RELEASE_SECONDS)
+        with trio.move_on_at(gives_up_at, shield=True):
+            await self._session.ended.wait()
 
     def _take_no_more_jobs(self) -> None:
         self.stopping.set()
