@@ -15,6 +15,7 @@ from trio_raft.testing import MemoryStore
 
 BEGINNING = """
 import asyncio, contextlib, functools, logging, time, typing
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial, wraps
 from typing import Annotated, Any, Generic, Optional, TypedDict, TypeVar
@@ -62,6 +63,20 @@ def timed(function):
 
 def reading(function):
     return lambda job: job.value["to"] and function(job)
+
+def with_session(function):
+    return wraps(function)(lambda *args: function("session", *args))
+
+def opaque(function):
+    return wraps(function)(lambda *args: [function][0](*args))
+
+class Mailer:
+    def __enter__(self): return self
+    def __exit__(self, *error): pass
+    async def __aenter__(self): return self
+    async def __aexit__(self, *error): pass
+    def send(self, job: Job[Mail]): got.append(job.value)
+    def __call__(self, job): self.send(job)
 
 class Decorator:
     __slots__ = ("function",)
@@ -161,6 +176,7 @@ TYPED = {
         app.tasks.send = send
         work = lambda job: app.tasks.send(job)
     """,
+    "stars of a list": "work = lambda job: decorated(job, *kept)\ndecorated = bare(send)",
     "generic method": """
         class Handler(Generic[T]):
             def handle(self, job: Job[T]): got.append(job.value)
@@ -182,13 +198,47 @@ TYPED = {
             store.commit([Put("busy", 1, lease=job)])
             send(job)
     """,
+    "two functions of one type": "def check(job: Job[Mail]): pass\ndef work(job): check(job); send(job)",
+    "logged": "def work(job): log.debug('%s', job); logging.getLogger('a').debug('%r', job); send(job)",
+    "made into text": "def work(job): kept.append(f'{job} {job!r:>9}' + str(job)); print(job); send(job)",
+    "args are logged": "def work(*args): log.debug('%d: %s', len(args), args); send(*args)",
+    "a pool": "def work(job):\n    with ThreadPoolExecutor() as pool: pool.submit(send, job).result()",
+    "an executor": """
+        async def inner(*args): await asyncio.get_running_loop().run_in_executor(None, send, *args)
+        work = lambda job: asyncio.run(inner(job))
+    """,
+    "a partial with the job": "work = lambda job: asyncio.run(asyncio.to_thread(partial(send, job, a=1)))",
+    "a partial without the job": "work = lambda job: asyncio.run(asyncio.to_thread(partial(send_last, 1), job))",
+    "a lambda with the job": "work = lambda job: asyncio.run(asyncio.to_thread(lambda: send(job)))",
+    "an inner function": "def work(job):\n    def inner(): return send(job)\n    return inner()",
+    "a new object": "work = lambda job: Mailer().send(job)",
+    "a new callable object": "def work(job):\n    mailer = Mailer()\n    mailer(job)",
+    "an object of with": "def work(job):\n    with Mailer() as mailer: mailer.send(job)",
+    "an object of async with": """
+        async def inner(job):
+            async with Mailer() as mailer: mailer.send(job)
+        work = lambda job: asyncio.run(inner(job))
+    """,
+    "a method that calls itself": """
+        class Service:
+            def handle(self, job, tries=2):
+                try: send(job)
+                except OSError: self.handle(job, tries - 1)
+        work = Service().handle
+    """,
+    "a session first, under any decorator": "work = opaque(with_session(send_last))",
+    "a session first, behind a lambda": "inner = opaque(with_session(send_last))\nwork = lambda job: inner(job)",
+    "a session of an unresolved type": """
+        @opaque
+        @with_session
+        def work(session: "Session", job: Job[Mail]): got.append(job.value)
+    """,
     "many constants": "def work(job):\n" + "".join(f"    a{n} = {n}.5\n" for n in range(300)) + "    send(job, a=1)",
 }
 
 WARNED = {
     "and an untyped function": "def work(job): audit(job); untyped(job)",
     "two types": "def work(job): audit(job); send(job)",
-    "two functions of one type": "def check(job: Job[Mail]): pass\ndef work(job): check(job); send(job)",
     "two levels down": "def both(job): audit(job); untyped(job)\nwork = timed(lambda job: both(job))",
     "reads the value": "work = lambda job: job.value['to'] and send(job)",
     "decorator reads the value": "work = reading(send)",
@@ -223,7 +273,6 @@ WARNED = {
     "stored in a global": "def work(job):\n    global last\n    last = job\n    send(job)",
     "stored in a dict": "def work(job): audit(job); untyped({'job': job}['job'])",
     "stored in nested tuples": "def work(job): audit(job); untyped(((job,),)[0][0])",
-    "logged": "def work(job): log.debug('%s', job); send(job)",
     "captured": "def work(job): audit(job); (lambda: untyped(job))()",
     "captured args": "def work(*args): audit(*args); (lambda: untyped(*args))()",
     "captured alias": "def work(job):\n    it = job\n    audit(job)\n    (lambda: untyped(it))()",
@@ -284,11 +333,6 @@ WARNED = {
             def handle(self, job): super().handle(job)
         work = Service().handle
     """,
-    "a pool": """
-        from concurrent.futures import ThreadPoolExecutor
-        def work(job):
-            with ThreadPoolExecutor() as pool: pool.submit(send, job).result()
-    """,
     "a property": """
         class Service:
             @property
@@ -296,6 +340,51 @@ WARNED = {
             def handle(self, job): audit(job); self.function(job)
         work = Service().handle
     """,
+    "the job or another value": "def work(job): audit(job); untyped(job if job.attempt else None)",
+    "another value or the job": "def work(job): audit(job); untyped(kept or job)",
+    "the job in a comprehension": "def work(job): audit(job); untyped([job for _ in 'a'][0])",
+    "an inner function returns it": "def work(job): audit(job); untyped((lambda: job)())",
+    "an inner function replaces the callee": """
+        def work(job, function=audit):
+            def choose():
+                nonlocal function
+                function = untyped
+            choose()
+            function(job)
+    """,
+    "a class body": "def work(job):\n    audit(job)\n    class Inner: untyped(job)",
+    "a pool runs an untyped function": """
+        def work(job):
+            with ThreadPoolExecutor() as pool: audit(job); pool.submit(untyped, job)
+    """,
+    "a partial of an untyped function": "def work(job): audit(job); partial(untyped, job)()",
+    "the program's own submit and info": """
+        class Own:
+            def submit(self, function, job): function(job); self.info("a", job)
+            def info(self, text, job): untyped(job)
+        work = lambda job: Own().submit(audit, job)
+    """,
+    "a new object replaces its method": """
+        class Other(Mailer):
+            def __init__(self): self.send = untyped
+        def work(job): audit(job); Other().send(job)
+    """,
+    "with gives another object": """
+        class Plain:
+            send = staticmethod(untyped)
+        class Other(Mailer):
+            def __enter__(self): return Plain() if self else self
+        def work(job):
+            with Other() as other: other.send(job)
+    """,
+    "an optional parameter behind wraps": "@opaque\ndef work(job, parent: Job[Mail] = None): untyped(job)",
+    "stars before the job": "work = lambda job: (audit(job), untyped(*kept, job))",
+    "stars replace a default": """
+        more = [1, untyped]
+        def choose(job, a=0, function=audit): function(job)
+        work = lambda job: choose(job, *more)
+    """,
+    "the last of stars": "def last(*args): untyped(args[-1])\nwork = lambda job: (audit(job), last(job, *kept))",
     "unresolved alias": "def work(job: 'MailJob'): untyped(job)",
     "unresolved in a union": "def work(job: Optional[Job['Unknown']]): untyped(job)",
     "unresolved in a quoted union": "def work(job: \"Job['Unknown'] | None\"): untyped(job)",
@@ -354,6 +443,37 @@ def run(monkeypatch):
 def test_a_job_that_reaches_one_typed_function_has_its_type(run, shape, caplog):
     program = run(shape)
     assert ([program.Mail("ann")], []) == (program.got, caplog.messages)
+
+
+ARGUMENTS = [
+    "kept or 'a'",
+    "kept and log and 1",
+    "1 if kept else 2",
+    "kept is not None",
+    "not kept",
+    "'a' in kept",
+    "0 < job.attempt < 3",
+    "lambda a=1: job.id",
+    "[each for each in 'ab' if each]",
+    "{each: [1 for _ in each] for each in 'ab'}",
+    "any(each for each in kept)",
+    "await asyncio.sleep(0)",
+    "[await asyncio.sleep(0) for _ in 'a']",
+    "(it := kept[1:])",
+    "{*kept, 1}",
+    "{}",
+]
+
+
+@pytest.mark.parametrize("argument", ARGUMENTS)
+@pytest.mark.parametrize("call", ["{}(job, {})", "{}(job, a={}, **{{}})"])
+def test_other_arguments_neither_hide_a_type_nor_an_untyped_function(run, call, argument):
+    shape = (
+        "def plain(job, *_, **a): untyped(job)\nasync def inner(job): {}\nwork = lambda job: asyncio.run(inner(job))"
+    )
+    program = run(shape.format(call.format("send", argument)))
+    assert program.got == [program.Mail("ann")]
+    assert run(shape.format("audit(job); " + call.format("plain", argument))).got == [PUSHED]
 
 
 @pytest.mark.parametrize("shape", WARNED.values(), ids=WARNED)

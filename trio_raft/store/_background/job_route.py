@@ -3,10 +3,11 @@
 A call that has the job among its arguments is judged by the first row that fits::
 
     the callee is                               the job
-    a partial, a method or a callable object    goes on to the function behind it
-    a ``to_thread`` of Trio or asyncio          goes on to the function that is the first argument
     the store, which takes it as a lease        ends here: the store never reads the value
+    a logger, ``print``, ``len`` or the like    ends here: they make only text or a number of it
+    a runner such as ``to_thread``              goes on to the function that is its argument
     declared to take ``Job[Mail]`` there        ends here
+    a partial, a method or a callable object    goes on to the function behind it
     another function in Python                  goes on to each call in it, and escapes by any other use
     anything else, or unknown                   escapes
 
@@ -17,31 +18,45 @@ House rule: names are looked up now, when the worker starts, and none of the pro
 
 import functools
 import inspect
-import sys
-from contextlib import suppress
 from types import FunctionType, MethodType
 from typing import Any
 
 import attrs
-import trio
 
 from trio_raft._values.classes import type_of
 from trio_raft.store._background.job_annotation import declared_type, parameters_of
-from trio_raft.store._background.job_uses import JobCall, Symbol, attribute_of, holds_job, uses_of_job
+from trio_raft.store._background.job_names import (
+    NewObject,
+    Symbol,
+    UnknownAttribute,
+    attribute_of,
+    has_more,
+    holds_job,
+    package_of,
+)
+from trio_raft.store._background.job_uses import JobCall, uses_of_job
 from trio_raft.store._typed.values import ANY
 
 MOST_CALLS = 200
 """A job that goes through more has escaped."""
 
 _LEASE_KEYWORDS = ("finish", "holding", "lease")
+_HARMLESS_BUILTINS = (print, repr, str, len, id, type, isinstance)
+_LOG_METHODS = ("debug", "info", "warning", "error", "exception", "critical")
+
+_RUNNERS = {"run_in_executor": 1, "submit": 0, "to_thread": 0, "run_sync": 0, "run": 0, "start_soon": 0, "__call__": 0}
+"""Each calls the argument at this position with those after it.  ``__call__`` is that of tenacity's ``Retrying``."""
+
+_LIBRARIES = ("anyio", "asyncio", "concurrent", "logging", "loguru", "structlog", "tenacity", "trio")
+"""In these, the names of log methods and of runners mean what they say."""
 
 
 @attrs.define
 class Route:
     """Where the job may go."""
 
-    types: dict[int, Any] = attrs.field(factory=dict[int, Any])
-    """The type of each typed function that it reaches, by that function's ``id``."""
+    types: list[Any] = attrs.field(factory=list[Any])
+    """The types of the typed functions that it reaches, each once."""
     untyped: list[JobCall] = attrs.field(factory=list[JobCall])
     """The calls of the other functions in Python that it reaches."""
     problems: list[str] = attrs.field(factory=list[str])
@@ -71,11 +86,19 @@ def has_signature(callee: Any) -> bool:
 
 def _next_calls(call: JobCall, route: Route) -> list[JobCall]:
     """By the table at the top of this module."""
+    if _is_for_the_store(call) or _is_harmless(call):
+        return []
+    holders = [each for each in (*call.arguments, *call.keywords.values()) if holds_job(each)]
+    if len(holders) != 1 or holders[0] is not Symbol.JOB:  # It is passed twice, or in a tuple.
+        route.has_escaped = True
+        return []
+    if inner := _call_by_runner(call):
+        return [inner]
     owner = None
     if type_of(call.callee) is MethodType:
         owner = call.callee.__self__
         call = attrs.evolve(call, callee=call.callee.__func__, arguments=(owner, *call.arguments))
-    if _is_for_the_store(call) or _ends_at_type(call, owner, route):
+    if _ends_at_type(call, owner, route):
         return []
     if inner := _call_behind(call):
         return [inner]
@@ -94,28 +117,61 @@ def _next_calls(call: JobCall, route: Route) -> list[JobCall]:
 def _is_for_the_store(call: JobCall) -> bool:
     if not any(call.keywords.get(name) is Symbol.JOB for name in _LEASE_KEYWORDS):
         return False
-    if type_of(call.callee) is FunctionType:
-        module = call.callee.__globals__.get("__name__")
-    else:
-        module = attribute_of(call.callee, "__module__")  # The class ``Put``.
-    return type_of(module) is str and module.startswith("trio_raft.")
+    return package_of(_function_of(call.callee)) == "trio_raft"
+
+
+def _is_harmless(call: JobCall) -> bool:
+    if any(call.callee is each for each in _HARMLESS_BUILTINS):
+        return True
+    if _library_name(call.callee) not in _LOG_METHODS:
+        return False
+    has_message = bool(call.arguments) and type_of(call.arguments[0]) is str
+    return has_message or type_of(call.callee) is not UnknownAttribute
+
+
+def _call_by_runner(call: JobCall) -> JobCall | None:
+    """The call of ``send(job)`` that ``pool.submit(send, job)`` or ``partial(send, job)`` leads to."""
+    is_partial = call.callee is functools.partial
+    position = 0 if is_partial else _RUNNERS.get(_library_name(call.callee))
+    if position is None or position >= len(call.arguments):
+        return None
+    return attrs.evolve(
+        call,
+        callee=call.arguments[position],
+        arguments=call.arguments[position + 1 :],
+        has_unknown_keywords=call.has_unknown_keywords or is_partial,
+    )
+
+
+def _library_name(callee: Any) -> str:
+    """Empty for the program's own functions.  A loop or a logger is often made late, so then only a name is known."""
+    if type_of(callee) is UnknownAttribute:
+        return str(callee.name)
+    function = _function_of(callee)
+    return function.__name__ if type_of(function) is FunctionType and package_of(function) in _LIBRARIES else ""
+
+
+def _function_of(callee: Any) -> Any:
+    return callee.__func__ if type_of(callee) is MethodType else callee
 
 
 def _ends_at_type(call: JobCall, owner: Any, route: Route) -> bool:
-    if not has_signature(call.callee) or (parameter := _parameter_of_job(call)) is None:
+    if not has_signature(call.callee):
         return False
-    try:
-        kind = declared_type(parameter, owner)
-    except TypeError as error:
-        route.problems.append(str(error))
-        return False
-    if kind is ANY:
-        return False
-    if route.types.setdefault(id(call.callee), kind) != kind:  # Another of its parameters gets the job too.
-        route.has_escaped = True
-    if call.keeps_result and _returns(call.callee, parameter):
-        route.has_escaped = True
-    return True
+    for parameter in _parameters_for_job(call):
+        try:
+            kind = declared_type(parameter, owner)
+        except TypeError as error:
+            route.problems.append(str(error))
+            continue
+        if kind is ANY:
+            continue
+        if kind not in route.types:
+            route.types.append(kind)
+        if call.keeps_result and _returns(call.callee, parameter):
+            route.has_escaped = True
+        return True
+    return False
 
 
 def _returns(callee: Any, parameter: inspect.Parameter) -> bool:
@@ -123,20 +179,33 @@ def _returns(callee: Any, parameter: inspect.Parameter) -> bool:
     return type_of(function) is FunctionType and uses_of_job(function, {parameter.name: Symbol.JOB}).is_returned
 
 
-def _parameter_of_job(call: JobCall) -> inspect.Parameter | None:
-    parameters = {each.name: each for each in parameters_of(call.callee)}
-    with suppress(TypeError):  # The signature behind ``functools.wraps`` need not fit the call.
-        bound = inspect.Signature([*parameters.values()]).bind_partial(*call.arguments, **call.keywords)
-        return next((parameters[name] for name, value in bound.arguments.items() if holds_job(value)), None)
-    return None
+def _parameters_for_job(call: JobCall) -> list[inspect.Parameter]:
+    """The one that the call gives it to.  Behind ``functools.wraps``, also those that the call leaves unfilled.
+
+    The decorator must fill those, so it may move the job there, as it does if it passes a session first.
+    """
+    parameters = parameters_of(call.callee)
+    arguments = [each for each in call.arguments if each is not Symbol.MORE]
+    try:
+        bound = inspect.Signature(parameters).bind_partial(*arguments, **call.keywords).arguments
+    except TypeError:
+        return []  # The signature behind ``functools.wraps`` need not fit the call.
+    given = [each for each in parameters if holds_job(bound.get(each.name))]
+    if inspect.getattr_static(call.callee, "__wrapped__", None) is None:
+        return given
+    return given + [each for each in parameters if each.name not in bound and _is_required(each)]
+
+
+def _is_required(parameter: inspect.Parameter) -> bool:
+    is_starred = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+    return parameter.default is parameter.empty and not is_starred
 
 
 def _call_behind(call: JobCall) -> JobCall | None:
     """The call that this one makes, if it does nothing else with its arguments."""
     callee = call.callee
-    asyncio_to_thread = getattr(sys.modules.get("asyncio"), "to_thread", trio.to_thread.run_sync)
-    if (callee is trio.to_thread.run_sync or callee is asyncio_to_thread) and call.arguments:
-        return attrs.evolve(call, callee=call.arguments[0], arguments=call.arguments[1:])
+    if type_of(callee) is NewObject:
+        return attrs.evolve(call, callee=attribute_of(callee, "__call__"))
     method = inspect.getattr_static(type_of(callee), "__call__", None)
     if type_of(method) is FunctionType and not issubclass(type_of(callee), type):
         return attrs.evolve(call, callee=MethodType(method, callee))
@@ -153,18 +222,20 @@ def _bound(call: JobCall) -> dict[str, Any]:
     function = call.callee
     names = inspect.getargs(function.__code__)
     positional = names.args[: function.__code__.co_argcount]
+    known = [each for each in call.arguments if each is not Symbol.MORE]
     parameters: dict[str, Any] = {}
-    if not call.has_unknown_keywords:
+    if not call.has_unknown_keywords and not has_more(call.arguments):
         parameters.update(zip(reversed(positional), reversed(function.__defaults__ or ()), strict=False))
         parameters.update(function.__kwdefaults__ or {})
-    parameters.update(zip(positional, call.arguments, strict=False))
+    parameters.update(zip(positional, known, strict=False))
     parameters.update({name: value for name, value in call.keywords.items() if name in names.args})
     if names.varargs:
-        parameters[names.varargs] = call.arguments[len(positional) :]
+        parameters[names.varargs] = call.arguments[min(len(positional), len(known)) :]
     return parameters
 
 
 def _identity(call: JobCall) -> tuple[object, ...]:
     """``==`` on the program's objects would run its code."""
-    values = [call.callee, *call.arguments, *call.keywords.values()]
+    owner = call.callee.__self__ if type_of(call.callee) is MethodType else None  # Each look-up makes a new method.
+    values = [_function_of(call.callee), owner, *call.arguments, *call.keywords.values()]
     return (*map(id, values), *call.keywords, call.has_unknown_keywords, call.keeps_result)

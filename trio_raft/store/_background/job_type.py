@@ -6,13 +6,13 @@ see the job's value, the value stays as it was pushed::
     the worker's function                                   its jobs
     declares ``Job[Mail]``                                  have that type
     spells out a ``Job[...]`` that cannot be used           TypeError
-    passes the job to one typed function, and no further    have that type
+    passes the job only to functions of one type            have that type
     reaches or names a type that is not plain, or an        stay as pushed, with one warning
       annotation that cannot be used
     otherwise                                               stay as pushed
 
 Read on in ``job_annotation`` (what a parameter declares), ``job_route`` (from call to call), ``job_uses`` (inside one
-function) and ``job_warning``.
+function, with ``job_steps`` and ``job_names``) and ``job_warning``.
 
 House rule: a type that is merely named nearby decides about the warning, and never about a value.
 """
@@ -35,7 +35,7 @@ def annotated_value_type(function: Callable[[Any], object] | UserFunction) -> An
         return kind
     route = route_of(outer)
     if len(route.types) == 1 and not route.has_escaped:
-        return next(iter(route.types.values()))
+        return route.types[0]
     warn_if_a_type_is_missed(outer, route)
     return ANY
 

@@ -13,8 +13,8 @@ from typing import Any
 
 from trio_raft._values.classes import type_of
 from trio_raft.store._background.job_annotation import declared_type, is_plain, parameters_of
+from trio_raft.store._background.job_names import attribute_of, closure_of
 from trio_raft.store._background.job_route import Route, has_signature
-from trio_raft.store._background.job_uses import attribute_of, closure_of
 from trio_raft.store._log import logger
 from trio_raft.store._typed.kinds import name_of
 
@@ -31,7 +31,7 @@ def warn_if_a_type_is_missed(function: Any, route: Route) -> None:
 
 
 def _reasons(function: Any, route: Route) -> Iterator[str]:
-    for kind in route.types.values():
+    for kind in route.types:
         if not is_plain(kind):
             yield f"it passes its job to a function that takes Job[{name_of(kind)}], but other code may see it too"
     yield from route.problems
