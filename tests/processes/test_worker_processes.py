@@ -263,6 +263,19 @@ def test_a_job_may_use_multiprocessing(store, start, name):
     assert worker.end(signal.SIGTERM) == 0
 
 
+def test_a_job_can_lead_its_group_and_signal_its_program(store, start, name):
+    source = """
+import os, subprocess
+def work(job):
+    os.setpgrp()
+    with subprocess.Popen(["sleep", "1000"]) as program:
+        program.terminate()
+"""
+    worker = start(source, "--processes 1 --attempts 1")
+    wait_until_gone(store, store.push(name, 1))
+    assert worker.end(signal.SIGTERM) == 0
+
+
 def test_a_signal_ends_a_slow_import(start):
     worker = start("import time\nprint('importing')\ntime.sleep(1000)", "--processes 1")
     worker.wait_for("importing")

@@ -41,7 +41,7 @@ def main() -> None:
         [*sys.argv[2:], str(os.getpid())],
         stdin=subprocess.DEVNULL,
         pass_fds=[reports],
-        start_new_session=True,  # A mere process group may be stopped when it uses the terminal.
+        process_group=0,  # In the keeper's session, which has no terminal.  A session's leader cannot call setpgrp.
         preexec_fn=_prepare_child,  # noqa: PLW1509  # There is no other thread yet.
     )
     threading.Thread(target=_obey_parent, args=(child.pid,), daemon=True).start()
