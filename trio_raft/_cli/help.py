@@ -61,7 +61,7 @@ EXAMPLES = {
     "worker": (
         "trio-raft worker tasks:send --queue mail",
         "trio-raft worker app.tasks:send --queue mail --concurrency 8 --time-limit 5min",
-        "trio-raft worker tasks:convert --queue books --queue scans --processes 4 --time-limit 5min",
+        "trio-raft worker tasks:convert --queue books --queue scans --processes 4",
     ),
     "schedule list": ("trio-raft schedule list", "trio-raft schedule list reports/ --json"),
     "schedule start": ("trio-raft schedule start backup",),
