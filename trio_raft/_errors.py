@@ -605,7 +605,12 @@ def quoted(claim: str) -> str:
 # A user's class may give these names another meaning, so they are read as Python itself reads them.
 _cause_of: Callable[[BaseException], BaseException | None] = vars(BaseException)["__cause__"].__get__
 _context_of: Callable[[BaseException], BaseException | None] = vars(BaseException)["__context__"].__get__
-_members_of: Callable[[BaseException], tuple[BaseException, ...]] = vars(BaseExceptionGroup)["exceptions"].__get__
+
+
+def _members_of(error: BaseException) -> tuple[BaseException, ...]:
+    """Empty unless it is a group."""
+    is_group = issubclass(type(error), BaseExceptionGroup)
+    return vars(BaseExceptionGroup)["exceptions"].__get__(error) if is_group else ()
 
 
 def leaves(error: BaseException) -> list[BaseException]:
@@ -614,8 +619,8 @@ def leaves(error: BaseException) -> list[BaseException]:
     rest = [error]
     while rest:  # No recursion: a user's groups may be nested to any depth.
         each = rest.pop()
-        if isinstance(each, BaseExceptionGroup):
-            rest += reversed(_members_of(each))
+        if members := _members_of(each):
+            rest += reversed(members)
         else:
             found.append(each)
     return found
@@ -631,9 +636,7 @@ def forget_tracebacks(error: BaseException) -> None:
             continue
         seen.add(id(each))
         BaseException.with_traceback(each, None)
-        rest += _cause_of(each), _context_of(each)
-        if isinstance(each, BaseExceptionGroup):
-            rest += _members_of(each)
+        rest += _cause_of(each), _context_of(each), *_members_of(each)
 
 
 _BUILT_IN_FIELDS: dict[type, list[str]] = {
