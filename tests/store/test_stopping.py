@@ -12,6 +12,7 @@ from tests.store.driving import one_store, two_stores
 from tests.store.styles import PATIENCE
 from tests.store.test_background import Runs
 from trio_raft.testing._store import settling
+from trio_raft.testing._store.from_trio import TrioPortal
 
 
 class CleansUp:
@@ -117,6 +118,20 @@ async def test_the_autojump_clock_runs_for_the_grace_period(raft_store, autojump
     ):
         await raft_store.advance(0)
     assert function.ends == [end]
+
+
+async def test_the_autojump_clock_waits_for_a_cancel_that_is_on_its_way(raft_store, autojump_clock, monkeypatch):
+    def on_loop_late(portal, *arguments):
+        time.sleep(0.05)
+        return on_loop(portal, *arguments)
+
+    on_loop = TrioPortal.on_loop
+    monkeypatch.setattr(TrioPortal, "on_loop", on_loop_late)
+    function = Runs(2)
+    raft_store.push("mail", 1)
+    async with trio_raft.store.connect_store() as store, store.worker("mail", function, grace=1):
+        await raft_store.advance(0)
+    assert function.ends == ["cancelled"]
 
 
 def test_a_slow_thread_gets_its_grace_period_in_real_time(raft_store, monkeypatch):

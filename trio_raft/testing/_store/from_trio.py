@@ -194,10 +194,11 @@ async def wait_for_host(host: Host, event: trio.Event, seconds: float = 0) -> No
 
     async def keep_clock(clock: trio.testing.MockClock) -> None:
         while True:
-            await trio.testing.wait_all_tasks_blocked(TICK)  # Trio does not jump while a task waits here.
-            jump = trio.lowlevel.current_statistics().seconds_to_next_deadline
+            # Before the wait, in which a cancel arrives that has extended a grace period.
             graces = host.settling.graces
             longest = max([seconds, *(grace.sleep_seconds for grace in graces)])
+            await trio.testing.wait_all_tasks_blocked(TICK)  # Trio does not jump while a task waits here.
+            jump = trio.lowlevel.current_statistics().seconds_to_next_deadline
             limit = min(began + longest, deadline)
             if host.settling.functions and trio.current_time() + jump <= limit:
                 clock.jump(max(jump, 0))

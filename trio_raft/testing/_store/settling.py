@@ -109,9 +109,10 @@ class Settling:
 
             def note_cancel() -> None:
                 function.awaited_until = self.ticks + PATIENCE
+                cast("Callable[[], object]", cancel)()
+                # Only now, or the test's clock could let the function end before the cancel reaches it.
                 for grace in self.graces:
                     grace.is_extended |= grace.source is source
-                cast("Callable[[], object]", cancel)()
 
             cancel = source.start(run, note_end)
             self.functions[call] = function
