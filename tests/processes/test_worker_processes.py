@@ -171,7 +171,20 @@ def test_a_job_beyond_the_grace_period_is_ended_and_given_back(store, start_in, 
     worker.wait_for("program", count=2)
     assert worker.end(signal.SIGTERM) == 0
     assert [(job.state, job.attempts) for job in map(store.get_job, jobs)] == [("waiting", 0)] * 2
+    assert "cancels 2 unfinished calls after 0.1 s" in worker.output
     assert_all_have_ended(worker)
+
+
+@pytest.mark.parametrize(
+    ("flags", "advice"), [("--time-limit 1h", "Its time_limit is 3600 s"), ("", "If it hangs, set time_limit")]
+)
+def test_the_warning_about_a_long_job_knows_the_time_limit(store, start, name, flags, advice):
+    impatient = "from trio_raft.store._background import long_jobs\nlong_jobs.STALL_SECONDS = 0.1\n"
+    store.commit([Push(name, "runs"), Push(name, "runs")])
+    worker = start(impatient + MODULE, f"--processes 1 --grace 0 {flags}")
+    worker.wait_for("has worked on the job")
+    assert worker.end(signal.SIGTERM) == 0
+    assert advice in worker.output
 
 
 @pytest.mark.parametrize(("kind", "line"), [("spins", "a job blocks it"), ("kills", "was killed by signal 9")])

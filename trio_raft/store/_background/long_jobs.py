@@ -15,7 +15,6 @@ import trio
 
 from trio_raft import RaftError
 from trio_raft.store._background.attempt import Attempt
-from trio_raft.store._background.call import Caller
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.deliveries import Demand
 from trio_raft.store._format import commands_v1 as v1
@@ -26,14 +25,21 @@ LONG_SECONDS = 600.0
 
 
 class LongJobs:
-    """``attempts`` has those that take a place of the worker, oldest first."""
+    """``name`` is the worker's, and ``attempts`` has those that take its places, oldest first."""
 
     def __init__(
-        self, calls: Calls, caller: Caller, queue: str, attempts: Collection[Attempt], demand: Callable[[], Demand]
+        self,
+        calls: Calls,
+        name: str,
+        queue: str,
+        time_limit: float,
+        attempts: Collection[Attempt],
+        demand: Callable[[], Demand],
     ) -> None:
         self._calls = calls
-        self._caller = caller
+        self._name = name
         self._queue = queue
+        self._time_limit = time_limit
         self._attempts = attempts
         self._demand = demand
         self._scope = trio.CancelScope()
@@ -62,7 +68,7 @@ class LongJobs:
 
     async def _look_at(self, oldest: Attempt) -> None:
         age = trio.current_time() - oldest.came
-        has_limit = self._caller.time_limit < math.inf
+        has_limit = self._time_limit < math.inf
         if oldest is self._named and age < self._next_age:
             await trio.sleep(min(self._next_age - age, LONG_SECONDS))
             return
@@ -71,9 +77,9 @@ class LongJobs:
             return
         self._named = oldest
         self._next_age = 2 * age
-        advice = f"Its time_limit is {self._caller.time_limit:g} s" if has_limit else "If it hangs, set time_limit"
+        advice = f"Its time_limit is {self._time_limit:g} s" if has_limit else "If it hangs, set time_limit"
         text = "%s has worked on the job %s for %.0f s, and has %d free places. %s"
-        logger.warning(text, self._caller.name, oldest.job.id, age, self._demand().room, advice)
+        logger.warning(text, self._name, oldest.job.id, age, self._demand().room, advice)
 
     async def _is_stalled(self) -> bool:
         last_came = max(attempt.came for attempt in self._attempts)

@@ -25,6 +25,7 @@ from trio_raft.store._background.attempt import UNUSED, Attempt
 from trio_raft.store._background.call import FEWEST_ABANDONED, Caller
 from trio_raft.store._background.function import UserFunction
 from trio_raft.store._background.long_jobs import LongJobs
+from trio_raft.store._background.outer_limits import StatedLimits, outer_limits
 from trio_raft.store._background.process import Process, this_process
 from trio_raft.store._background.shutdown import LAST_SECONDS, Shutdown
 from trio_raft.store._background.trouble import TroubleLog
@@ -83,7 +84,11 @@ class Worker:
         self._quiet_until = -math.inf
         self._was_at_bound = False
         """As the log has last said."""
-        self._long_jobs = LongJobs(holding.calls, self.caller, queue, self._attempts, self.demand)
+        self._stated = outer_limits.get(queue, StatedLimits(options.grace, options.time_limit))
+        """For the log."""
+        self._long_jobs = LongJobs(
+            holding.calls, self._name, queue, self._stated.time_limit, self._attempts, self.demand
+        )
         self._session = WorkerSession(holding, self, options.request, process.id, pack(this_process(), "holder"))
 
     @asynccontextmanager
@@ -185,7 +190,7 @@ class Worker:
         finally:  # Also after Ctrl-C.
             calls = sum(1 for attempt in self._attempts if attempt.delivery.has_begun)
             if calls:
-                logger.warning("%s cancels %d unfinished calls after %g s", self._name, calls, self._options.grace)
+                logger.warning("%s cancels %d unfinished calls after %g s", self._name, calls, self._stated.grace)
             self.close()
         cut_off_at = trio.current_time()
         last_moment = max(min(grace_ends, cut_off_at) + LAST_SECONDS, cut_off_at + FAREWELL_SECONDS)

@@ -1,6 +1,7 @@
 """A child process: a worker as without ``--processes``, except that ``limit`` enforces the time limit."""
 
 import gc
+import math
 import os
 import sys
 from typing import Any
@@ -17,6 +18,7 @@ from trio_raft._cli.worker.stop import Stop
 from trio_raft._cli.worker.styles import Work, work_until_stopped
 from trio_raft._errors import RaftError
 from trio_raft._recovery.as_json import error_line
+from trio_raft.store._background.outer_limits import StatedLimits, outer_limits
 from trio_raft.store._format.commands_v1 import LONGEST_TTL
 
 
@@ -48,4 +50,6 @@ def _work(settings: Settings, reporter: Reporter, keeper: int) -> int:
     manner = f"{function.style}, concurrency {settings.concurrency}, {stop.name}"
     # The store's worker would give a job back while its programs still run.
     for_store = attrs.evolve(settings, time_limit=None, grace=min(settings.grace + CUT_SECONDS, LONGEST_TTL))
+    for queue in settings.queues:
+        outer_limits[queue] = StatedLimits(settings.grace, settings.time_limit or math.inf)
     return work_until_stopped(Work(for_store, limited(function, settings.time_limit, cutoff), stop, manner))
