@@ -329,7 +329,51 @@ def test_a_bad_deploy_stops_the_other_children_in_order(terminals, store, start_
     store.push(name, "kills")
     worker.wait_for("error: cannot import")
     (terminals.directory / running).touch()
-    assert worker.end() == 2
+    assert worker.end() == 1
     assert worker.output.count("nowhere") == 1
     assert store.get_job(running) is None
+    assert_all_have_ended(worker)
+
+
+def test_a_replacement_that_dies_at_import_is_a_failure_and_no_wrong_argument(terminals, store, start_in, name):
+    worker = start_in("threads", "--processes 1")
+    worker.wait_for(READY)
+    (terminals.directory / f"{name}.py").write_text("import os\nos._exit(3)")
+    store.push(name, "kills")
+    assert worker.end() == 1
+    assert worker.output.count(f"error: cannot import {name}: the process has exited with status 3") == 1
+
+
+HANDLERS = """
+import os, signal, time
+print("importing")
+while not os.path.exists(__name__ + ".go"):
+    time.sleep(0.02)
+for each in signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2:
+    signal.signal(each, lambda number, _: os.write(1, f"got {signal.Signals(number).name}\\n".encode()))
+def work(job): ...
+"""
+
+
+def test_other_signals_reach_the_modules_handlers_in_each_child(terminals, store, start, name):
+    worker = start(HANDLERS, "--processes 2")
+    worker.wait_for("importing", count=2)
+    worker.process.send_signal(signal.SIGHUP)  # There is no handler yet.
+    (terminals.directory / f"{name}.go").touch()
+    worker.wait_for("got SIGHUP", count=2)
+    for each in signal.SIGUSR1, signal.SIGUSR2:
+        worker.process.send_signal(each)
+        worker.wait_for(f"got {each.name}", count=2)
+    wait_until_gone(store, store.push(name, 1))
+    assert worker.end(signal.SIGTERM) == 0
+    assert worker.output.count("importing") == 2
+
+
+def test_a_signal_without_a_handler_ends_everything_and_is_named(store, start_in, name):
+    worker = start_in("threads", "--processes 2 --grace 1h")
+    worker.wait_for(READY, count=2)
+    store.push(name, "runs")
+    worker.wait_for("program")
+    assert worker.end(signal.SIGUSR1) == 128 + signal.SIGUSR1
+    assert "has no handler for SIGUSR1" in worker.output
     assert_all_have_ended(worker)

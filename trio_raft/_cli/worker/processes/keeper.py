@@ -6,7 +6,7 @@ It runs no user's code, so no job can block it.  It runs as a script, and import
 =================================================  ===========================================================
 event                                              what the keeper does
 =================================================  ===========================================================
-a byte on its input                                sends SIGTERM to the child
+a byte on its input                                sends the signal of that number to the child
 the end of its input, also by the parent's death   kills the child
 the child ends                                     kills all programs, reports the child's status, and exits
 a signal                                           nothing: the parent starts it with all signals blocked
@@ -73,9 +73,9 @@ def _prctl(option: int, value: int) -> None:
 
 
 def _obey_parent(child: int) -> None:
-    while os.read(0, 1):
+    while byte := os.read(0, 1):
         with suppress(ProcessLookupError):
-            os.kill(child, signal.SIGTERM)
+            os.kill(child, ord(byte))
     kill_group(child)
 
 

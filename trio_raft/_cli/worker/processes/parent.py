@@ -1,15 +1,18 @@
 """The parent: keeps its children at work, and stops them.  It imports no user's code, and takes no job.
 
-==========================================  ================================  ===========
+==========================================  ================================  ================
 event                                       what the parent does              exit status
-==========================================  ================================  ===========
+==========================================  ================================  ================
 a child has stopped, or was killed by it    replaces it
 a child has died after its import           replaces it, after a pause
 a child has died in its import, or refused  stops the others                  2
+a replacement has done so                   stops the others                  1
 the system cannot start a child             stops the others                  1
-a signal                                    stops all                         0
-a second signal                             kills all                         130 or 143
-==========================================  ================================  ===========
+SIGTERM or SIGINT                           stops all                         0
+a second of those                           kills all                         130 or 143
+SIGHUP, SIGUSR1 or SIGUSR2                  passes it on to all
+a child has died of such a signal           kills the others                  128 + its number
+==========================================  ================================  ================
 """
 
 import signal
@@ -39,6 +42,12 @@ class _Place:
     child: WatchedChild | None = None
     pause: float = 0.0
     start_at: float = 0.0
+    has_had_child: bool = False
+
+    @property
+    def status_after_refusal(self) -> int:
+        """2 tells a supervisor that another start is useless.  But for an earlier child, the arguments were right."""
+        return 1 if self.has_had_child else 2
 
 
 class Parent:
@@ -53,6 +62,10 @@ class Parent:
         ignore_sigpipe()
         for each in SIGNALS:
             signal.signal(each, lambda number, _frame: self._signals.append(number))
+        self._signals_to_pass: list[int] = []
+        for each in signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2:
+            if signal.getsignal(each) != signal.SIG_IGN:  # As under nohup.  The children then ignore it too.
+                signal.signal(each, lambda number, _frame: self._signals_to_pass.append(number))
 
     def run(self) -> int:
         """Returns the exit status, when all children have ended."""
@@ -60,6 +73,7 @@ class Parent:
             self._heed_signals()
             for place in self._places:
                 self._look_at(place)
+            self._pass_signals_on()
             time.sleep(LOOK_SECONDS)
         if self._status == 0:
             logger.info("the worker has stopped")
@@ -70,12 +84,21 @@ class Parent:
 
     def _heed_signals(self) -> None:
         if len(self._signals) > 1:
-            self._status = 128 + self._signals[1]
-            for child in self._children():
-                child.kill()
+            self._kill(self._signals[1])
         elif self._signals and self._status is None:
             logger.info("the worker is stopping: %s", signal.Signals(self._signals[0]).name)
             self._stop(0)
+
+    def _pass_signals_on(self) -> None:
+        while self._signals_to_pass:
+            number = self._signals_to_pass.pop(0)
+            for child in self._children():
+                child.pass_on(number)
+
+    def _kill(self, signal_number: int) -> None:
+        self._status = 128 + signal_number
+        for child in self._children():
+            child.kill()
 
     def _stop(self, status: int) -> None:
         self._status = status
@@ -92,10 +115,11 @@ class Parent:
         if (child := place.child) is not None:
             child.look()
             if child.refusal:
-                self._fail(2, child.refusal)
+                self._fail(place.status_after_refusal, child.refusal)
             if child.state is State.ENDED:
                 place.child = None
                 self._note_end(place, child)
+                place.has_had_child = True
         elif self._status is None and time.monotonic() >= place.start_at:
             try:
                 place.child = WatchedChild(self._settings)
@@ -106,7 +130,12 @@ class Parent:
         if child.refusal or not child.has_died:
             return
         if child.imported_at is None:
-            self._note_death_in_import(child)
+            self._note_death_in_import(place, child)
+            return
+        if (number := child.fatal_signal()) is not None:
+            text = "the worker ends at once, because process %s has no handler for %s%s"
+            logger.error(text, child.pid, signal.Signals(number).name, child.about_jobs())
+            self._kill(number)
             return
         if time.monotonic() >= child.imported_at + LONGEST_PAUSE:
             place.pause = 0.0  # It worked for a while.
@@ -115,9 +144,9 @@ class Parent:
         sequel = f", and is replaced in {place.pause:g} s" if self._status is None else ""
         logger.error("process %s %s%s%s", child.pid, child.about_end(), sequel, child.about_jobs())
 
-    def _note_death_in_import(self, child: WatchedChild) -> None:
+    def _note_death_in_import(self, place: _Place, child: WatchedChild) -> None:
         if self._status is None:
             time.sleep(SIGNAL_SECONDS)
             self._heed_signals()
             module = self._settings.function.partition(":")[0]
-            self._fail(2, f"cannot import {module}: the process {child.about_end()}")
+            self._fail(place.status_after_refusal, f"cannot import {module}: the process {child.about_end()}")

@@ -77,6 +77,9 @@ class WatchedChild:
         """Has it ended, although neither it nor the parent meant it to?"""
         self._calls: dict[str, _Call] = {}
         """By number, oldest first."""
+        self._held_signals: set[int] = set()
+        """To pass on when the module has had its chance to set handlers."""
+        self._passed_signals: set[int] = set()
         self._deadline = math.inf
         """For leaving STOPPING or KILLED."""
         reading, writing = os.pipe()
@@ -94,8 +97,25 @@ class WatchedChild:
         """Let its jobs finish for the grace period."""
         if self.state in (State.IMPORTING, State.WORKING):
             self._expect_exit(self._settings.grace + LEAVE_SECONDS if self.state is State.WORKING else LEAVE_SECONDS)
-            with suppress(BrokenPipeError):
-                self._to_keeper.write(b".")
+            self._send(signal.SIGTERM)
+
+    def pass_on(self, number: int) -> None:
+        """A signal that means something only to the user's module."""
+        if self.imported_at is None:
+            self._held_signals.add(number)
+        elif self.state in (State.WORKING, State.STOPPING):
+            self._passed_signals.add(number)
+            self._send(number)
+
+    def fatal_signal(self) -> int | None:
+        """The one that was passed on, if it has died of that."""
+        if self.status is not None and -self.status in self._passed_signals:
+            return -self.status
+        return None
+
+    def _send(self, number: int) -> None:
+        with suppress(BrokenPipeError):
+            self._to_keeper.write(bytes([number]))
 
     def kill(self) -> None:
         if self.state not in (State.KILLED, State.ENDED):
@@ -132,6 +152,8 @@ class WatchedChild:
                 self.imported_at = time.monotonic()
                 if self.state is State.IMPORTING:
                     self.state = State.WORKING
+                for held in self._held_signals:
+                    self.pass_on(held)
             case Report.REFUSED:
                 self.refusal = details
             case Report.BEGAN:
