@@ -34,6 +34,7 @@ INI = (
 )
 DJANGO = "import django.conf; django.conf.settings.configure({}); django.setup()"
 OURS, APPLICATIONS, IN_FILE = "in the command's format", "on the console, in another format", "in the file"
+BOTH = [OURS, IN_FILE]
 
 
 @pytest.fixture
@@ -64,13 +65,18 @@ def places_of(text, console, file):
         ("logging.basicConfig(filename=FILE, level='DEBUG')", [IN_FILE], [IN_FILE]),
         ("logging.basicConfig(stream=sys.stdout, level='ERROR')", [APPLICATIONS], []),
         ("logging.basicConfig(level='CRITICAL'); logging.disable()", [APPLICATIONS], []),
-        ("if not logging.root.handlers: logging.root.addHandler(logging.FileHandler(FILE))", [IN_FILE], [IN_FILE]),
-        ("logging.root.addHandler(logging.NullHandler())", [OURS], []),
+        ("if not logging.root.handlers: logging.root.addHandler(logging.FileHandler(FILE))", BOTH, BOTH),
+        ("logging.root.addHandler(logging.StreamHandler())", [APPLICATIONS], [APPLICATIONS]),
+        ("logging.root.handlers = [logging.FileHandler(FILE)]", [IN_FILE], [IN_FILE]),
+        ("logging.root.addHandler(logging.NullHandler())", [OURS], [OURS]),
+        ("logging.basicConfig(handlers=[logging.NullHandler()])", [OURS], [OURS]),
+        ("configure(TO_FILE, loggers={'': {'handlers': ['it']}})", [IN_FILE], [IN_FILE]),
+        ("configure(TO_FILE, loggers={'shop': {'handlers': ['it'], 'propagate': False}})", [OURS], [IN_FILE]),
         ("logging.getLogger('trio_raft').addHandler(logging.StreamHandler())", [APPLICATIONS], [OURS]),
         ("logging.getLogger('trio_raft').propagate = False", [OURS], [OURS]),
         ("configure(CONSOLE, root={'handlers': ['it']})", [APPLICATIONS], [APPLICATIONS]),
-        ("configure(TO_FILE, loggers={'shop': {'handlers': ['it']}})", [OURS], [IN_FILE]),
-        ("configure(TO_FILE, loggers={'trio_raft': {'handlers': ['it'], 'level': 'ERROR'}})", [IN_FILE], [OURS]),
+        ("configure(TO_FILE, loggers={'shop': {'handlers': ['it']}})", [OURS], BOTH),
+        ("configure(TO_FILE, loggers={'trio_raft': {'handlers': ['it'], 'level': 'ERROR'}})", BOTH, [OURS]),
         ("configure(CONSOLE | {'level': 'CRITICAL'}, root={'handlers': ['it']})", [OURS], []),
         ("configure(CONSOLE | {'filters': [lambda _: False]}, root={'handlers': ['it']})", [OURS], []),
         (f"logging.config.fileConfig(io.StringIO({INI!r}))", [APPLICATIONS], [APPLICATIONS]),

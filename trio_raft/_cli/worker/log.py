@@ -8,14 +8,19 @@ the record                           goes to standard error
 ===================================  =======================================================================
 the command's own                    unless a handler has written it to the console.  Scripts wait for these
 any, with a chosen format or level   likewise, if it reaches the root logger
+any, while the root is not set up    likewise, if it reaches the root logger
 an error of the library              unless a handler has taken it.  So a failed job is never hidden
 any other                            unless the application has set up a handler for its logger
 ===================================  =======================================================================
+
+The root logger is set up by whatever replaces its handlers: ``basicConfig``, ``fileConfig``, a ``dictConfig`` that
+names it, or an assignment.  ``addHandler`` only adds a place for the lines.
 
 ``logging.lastResort`` cannot do this: it misses the records of each library that has a NullHandler.
 """
 
 import logging
+import logging.config
 import sys
 from typing import Any, cast
 
@@ -40,6 +45,8 @@ def start_logging(log_format: str | None, level: str | None) -> None:
     logging.captureWarnings(capture=True)
     logging.lastResort = logging.NullHandler()
     logging.basicConfig = log.basic_config
+    logging.config.dictConfig = log.dict_config
+    logging.config.fileConfig = log.file_config
     logging.Logger.callHandlers = call_handlers  # type: ignore[method-assign]
     for name in _ALWAYS_FROM:
         logging.getLogger(name).__class__ = _LastingLogger
@@ -53,12 +60,19 @@ class _Log:
         self._level = level
         self._is_chosen = log_format is not None or level is not None
         self._basic_config = logging.basicConfig
+        self._dict_config = logging.config.dictConfig
+        self._file_config = logging.config.fileConfig
         self._call_handlers = logging.Logger.callHandlers
+        self._first_root_handlers = logging.root.handlers
+        self._was_root_configured = False
 
     def basic_config(self, **arguments: Any) -> None:
         if not arguments:
             return  # ``logging.info`` and its like call it so.  That is no set-up.
-        if arguments.get("force") or logging.root.handlers:
+        if logging.root.handlers and not arguments.get("force"):
+            return  # As in Python.
+        self._was_root_configured = True
+        if arguments.get("force"):
             self._basic_config(**arguments)
             return
         # Each flag wins in its own matter.
@@ -67,6 +81,16 @@ class _Log:
         self._basic_config(**arguments)
         if self._format is not None:
             logging.root.handlers = [each for each in logging.root.handlers if not _is_console(each)]
+
+    def dict_config(self, config: Any) -> None:
+        self._dict_config(config)
+        names_root = config.get("root") or any(name in ("", "root") for name in config.get("loggers", ()))
+        if names_root and not config.get("incremental"):
+            self._was_root_configured = True
+
+    def file_config(self, *arguments: Any, **keywords: Any) -> None:
+        self._file_config(*arguments, **keywords)
+        self._was_root_configured = True
 
     def call_handlers(self, source: logging.Logger, record: logging.LogRecord) -> None:
         try:
@@ -88,13 +112,15 @@ class _Log:
             handlers += last.handlers
         reaches_root = last is logging.root
         writers = [each for each in handlers if not isinstance(each, logging.NullHandler)]
+        is_root_set_up = self._was_root_configured or logging.root.handlers is not self._first_root_handlers
+        shows_root = self._is_chosen or not is_root_set_up
 
-        if source is logger or (self._is_chosen and reaches_root):
+        if source is logger or (shows_root and reaches_root):
             return not any(_is_console(each) and _takes(each, record) for each in writers)
         if source.name in _ALWAYS_FROM and record.levelno >= logging.ERROR:
             return not any(_takes(each, record) for each in writers)
-        # A library's NullHandler is no set-up.  One at the end of the line is.
-        return not writers and not last.handlers
+        # A NullHandler is no set-up, except on a logger that does not propagate.
+        return not writers and (reaches_root or not last.handlers)
 
 
 def _takes(handler: logging.Handler, record: logging.LogRecord) -> bool:
