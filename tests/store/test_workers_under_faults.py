@@ -95,7 +95,7 @@ def free_place_of_lost_call(patch):
 
 def forget_earlier_call(patch):
     async def forgetting(self):
-        self._process.calls.pop(self.job.id, None)
+        del self._process.calls[self._key]
         return True
 
     patch.setattr(Attempt, "_wait_for_earlier_call", forgetting)
