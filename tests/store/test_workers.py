@@ -403,6 +403,23 @@ def test_a_failed_call_leaves_neither_context_nor_memory_behind(style, tmp_path,
     assert seen == [("nobody", []), ("nobody", [None]), ("nobody", [None, None])]
 
 
+@pytest.mark.parametrize("style", ["trio", "asyncio", "threads"])
+def test_a_job_that_is_done_is_freed_without_the_garbage_collector(style, tmp_path):
+    def function(job):
+        if job is None:
+            alive.extend(each() for each in jobs[:-1])  # The worker's variables may still have the last one.
+        else:
+            jobs.append(weakref.ref(job))
+
+    jobs, alive = [], []
+    gc.disable()
+    try:
+        run_jobs(style, tmp_path, function, 4)
+    finally:
+        gc.enable()
+    assert alive == [None] * 3
+
+
 @pytest.mark.parametrize("style", ["trio", "asyncio"])
 def test_an_exit_in_a_task_ends_the_program_and_uses_no_attempt(style, tmp_path):
     with pytest.raises(SystemExit):

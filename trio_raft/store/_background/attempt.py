@@ -145,13 +145,15 @@ class Attempt:
                 return _CANCELLED
             return self._failure(error)
         with self.delivery.scope:
-            if not await self._wait_for_earlier_call():
+            if self._key in self._process.calls and not await self._wait_for_earlier_call():
                 return self._give_up_waiting()
             await self._start()
             if self._call is not None:
                 await self._call.wait()
         if self._call is None:
             return UNUSED
+        if self._call.has_succeeded:
+            return DONE
         if self.job.is_finished and not self._is_cut_off:
             with trio.CancelScope() as self._after_finish:
                 await self._call.wait()
@@ -163,7 +165,7 @@ class Attempt:
             return
         if self.is_running:
             await self._call.released.wait()
-        if not self._call.was_abandoned:
+        if self._call.error is not None and not self._call.was_abandoned:
             self._call.log_late_error()
 
     async def wait_for_end(self) -> None:
@@ -218,7 +220,7 @@ class Attempt:
         if not worker.may_begin or self.delivery.scope.cancel_called or self._key in self._process.calls:
             return
         try:
-            self._call = FunctionCall(worker.caller, self.job, self._note_begin)
+            self._call = FunctionCall(worker.caller, self.job, self.delivery.note_begin)
         except (RuntimeError, MemoryError) as error:
             worker.note_no_thread(error)
             with trio.move_on_after(REFUSAL_PAUSE):  # Or the job would come back at once.
@@ -228,9 +230,6 @@ class Attempt:
 
     async def _wait_for_others(self) -> None:
         await self._process.wait_until(lambda: self._process.leases <= 1 or not self._worker.may_begin)
-
-    def _note_begin(self) -> None:
-        self.delivery.has_begun = True
 
     # ------------------------------------------------------------------------------------ after the call
 

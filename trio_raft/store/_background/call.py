@@ -14,10 +14,11 @@ House rule: nothing that the function raises or returns is raised here.
 """
 
 import inspect
+import math
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 
 import attrs
 import trio
@@ -81,8 +82,6 @@ class FunctionCall:
         self.was_abandoned = False
         self.released = trio.Event()
         """Set when it has ended or was abandoned."""
-        self._patience = trio.CancelScope()
-        """Around the wait for an interrupted call."""
         self._last_word = threading.Lock()
         """Decides whether the function ends first, or is abandoned first."""
         self._cancel = caller.function.start(partial(self._run, lease), self._finish)
@@ -100,13 +99,25 @@ class FunctionCall:
     def is_overdue(self) -> bool:
         return self._now() >= self.deadline
 
+    @property
+    def has_succeeded(self) -> bool:
+        """Has the function returned within its lease?"""
+        return self.ended.is_set() and self.was_in_time and self.ending is Ending.RETURNED
+
     async def wait(self) -> None:
         """Until it has ended, or is overdue."""
+        if self._caller.time_limit == math.inf:  # A cancel scope costs a tenth of an empty job.
+            await self.ended.wait()
         while not self.ended.is_set() and not self.is_overdue:  # The deadline moves when the function begins.
             with trio.move_on_at(self.deadline):
                 await self.ended.wait()
 
     # ------------------------------------------------------------------------------------ interruption
+
+    @cached_property
+    def _patience(self) -> trio.CancelScope:
+        """Around the wait for an interrupted call.  Most calls never need it."""
+        return trio.CancelScope()
 
     def interrupt(self) -> None:
         """Tell the function to stop.  Within its time limit, a task may still use its lease to clean up."""
@@ -151,9 +162,7 @@ class FunctionCall:
 
     def _finish(self, ending: Ending, error: BaseException | None) -> None:
         self.error = error
-        with suppress(LeaseLost):
-            self._lease.check()
-            self.was_in_time = True
+        self.was_in_time = self._lease._is_safe()  # noqa: SLF001
         with self._last_word:
             self.ending = ending
             is_late = self.was_abandoned

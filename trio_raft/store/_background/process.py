@@ -50,7 +50,8 @@ class Process:
             await self._changed.park()
 
     def note_change(self) -> None:
-        self._changed.unpark_all()
+        if self._changed:
+            self._changed.unpark_all()
 
     @contextmanager
     def block(self, owner: object, wake: Callable[[], object] | None = None) -> Iterator[Shutdown]:

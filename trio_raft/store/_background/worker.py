@@ -143,10 +143,11 @@ class Worker:
         if is_wanted and attempt.delivery.isolation:
             self.process.isolator.end()
         self._free_place(attempt)
-        if attempt.was_abandoned:
+        was_abandoned = attempt.was_abandoned
+        if was_abandoned:
             self._note_abandoned(attempt)
         await attempt.wait_for_end()
-        if attempt.was_abandoned:
+        if was_abandoned:
             self._note_end_of_abandoned()
 
     def _free_place(self, attempt: Attempt) -> None:

@@ -28,7 +28,7 @@ class Delivery:
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     """Cancelled when the lease may have ended, and by the worker."""
     has_begun: bool = False
-    """Has it reached the function?  Any thread may set this."""
+    """Has it reached the function?"""
     to_taker: "trio.MemorySendChannel[Report] | None" = None
     """In store formats 1 and 2: carries its report to the task that has taken the job."""
 
@@ -36,6 +36,10 @@ class Delivery:
     def was_taken_away(self) -> bool:
         """Did somebody end its lease, as by deleting the job?  False if it may have expired, and after a restore."""
         return self.job._was_taken_away  # noqa: SLF001
+
+    def note_begin(self) -> None:
+        """Any thread may call this."""
+        self.has_begun = True
 
     def prolong(self, deadline: float, safe_until: float) -> None:
         """After a renewal.  Both arguments are the same moment: on Trio's clock, and on the clock of leases."""

@@ -12,6 +12,7 @@ import os
 import secrets
 import threading
 from datetime import datetime
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from trio_raft import lease_clock
@@ -29,7 +30,6 @@ class Lease:
     """A lease that is renewed while its block runs.  Any thread may use it."""
 
     def __init__(self, ttl: float) -> None:
-        self.lease_id = secrets.token_hex(16)
         self.ttl = ttl
         """Seconds."""
         self._lost = threading.Event()
@@ -43,6 +43,11 @@ class Lease:
         self._was_taken_away = False
         """Has the store said that it has ended, at a time when it cannot have expired?"""
 
+    @cached_property
+    def lease_id(self) -> str:
+        """The lease's name in the store."""
+        return secrets.token_hex(16)  # Not for a worker's job, which gets its id from the store.
+
     @property
     def lost(self) -> threading.Event:
         """Set when the lease has ended, or may have.  For code that cannot be cancelled."""
@@ -52,8 +57,11 @@ class Lease:
 
     def check(self) -> None:
         """Raise LeaseLost if the lease may have ended.  Never waits.  It also notices a pause of this process."""
-        if self.lost.is_set() or self._now() >= self._safe_until:
+        if not self._is_safe():
             raise LeaseLost(f"the lease has ended, or was not renewed within its ttl of {self.ttl:g} s")
+
+    def _is_safe(self) -> bool:
+        return not self.lost.is_set() and self._now() < self._safe_until
 
     def _note_end(self) -> None:
         """The store has just said that this lease has ended."""

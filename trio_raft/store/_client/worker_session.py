@@ -134,7 +134,8 @@ class WorkerSession:
 
     def wake(self) -> None:
         """The receiver's demand may have changed."""
-        self._changed.unpark_all()
+        if self._changed:
+            self._changed.unpark_all()
         self._takers.adjust()
         if self._is_last:
             all_expired = trio.current_time() + self._request.ttl + self._calls.patience
