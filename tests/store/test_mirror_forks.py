@@ -1,12 +1,15 @@
 """Nothing updates a mirror in a forked child, so the child must not read it."""
 
+import copy
 import os
 import subprocess
 import sys
+import threading
 
 import pytest
 
 from tests.store.styles import PATIENCE, place_for
+from trio_raft.testing import MemoryStore
 
 # On Trio, in one thread: after a fork in C, a child hangs if another thread has just asked for the GIL.
 PROGRAM = """
@@ -32,6 +35,29 @@ async def main():
 
 trio.run(main)
 """
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere each read asks for the process id")
+def test_reading_a_key_makes_no_system_call(monkeypatch):
+    calls = []
+    process = os.getpid()
+    monkeypatch.setattr(os, "getpid", lambda: calls.append(threading.get_ident()) or process)
+    with MemoryStore() as store:
+        store.put("dark", True)
+        with store.mirror() as keys:
+            calls.clear()
+            assert (keys["dark"], keys.get("dark"), dict(keys)) == (True, True, {"dark": True})
+            assert threading.get_ident() not in calls
+
+
+def test_a_deep_copy_keeps_its_keys():
+    with MemoryStore() as store:
+        store.put("dark", True)
+        with store.mirror() as keys:
+            copied = copy.deepcopy(keys)
+            store.put("dark", False)
+            store.advance()
+            assert (keys["dark"], copied["dark"]) == (False, True)
 
 
 @pytest.mark.slow

@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from trio_raft import lease_clock
+from trio_raft.store._background.mirror_process import process_ids
 from trio_raft.store._client.leases import ValueT
 
 
@@ -40,7 +41,7 @@ class View(NamedTuple):
 
 
 class _ByProcess(dict[int, Items]):
-    """A forked child finds no items under its process id.  No hook could tell it: uWSGI forks without Python's."""
+    """A forked child finds no items under its process id."""
 
     def __missing__(self, _: int) -> NoReturn:
         raise RuntimeError(
@@ -50,14 +51,19 @@ class _ByProcess(dict[int, Items]):
 
 
 class _Lookup(map):  # type: ignore[type-arg]
-    """Its ``items`` are ``by_process[os.getpid()]``, computed at each read, by built-in functions alone."""
+    """Its ``items`` are those of this process, looked up at each read, by built-in functions alone."""
 
     items: Any = property(next)
+    by_process: _ByProcess
 
     @classmethod
     def of(cls, by_process: _ByProcess) -> "_Lookup":
-        process_ids = iter(os.getpid, None)  # Endless.
-        return cls(by_process.__getitem__, process_ids)
+        lookup = cls(by_process.__getitem__, process_ids())
+        lookup.by_process = by_process
+        return lookup
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self.of, (self.by_process,)  # For ``deepcopy``, which cannot copy the process ids.
 
 
 class Mirror(Mapping[str, ValueT]):

@@ -1,0 +1,37 @@
+"""Tells a mirror at each read whether it is in a forked child.  No hook could: uWSGI forks without Python's.
+
+``os.getpid`` is a system call, which costs several times as much as the read.  So on Linux the process id is kept in a
+page of memory that the kernel fills with zeros in a child.
+"""
+
+import mmap
+import os
+import sys
+from collections.abc import Iterator
+from itertools import repeat
+from operator import itemgetter
+
+_MADV_WIPEONFORK = 18
+"""From Linux 4.14 on.  The module ``mmap`` lacks the name."""
+
+
+def _page_that_a_fork_wipes() -> memoryview | None:
+    if sys.platform == "linux":
+        try:
+            page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE)
+            page.madvise(_MADV_WIPEONFORK)
+        except OSError:
+            return None
+        return memoryview(page).cast("i")
+    return None
+
+
+_page = _page_that_a_fork_wipes()
+
+
+def process_ids() -> Iterator[int]:
+    """Endless, and runs no Python code.  It gives the id of this process, and in a forked child another number."""
+    if _page is None:
+        return iter(os.getpid, None)
+    _page[0] = os.getpid()
+    return map(itemgetter(0), repeat(_page))
