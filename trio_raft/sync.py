@@ -509,7 +509,8 @@ def _seconds(timeout: Duration | None) -> float | None:
 def _in_threads(function: Callable[[Any], object]) -> Any:
     if inspect.iscoroutinefunction(function):
         raise TypeError("trio_raft.sync runs the function in a thread, so it must not be async. Use trio_raft.aio")
-    return UserFunction(function, partial(start_thread, contextvars.copy_context()), threading.get_ident())
+    start = partial(start_thread, contextvars.copy_context())
+    return UserFunction(function, start, threading.get_ident(), threading.current_thread)
 
 
 async def _wait(seconds: float | None, store: on_trio.Store, function: Callable[[], Awaitable[T]]) -> T:

@@ -248,6 +248,34 @@ def test_a_thread_is_told_to_stop_and_keeps_its_lock_until_it_does(store, caplog
     assert "ERROR" not in {record.levelname for record in caplog.records}
 
 
+OWN_LOCK = "the function of the singleton 'a' waits for the lock of that name"
+
+
+def test_a_thread_that_waits_for_the_lock_of_its_singleton_is_logged(store, caplog):
+    def lead(lock):
+        with store.lock("a"):
+            has_got_it.set()
+
+    has_got_it = threading.Event()
+    with store.singleton("a", lead, every="1h"):
+        wait_until(lambda: OWN_LOCK in caplog.text)
+        store.end_lock("a", store.holders("a")[0].token)
+        assert has_got_it.wait(PATIENCE)
+
+
+def test_a_task_that_waits_for_the_lock_of_its_singleton_is_logged(place, caplog):
+    async def program(store):
+        async def lead(lock):
+            async with store.lock("a"):
+                pytest.fail("it has got the lock twice")
+
+        async with store.singleton("a", lead, grace=0):
+            while OWN_LOCK not in caplog.text:  # noqa: ASYNC110
+                await asyncio.sleep(0.005)
+
+    on_asyncio(place, program)
+
+
 def test_a_thread_that_lost_its_lock_ends_before_the_next_run(store):
     locks, may_end = [], threading.Event()
     with store.singleton("a", lambda lock: (locks.append(lock), lock.lost.wait(), may_end.wait())):

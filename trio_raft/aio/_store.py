@@ -279,9 +279,8 @@ class Store(Generic[OwnT_co]):
         await self._call(self._inner.set_quota, size)
 
     def _in_tasks(self, function: Callable[[Any], object]) -> Any:
-        return UserFunction(
-            function, partial(self._portal.start_task, contextvars.copy_context()), self._portal.owner()
-        )
+        start = partial(self._portal.start_task, contextvars.copy_context())
+        return UserFunction(function, start, self._portal.owner(), self._portal.owner)
 
     def _blocks(self, inner: AsyncBlocks[T]) -> AsyncBlocks[T]:
         blocks = AsyncBlocks(partial(self._enter, inner), current_task)

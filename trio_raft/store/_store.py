@@ -459,7 +459,15 @@ class Store(Generic[OwnT_co]):
         async def run() -> AsyncIterator[None]:
             background = Background(self._holding, f"the singleton {name!r}")
             singleton = Singleton(
-                self._patient, self._holding.calls, background, name, user_function, rule, ttl=seconds, time_limit=limit
+                self._patient,
+                self._holding.calls,
+                background,
+                name,
+                user_function,
+                rule,
+                owners=self._holding.lock_owners,
+                ttl=seconds,
+                time_limit=limit,
             )
             with self._process.block(user_function.owner) as shutdown:
                 async with background.run(singleton.run, grace=grace, shutdown=shutdown):

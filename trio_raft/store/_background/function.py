@@ -2,7 +2,7 @@
 
 import contextvars
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Any
 
 import attrs
@@ -29,6 +29,8 @@ class UserFunction:
     """Begins a call in a task or thread of its own.  Returns None for a thread, which nothing can cancel."""
     owner: object = None
     """The task or thread that has passed the function."""
+    current_owner: Callable[[], Hashable] = trio.lowlevel.current_task
+    """The task or thread that calls this, as ``lock`` of the same style names it."""
 
 
 def check_function(function: object) -> None:

@@ -14,8 +14,10 @@ House rule: the lock is never released while the function runs, except at its ti
 from collections.abc import Awaitable
 from contextlib import AbstractAsyncContextManager, suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Protocol
 
+import attrs
 import trio
 
 from trio_raft.store._background.call import FEWEST_ABANDONED, Caller, FunctionCall
@@ -27,6 +29,7 @@ from trio_raft.store._background.tasks import Background
 from trio_raft.store._background.timetable import Rule, Timetable
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.leases import Lock
+from trio_raft.store._client.lock_owners import LockOwners
 from trio_raft.store._errors import StoreFull, UpgradeNeeded
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.outcomes import JobOutcome
@@ -60,6 +63,7 @@ class Singleton:
         function: UserFunction,
         rule: Rule | None,
         *,
+        owners: LockOwners,
         ttl: float,
         time_limit: float,
     ) -> None:
@@ -67,7 +71,9 @@ class Singleton:
         self._background = background
         self._name = name
         self._ttl = ttl
-        self._caller = Caller(background.name, function, time_limit, FEWEST_ABANDONED, calls.nursery)
+        self._owners = owners
+        lending = attrs.evolve(function, function=partial(self._lend_and_call, function))
+        self._caller = Caller(background.name, lending, time_limit, FEWEST_ABANDONED, calls.nursery)
         self._timetable = None if rule is None else Timetable(calls, name, rule, background.name)
         self._key: PeriodKey | None = None
         """In place of the timetable, while the store cannot keep the schedule."""
@@ -81,12 +87,20 @@ class Singleton:
         run = Run(self._caller, self._background)
         with suppress(_GiveUp):
             async with self._store.lock(self._name, ttl=self._ttl, value=this_process()) as lock:
-                while self._timetable is not None:
-                    await self._take_turn(lock, self._timetable)
-                self._background.end_trouble()
-                await _make(run, lock)
+                try:
+                    while self._timetable is not None:
+                        await self._take_turn(lock, self._timetable)
+                    self._background.end_trouble()
+                    await _make(run, lock)
+                finally:
+                    self._owners.take_back(self._name)
         if run.began is not None:
             await self._pause_after(run, trio.current_time() - run.began)
+
+    def _lend_and_call(self, function: UserFunction, lock: Lock) -> object:
+        """In the function's task or thread."""
+        self._owners.lend(self._name, function.current_owner(), lock)
+        return function.function(lock)
 
     async def _pause_after(self, run: Run, seconds: float) -> None:
         if seconds >= LONGEST_PAUSE:

@@ -16,6 +16,8 @@ class LockOwners:
     def __init__(self) -> None:
         self._held: dict[tuple[str, Hashable], list[Lock]] = {}
         """By name and owner.  With a ``limit``, an owner may have several."""
+        self._lent: dict[str, tuple[Hashable, Lock]] = {}
+        """By name.  The lock of a singleton, with the task or thread in which its function runs."""
 
     def add(self, name: str, owner: Hashable, lock: Lock) -> None:
         self._held.setdefault((name, owner), []).append(lock)
@@ -26,11 +28,26 @@ class LockOwners:
         if not locks:
             del self._held[name, owner]
 
+    def lend(self, name: str, owner: Hashable, lock: Lock) -> None:
+        """A singleton's function begins.  Any thread may call this."""
+        self._lent[name] = (owner, lock)
+
+    def take_back(self, name: str) -> None:
+        self._lent.pop(name, None)
+
     def warn_if_held(self, name: str, owner: Hashable) -> None:
         """The store has made this owner wait for the lock."""
-        if any(not lock.lost.is_set() for lock in self._held.get((name, owner), ())):
+        borrower, lent = self._lent.get(name, (None, None))
+        if lent is not None and borrower is owner and not lent.lost.is_set():
             logger.warning(
-                "a task or thread waits for the lock %r, which it holds itself. Locks are not reentrant, so it may "
-                "wait for ever. Take the lock once, and pass it to the code that needs it",
+                "the function of the singleton %r waits for the lock of that name, which its singleton holds. Locks "
+                "are not reentrant, so it may wait for ever. Use the lock that is the function's argument",
+                name,
+            )
+        elif any(not lock.lost.is_set() for lock in self._held.get((name, owner), ())):
+            logger.warning(
+                "a task or thread waits for the lock %r, which it holds itself or took in a generator that is now "
+                "suspended. Locks are not reentrant, so it waits for ever unless other code releases that lock. "
+                "If none will, take the lock once, and pass it to the code that needs it",
                 name,
             )
