@@ -20,7 +20,7 @@ http {
     upstream etcd { %(servers)s }
     server {
         listen 127.0.0.1:%(port)s;
-        location / { proxy_pass http://etcd; }
+        location / { proxy_pass http://etcd; %(settings)s }
     }
 }
 """
@@ -52,13 +52,14 @@ def haproxy(directory, cluster, text):
 
 
 @contextmanager
-def nginx(directory, cluster):
-    """With the default of every setting that affects a request."""
+def nginx(directory, cluster, settings=""):
+    """With the default of every other setting that affects a request."""
     with held_ports() as [port]:
         temporary = (f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
         servers = (f"server 127.0.0.1:{member.port};" for member in cluster.members)
         file = directory / "nginx.conf"
-        file.write_text(NGINX % {"temporary": " ".join(temporary), "servers": " ".join(servers), "port": port})
+        parts = {"temporary": " ".join(temporary), "servers": " ".join(servers), "port": port, "settings": settings}
+        file.write_text(NGINX % parts)
         command = [_program("nginx", "nginx-light"), "-e", "stderr", "-p", directory, "-c", file]
         with _serving(Server("nginx", command, port, directory)) as proxy:
             yield proxy

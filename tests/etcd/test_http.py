@@ -275,17 +275,29 @@ def test_hosts_without_tls(host, on_loopback, beyond):
     for is_loopback, is_accepted in ((True, on_loopback), (False, beyond)):
         check = partial(browsers.refuse_pages_and_other_hosts, names=frozenset({"store.test"}), is_loopback=is_loopback)
         if is_accepted:
-            check({b"host": host.encode(), b"sec-fetch-mode": b"cors"})
+            check({b"host": host.encode(), b"connection": b"keep-alive", b"sec-fetch-mode": b"cors"})
         else:
             with pytest.raises(Refusal, match="etcd_url"):
-                check({b"host": host.encode()})
+                check({b"host": host.encode(), b"connection": b"keep-alive"})
 
 
 @pytest.mark.parametrize(
-    ("host", "version", "status"), [("etcd_pool", "1.0", 200), ("etcd_pool", "1.1", 403), ("a.test", "1.0", 403)]
+    ("host", "version", "headers", "status"),
+    [
+        pytest.param("etcd_pool", "1.0", ["Connection: close"], 200, id="nginx 1.28"),
+        pytest.param("etcd_pool", "1.1", ["Connection: close"], 200, id="nginx 1.28 with proxy_http_version"),
+        pytest.param("etcd_pool", "1.1", [], 200, id="nginx 1.30"),
+        pytest.param("rebound", "1.1", ["Connection: keep-alive"], 403, id="browser, port 80"),
+        pytest.param("rebound", "1.1", ["Connection: Upgrade"], 403, id="browser, WebSocket"),
+        pytest.param("rebound:2379", "1.1", [], 403, id="browser behind a forward proxy"),
+        pytest.param("etcd_pool", "1.1", ["Origin: http://rebound"], 403, id="browser behind nginx"),
+        pytest.param("a.test", "1.0", [], 403, id="public name, HTTP/1.0"),
+        pytest.param("a.test", "1.1", [], 403, id="public name"),
+    ],
 )
-async def test_only_what_is_no_browser_may_name_an_upstream_block(site, host, version, status):
-    assert (await site.ask(post(version=version).replace(b"127.0.0.1", host.encode())))[0] == status
+async def test_only_what_is_no_browser_may_name_an_upstream_block(site, host, version, headers, status):
+    request = post("/echo", b"{}", *headers, version=version)
+    assert (await site.ask(request.replace(b"127.0.0.1", host.encode())))[0] == status
 
 
 # ---------------------------------------------------------------------------------------------- bounds

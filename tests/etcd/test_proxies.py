@@ -59,6 +59,9 @@ def test_bare_check_of_haproxy_passes(tmp_path):
 
 
 def test_plain_upstream_of_nginx_works(tmp_path):
-    """It speaks HTTP/1.0, sends the upstream's name as the host, and buffers responses."""
-    with our_cluster(tmp_path, 1) as store, nginx(tmp_path, store) as proxy:
-        check_watch_put_and_range(proxy)
+    """It sends the upstream's name as the host, and buffers responses.  Its default has changed to HTTP/1.1."""
+    as_in_1_30 = 'proxy_http_version 1.1; proxy_set_header Connection "";'
+    with our_cluster(tmp_path, 1) as store:
+        for settings in ("", as_in_1_30):
+            with nginx(tmp_path, store, settings) as proxy:
+                check_watch_put_and_range(proxy)

@@ -27,8 +27,7 @@ def refuse_pages_and_other_hosts(headers: Headers, *, names: frozenset[str], is_
     """Raises Refusal.  ``names``: those of this server, in lower case."""
     refuse_pages(headers)
     host = headers.get(b"host", b"localhost")[:300]
-    # nginx sends the name of its upstream block, with HTTP/1.0, which no browser speaks.
-    if not _is_own(host, names, is_loopback and headers.get(b":version") != b"1.0"):
+    if not _is_own(host, names, accepts_private=not is_loopback or _is_from_proxy(headers)):
         raise Refusal(
             Code.PERMISSION_DENIED,
             f"without TLS, the host {host.decode('latin-1')!r} is refused; use an IP address, or put its name, "
@@ -36,12 +35,21 @@ def refuse_pages_and_other_hosts(headers: Headers, *, names: frozenset[str], is_
         )
 
 
+def _is_from_proxy(headers: Headers) -> bool:
+    """nginx sends the name of its upstream block as the host.  A page can make no request that looks like its own."""
+    if headers.get(b":version") == b"1.0":
+        return True  # No browser speaks it, but nginx did until 1.29.6.
+    # A browser names every port but 80, and always asks to keep the connection.  A page can change neither header.
+    has_port = b":" in headers.get(b"host", b"")
+    return not has_port and headers.get(b"connection", b"close").strip().lower() == b"close"
+
+
 @functools.lru_cache(maxsize=64)
-def _is_own(header: bytes, names: Collection[str], is_loopback: bool) -> bool:
+def _is_own(header: bytes, names: Collection[str], *, accepts_private: bool) -> bool:
     host = re.sub(r"\.?(:\d*)?\Z", "", header.decode("latin-1").strip().lower(), count=1)
     try:
         ipaddress.ip_address(host.removeprefix("[").removesuffix("]"))
     except ValueError:
         # Containers reach each other by private names.  Their network can reach such a port anyway.
-        return host == "localhost" or host in names or (not is_loopback and bool(_PRIVATE_NAME.fullmatch(host)))
+        return host == "localhost" or host in names or (accepts_private and bool(_PRIVATE_NAME.fullmatch(host)))
     return True
