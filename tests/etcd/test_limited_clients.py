@@ -1,5 +1,6 @@
 """Limited certificates at the gateway of a real member (A7).  ``test_rights.py`` has every request."""
 
+import http.client
 import json
 import ssl
 from contextlib import closing
@@ -48,8 +49,9 @@ def client_named(cluster, tmp_path):
     authority.name = x509.load_pem_x509_certificate((tls / "authority.pem").read_bytes()).subject
     authority.key = load_pem_private_key((tls / "authority.key").read_bytes(), None)
 
-    def client(*names):
-        issued, context = authority.issue("client", *names), ssl.create_default_context(cafile=tls / "authority.pem")
+    def client(*names, **options):
+        issued = authority.issue("client", *names, **options)
+        context = ssl.create_default_context(cafile=tls / "authority.pem")
         context.load_cert_chain(issued.certificate, issued.key)
         return cluster.members[0].with_context(context)
 
@@ -96,6 +98,23 @@ def test_unreadable_or_several_rights_are_refused_with_one_line_in_the_log(clust
     wait_for(lambda: "a limited one has a single name" in member.log)
     assert member.log.count("refused") == 1
     assert [client_named(WRITER).post("/v3/kv/put", each)[0] for each in (put, FOREIGN)] == [200, 403]
+
+
+def test_each_cause_of_a_failed_handshake_is_logged_once(cluster, client_named):
+    [member] = cluster.members
+    without = ssl.create_default_context(cafile=cluster.client_files / "authority.pem")
+    causes = {
+        "it does not speak TLS": member.with_context(None),
+        "it has no certificate": member.with_context(without),
+        "certificate is not yet valid": client_named(WRITER, days=(1, 2)),
+        "certificate has expired. Renew": client_named(WRITER, days=(-2, -1)),
+    }
+    for cause, client in causes.items():
+        for _ in range(3):
+            with pytest.raises((OSError, http.client.HTTPException)):
+                client.post("/v3/kv/range", OWN)
+        wait_for(lambda cause=cause: cause in member.log, cause)
+    assert [member.log.count(cause) for cause in causes] == [1, 1, 1, 1]
 
 
 def test_tooz_needs_the_namespace_tooz(cluster):

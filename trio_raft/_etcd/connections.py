@@ -9,7 +9,7 @@ import logging
 import math
 import select
 import socket
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
 
@@ -152,9 +152,10 @@ class SparseLog:
     """Clients decide how often these lines would come."""
 
     def __init__(self) -> None:
-        self._next: dict[str, float] = {}
+        self._next: dict[tuple[str, Hashable], float] = {}
 
-    def warn(self, template: str, *values: object) -> None:
-        if (now := trio.current_time()) >= self._next.get(template, -math.inf):
-            self._next[template] = now + LOG_SECONDS
-            logger.warning(template, *(ascii(str(each)[:300])[1:-1] for each in values))
+    def warn(self, template: str, *values: object, kind: Hashable = None) -> None:
+        """Each ``kind`` of a template has its own line, so that a frequent one hides no other.  Use only a few."""
+        if (now := trio.current_time()) >= self._next.get((template, kind), -math.inf):
+            self._next[template, kind] = now + LOG_SECONDS
+            logger.warning(template, *(ascii(str(each)[:400])[1:-1] for each in values))

@@ -15,7 +15,7 @@ import trio
 from trio_raft._etcd import grpc
 from trio_raft._etcd.connections import LOOK_SECONDS, Connection, Connections, Phase, SparseLog, Stream, Turns
 from trio_raft._etcd.http_parser import LARGE_READ, LARGEST_HEAD, Headers, Request, Requests
-from trio_raft._etcd.replies import STOPPED, Code, Refusal, Reply, Respond, Send
+from trio_raft._etcd.replies import STOPPED, Code, HandshakeFailed, Refusal, Reply, Respond, Send
 
 MOST_CONNECTIONS = 2048
 """Streams may take three quarters of the connections, so that leases can still be renewed."""
@@ -42,7 +42,7 @@ _TOO_MANY = "etcdserver: too many requests"
 class Server:
     """``admit`` sees each new connection, and ``check`` the headers of each request.  Both may raise Refusal.
 
-    ``admit`` may return what responds on that connection in place of ``respond``.
+    ``admit`` may also raise HandshakeFailed.  It may return what responds on that connection in place of ``respond``.
     """
 
     def __init__(
@@ -128,18 +128,18 @@ class _Conversation:
             with suppress(AttributeError, OSError):
                 self._stream.socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
         peer = self._stream.peer_name
+        refused = "the connection"
         try:
-            await self._admit(peer)
-            self._connection.enter(Phase.REQUEST)
-            if (first := await self._receive()).startswith(grpc.PREFACE[:4]):
-                self._server.warn(f"refused %s: {grpc.TEXT}", peer)
-                await self._refuse_grpc(first)
-            else:
-                self._requests.feed(first)
-                while await self._answer_next():
-                    pass
+            self._respond = await self._server.admit(self._stream) or self._respond
+            refused = "a request"
+            await self._answer_all(peer)
+        except HandshakeFailed as cause:
+            self._server.warn("the TLS handshake of %s failed: %s", peer, cause, kind=str(cause))
+            return
         except Refusal as refusal:
-            self._server.warn(f"refused a request of %s with status {refusal.status}: %s", peer, refusal)
+            self._server.warn(
+                f"refused {refused} of %s with status {refusal.status}: %s", peer, refusal, kind=refusal.code
+            )
             self._requests.body.clear()
             self._hold(0)
             await self._send_reply(refusal.reply(), None)
@@ -149,15 +149,17 @@ class _Conversation:
         while discarded := await self._stream.receive_some(LARGE_READ):
             await self._server.turns.wait(len(discarded))
 
-    async def _admit(self, peer: str) -> None:
-        try:
-            self._respond = await self._server.admit(self._stream) or self._respond
-        except trio.BrokenResourceError as error:
-            # A health check only opens and closes the port.
-            if (reason := getattr(error.__cause__, "reason", None)) and "EOF" not in reason:
-                advice = "a client needs https://, TLS 1.3, and the certificate of trio-raft certificates DIR client"
-                self._server.warn(f"the TLS handshake of %s failed with %s; {advice}", peer, reason)
-            raise
+    async def _answer_all(self, peer: str) -> None:
+        """Raises Refusal."""
+        self._connection.enter(Phase.REQUEST)
+        first = await self._receive()
+        if first.startswith(grpc.PREFACE[:4]):
+            self._server.warn(f"refused %s: {grpc.TEXT}", peer)
+            await self._refuse_grpc(first)
+            return
+        self._requests.feed(first)
+        while await self._answer_next():
+            pass
 
     async def _refuse_grpc(self, received: bytes) -> None:
         await self._send(grpc.GREETING)

@@ -78,6 +78,10 @@ class Refusal(Exception):
         return json.dumps({"error": error}).encode() + b"\n"
 
 
+class HandshakeFailed(Exception):
+    """The text is the cause.  It has nothing that the client chose, so that there are only a few such texts."""
+
+
 def unsupported(what: str) -> Refusal:
     """``what`` is a plural."""
     return Refusal(Code.UNIMPLEMENTED, f"trio-raft: {what} are not supported")

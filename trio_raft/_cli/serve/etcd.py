@@ -17,13 +17,14 @@ from trio_raft._errors import ConfigurationError
 from trio_raft._etcd import browsers
 from trio_raft._etcd.gateway import Gateway
 from trio_raft._etcd.http import MOST_CONNECTIONS, Server
-from trio_raft._etcd.replies import Code, Refusal, Respond
+from trio_raft._etcd.replies import Code, HandshakeFailed, Refusal, Respond
 from trio_raft._etcd.rights import Caller
 from trio_raft._etcd.watches import MOST_WATCHES
 from trio_raft._runtime.platform import open_file_limit
 from trio_raft._settings.names import is_wildcard
 from trio_raft._transport.credentials import CurrentCredentials
 from trio_raft._transport.identity import certificate_names, host_of, is_limited, rights_in, why_not_proven
+from trio_raft._transport.reasons import has_peer_expired, is_tls_refusal, reason
 from trio_raft._transport.tcp import TCPListener
 from trio_raft._transport.tls import TLSListener, TLSStream
 from trio_raft._types.messages import CLIENT
@@ -93,16 +94,30 @@ async def _admit_all(_: object) -> None:
 
 async def _admit_clients(gateway: Gateway, credentials: CurrentCredentials, stream: TLSStream) -> Respond:
     """Also with ``tls.required`` false, which is for the members' own change to TLS."""
-    # gRPC offers only h2, and must get far enough to read its refusal.  Members offer nothing.
-    credentials.current.accepting.set_alpn_protocols(["http/1.1", "h2"])
-    stream.queue += " etcd"  # A member on the same host must not wait behind a flood of these.
-    await stream.shake_hands()
+    await _shake_hands(credentials, stream)
     if stream.is_plain:
         raise Refusal(Code.PERMISSION_DENIED, "this port needs https:// and a client's certificate")
     if problem := why_not_proven(stream.names, CLIENT, {}):
         usual = "this is no client's certificate; create one with trio-raft certificates DIR client"
         raise Refusal(Code.PERMISSION_DENIED, problem if is_limited(stream.names) else usual)
     return partial(gateway.respond, caller=Caller(rights_in(stream.names)))
+
+
+async def _shake_hands(credentials: CurrentCredentials, stream: TLSStream) -> None:
+    """Raises HandshakeFailed; or ``trio.BrokenResourceError`` if the peer only hung up, as a health check does."""
+    # gRPC offers only h2, and must get far enough to read its refusal.  Members offer nothing.
+    credentials.current.accepting.set_alpn_protocols(["http/1.1", "h2"])
+    stream.queue += " etcd"  # A member on the same host must not wait behind a flood of these.
+    try:
+        await stream.shake_hands()
+    except trio.BrokenResourceError as error:
+        cause = error.__cause__
+        if cause is None or not is_tls_refusal(cause):
+            raise
+        advice = "A client needs https://, TLS 1.3, and the certificate of trio-raft certificates DIR client"
+        if has_peer_expired(cause):
+            advice = "Renew the client's certificate. If it is still valid, check its CA's, and compare the clocks"
+        raise HandshakeFailed(f"{reason(cause)}. {advice}") from None
 
 
 def _warn_unless_certified(config: Config, credentials: CurrentCredentials, host: str) -> None:
