@@ -16,6 +16,7 @@ from trio_raft._recovery import rebuild
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._server import startup
 from trio_raft._types import lost_indexes
+from trio_raft._types.rights import Rights
 from trio_raft.store import Conflict, HistoryGone, LeaseLost, StoreMachine, use_store
 from trio_raft.store.raw import Compare, RawStore, Read, Record, Transaction, Write
 from trio_raft.testing._world.environment import EPOCH
@@ -509,3 +510,24 @@ async def test_integer_revisions_fit_lua_unless_they_jumped(autojump_clock, open
     for each in zip(*revisions, strict=True):
         assert [*each] == sorted(set(each))
     assert (revisions[-1][1] > 10**14) == has_jumped
+
+
+async def test_limited_client_writes_again_if_its_session_began_beyond_the_recovered_log(open_site):
+    async with open_site() as site:
+        site.network.has_certificates = True
+        site.network.certificates |= {"other": "client", "app": Rights("shop", may_write=True).uri}
+        await site.found("n1")
+        await site.nodes["n1"].barrier()
+        await site.stop()
+        shutil.copytree(site.directory / "store/n1", site.directory / "survivor")
+        await site.found("n1")
+        async with site.connect(host="other") as other:
+            for number in range(lost_indexes.PLACEHOLDERS + 20):
+                await other.put("key", number)
+        async with site.connect() as shop:
+            await shop.put("shop/key", 1)
+            await site.stop()
+            await site.recover("survivor", "store-2")
+            await trio.sleep(10)
+            await shop.put("shop/key", 2)
+            assert (await shop.get("shop/key")).value == 2

@@ -11,7 +11,7 @@ from typing import Any
 from trio_raft._calls.session_table import with_owner
 from trio_raft._errors import NoLeader, SessionExpired
 from trio_raft._server.core.server import Server
-from trio_raft._types.entry import in_session, split_session_command
+from trio_raft._types.entry import CommandId, in_session, split_session_command
 from trio_raft._types.rights import Rights
 
 
@@ -39,9 +39,21 @@ class Guard:
             return in_session(command_id, with_owner(rest, namespace))
         if server.sessions.owner_of(command_id) == namespace:
             return data
-        if command_id.session_index > server.state.last_applied:
+        if self._may_begin_later(command_id):
             raise NoLeader(0.0, f"{server.node_id} has not applied the beginning of this client's session yet")
         # Another's session looks like one that has expired, after which an honest client opens the next.
         if command_id.sequence:
             raise SessionExpired(f"the namespace {namespace!r} has no such session: it may be closed or expired")
         return None
+
+    def _may_begin_later(self, command_id: CommandId) -> bool:
+        """Can an entry that this member has not applied yet open that session?
+
+        Not if it has applied one of a later term.  That is how a session looks that a recovery or a restore has lost:
+        its index may be far beyond the end of the new log.
+        """
+        log, applied = self._server.state.log, self._server.state.last_applied
+        if command_id.session_index <= applied:
+            return False
+        is_loading_snapshot = not log.base_index <= applied <= log.last_index
+        return is_loading_snapshot or command_id.session_term >= log.term_at(applied)
