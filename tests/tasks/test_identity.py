@@ -86,6 +86,20 @@ def test_names_in_a_certificate() -> None:
 
 
 SHOP = "trio-raft://namespace/shop?access=write"
+SCHEMES = ["trio_raft", "trioraft", "trio.raft", "Trio-Raft", "trio-rafts", "tiro-raft", "raft", "https", "spiffe"]
+MISSPELT = [
+    *(SHOP.replace("trio-raft", scheme) for scheme in SCHEMES),
+    *(f"{scheme}://namespace/shop" for scheme in SCHEMES),
+    *(SHOP.replace("://", separator) for separator in (":/", "//", "/", ":", "%3A%2F%2F", ":\\\\")),
+    *(SHOP.replace("?", separator) for separator in ("/", "#", ";", "&", "%3F")),
+    *(start + SHOP for start in ("URI:", '"', " ")),
+    "urn:trio-raft:namespace:shop",
+    "trio_raft://Namespaces/shop/read",
+    "trioraft://ns/shop?acess=read",
+    "trio-raft://shop",
+    "trio-raft://tenant/shop",
+    "spiffe://example.org/shop?access=read",
+]
 
 
 def accepted_as(names: list[str], *, required: bool) -> list[str]:
@@ -120,6 +134,9 @@ def test_limited_certificate_proves_only_a_client(namespace: str, may_write: boo
         *([f"trio-raft://namespace/{name}"] for name in ("shop", "client", "n2")),
         ["trio-raft://namespace/shop", "client"],
         ["trio-raft://ns/shop?access=read", "client"],
+        *([name, "client"] for name in MISSPELT),
+        *([name.replace("shop", "client")] for name in MISSPELT if "namespace" in name.lower()),
+        *([f"trio-raft://{word}/client"] for word in ("ns", "namspace", "name-space", "namepsace")),
     ],
     ids=ascii,
 )
@@ -130,6 +147,23 @@ def test_unreadable_rights_prove_nothing(names: list[str]) -> None:
     assert accepted_as(names, required=True) == accepted_as(names, required=False) == []
 
 
-@pytest.mark.parametrize("names", [["client"], ["client", "example.org"], ["spiffe://example.org/namespace/client"]])
+@pytest.mark.parametrize("name", ["trio-raft://production/n2", "spiffe://trio-raft/ns/shop/sa/n2"])
+def test_uri_that_names_a_member_is_no_limit(name: str) -> None:
+    assert accepted_as([name], required=True) == ["n2"]
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        ["client"],
+        *(["client", name] for name in ("example.org", "trio-raft.namespace.svc", "namespace", "fe80::1")),
+        *(["client", name] for name in ("spiffe://cluster.local/ns/shop/sa/web", "https://example.org/?team=shop")),
+        ["client", "urn:uuid:f81d4fae-7dec-11d0-a765-00a0c91e6bf6"],
+        ["spiffe://example.org/namespace/client"],
+        ["spiffe://trio-raft/ns/shop/sa/client"],
+        ["trio-raft://member/client"],
+        ["trio-raft://production/client"],
+    ],
+)
 def test_other_clients_keep_all_rights(names: list[str]) -> None:
     assert (rights_in(names), accepted_as(names, required=True)) == (None, [CLIENT])

@@ -25,7 +25,9 @@ House rule: this module decides, and does no I/O.  ``handshake.py`` asks it.
 
 import re
 from collections.abc import Collection, Mapping
+from difflib import SequenceMatcher
 from typing import Any
+from urllib.parse import unquote
 
 from trio_raft._errors import shown_id
 from trio_raft._settings.names import canonical_host, is_namespace
@@ -66,7 +68,31 @@ def why_not_proven(names: Collection[str], member: ServerId, addresses: Mapping[
 
 def is_limited(names: Collection[str]) -> bool:
     """Is one of these names meant to limit a client?  It need not be readable."""
-    return any(re.match(r"trio-raft:(/*namespace|.*\?)", name, re.IGNORECASE | re.DOTALL) for name in names)
+    names_client = any(CLIENT in _ids_in(name) for name in names)
+    return any(_resembles_rights(name, names_client=names_client) for name in names)
+
+
+def _resembles_rights(name: str, *, names_client: bool) -> bool:
+    """``names_client``: would the certificate have all rights if this name were ignored?"""
+    if not re.search(r"[:/?]", name):
+        return False  # A host may have any name.
+    text = re.sub(r"^\W*(ur[iln]:)*", "", unquote(name).lower())
+    scheme, *rest = re.split(r":?/+" if "//" in text else r"[:/]+", text, maxsplit=1)
+    first_word = re.split(r"[:/?#=]", "".join(rest))[0]
+    if first_word in ("namespace", "namespaces") or re.search(r"\bacces+[=:]\W*(read|write)", text):
+        return True
+    if not _is_like(scheme, "trioraft"):
+        return False
+    if "?" in text or first_word == "ns" or first_word.startswith("namespace") or _is_like(first_word, "namespace"):
+        return True
+    # Any other URI of this scheme may name an id.  If it does not name the client, it can only be meant as rights.
+    return names_client and CLIENT not in _ids_in(name) and not name.startswith(ONLY_ID)
+
+
+def _is_like(word: str, right: str) -> bool:
+    """Do they differ in at most about two letters, apart from punctuation?"""
+    letters = re.sub(r"[\W_]", "", word)[: 2 * len(right)]
+    return letters == right or SequenceMatcher(None, letters, right).ratio() >= 0.75
 
 
 def rights_in(names: Collection[str]) -> Rights | None:
