@@ -55,6 +55,7 @@ class Authority:
         required: bool = True,
         days: tuple[float, float] = (-1, 90),
         for_clients: bool = True,
+        for_servers: bool = True,
         password: bytes = b"",
     ) -> TLS:
         """Settings with a new certificate, which has these names, or else the id.
@@ -62,7 +63,8 @@ class Authority:
         ``days``: from when until when it is valid, from now on.
         """
         key = ec.generate_private_key(ec.SECP256R1())
-        purposes = [ExtendedKeyUsageOID.SERVER_AUTH, *([ExtendedKeyUsageOID.CLIENT_AUTH] if for_clients else [])]
+        wanted = {ExtendedKeyUsageOID.SERVER_AUTH: for_servers, ExtendedKeyUsageOID.CLIENT_AUTH: for_clients}
+        purposes = [purpose for purpose, is_wanted in wanted.items() if is_wanted]
         extensions = [
             x509.SubjectAlternativeName(list(map(_general_name, names or (node_id,)))),
             x509.ExtendedKeyUsage(purposes),

@@ -42,6 +42,7 @@ def wrong_settings(directory: Path) -> dict[str, tuple[TLS, str, str]]:
         "other member": (other.issue("n3", "n2"), "tls.certificate", "its certificate is that of n2, not of n1"),
         "shared host": (other.issue("n4", "127.0.0.1"), "tls.certificate", "which n1 shares with n2. Add the id"),
         "expired": (other.issue("n5", "n1", days=(-2, -1)), "tls.certificate", "certificate has expired"),
+        "only for clients": (other.issue("n9", "n1", for_servers=False), "tls.certificate", "for servers and for"),
         "only for servers": (
             other.issue("n6", "n1", for_clients=False),
             "tls.certificate",

@@ -433,7 +433,7 @@ class TLS:
 
     certificate: Path = attrs.field(converter=_as_certificate, repr=shown)
     """The certificate of this server, followed by any intermediate certificates.  It must be valid both for servers
-    and for clients, because each server connects to the others."""
+    and for clients, because each server connects to the others.  That of a client need only be valid for clients."""
     key: Path = attrs.field(converter=_as_key, repr=shown)
     """The private key of the certificate, without a password."""
     authority: Path = attrs.field(converter=_as_authority, repr=shown)
@@ -452,8 +452,16 @@ class TLS:
 
     @classmethod
     def from_directory(cls, directory: str | os.PathLike[str], *, required: bool = True) -> "TLS":
-        """The files that ``python -m trio_raft certificates`` creates for one member, for example in ``tls/n1``."""
+        """The files that ``python -m trio_raft certificates`` creates for one member, for example in ``tls/n1``.
+
+        These are ``certificate.pem``, ``key.pem`` and ``authority.pem``.  If the directory has no ``certificate.pem``
+        but a ``tls.crt``, the names are those of cert-manager: ``tls.crt``, ``tls.key`` and ``ca.crt``.
+        """
         place = as_path("tls", directory, "the path of a directory")
+        if not os.path.lexists(place / "certificate.pem") and os.path.lexists(place / "tls.crt"):
+            return cls(
+                certificate=place / "tls.crt", key=place / "tls.key", authority=place / "ca.crt", required=required
+            )
         return cls(
             certificate=place / "certificate.pem",
             key=place / "key.pem",

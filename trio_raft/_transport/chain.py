@@ -8,7 +8,7 @@ House rule: no I/O.  ``credentials.py`` reads the files.
 
 import math
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -50,18 +50,19 @@ class Validity:
 
 
 def chain_of(
-    presented: Certificate, accepting: ssl.SSLContext, sources: Sequence[tuple[Path, ssl.SSLContext]]
+    presented: Certificate, sources: Sequence[tuple[Path, ssl.SSLContext]], is_trusted_by: Callable[[bytes], bool]
 ) -> tuple[Validity, ...]:
-    """The certificate that ``accepting`` presents, and the CAs above it.
+    """A certificate, and the CAs above it.
 
     ``sources``: files, each with a context that has loaded its CAs.  The first one that has an issuer counts.
+    ``is_trusted_by``: would a peer that trusts only this CA, in DER format, accept the certificate now?
     """
     certificate, own = presented, _validity(presented)
     chain: dict[object, Validity] = {}
     while (issuer := certificate["issuer"]) not in chain:
         for path, source in sources:
             authorities = zip(source.get_ca_certs(), source.get_ca_certs(binary_form=True), strict=True)
-            if found := [each for each, der in authorities if each["subject"] == issuer and _verifies(der, accepting)]:
+            if found := [each for each, der in authorities if each["subject"] == issuer and is_trusted_by(der)]:
                 certificate = max(found, key=lambda each: _validity(each).ends)
                 name = ", ".join(value for part in issuer for _, value in part)
                 chain[issuer] = _validity(certificate, f"{name!r} in {path}")
@@ -72,29 +73,15 @@ def chain_of(
     return (own,) if certificate == presented else (own, *chain.values())
 
 
-def shake_hands(dialling: ssl.SSLContext, accepting: ssl.SSLContext, *, mutual: bool) -> Certificate:
-    """A handshake in memory; returns the certificate of ``accepting``.  Raises OSError, ValueError."""
+def shake_hands(dialling: ssl.SSLContext, accepting: ssl.SSLContext) -> Certificate:
+    """A handshake in memory; returns the certificate of ``dialling``.  Raises OSError, ValueError."""
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = dialling.wrap_bio(to_client, to_server)
     server = accepting.wrap_bio(to_server, to_client, server_side=True)
-    for side in (client, server, client, server) if mutual else (client, server, client):
+    for side in (client, server, client, server):
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
-    return client.getpeercert() or {}
-
-
-def _verifies(authority: bytes, accepting: ssl.SSLContext) -> bool:
-    """Would a peer that trusts only this CA accept the certificate now?"""
-    peer = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    peer.set_ecdh_curve(CURVE)
-    peer.check_hostname = False
-    peer.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    try:
-        peer.load_verify_locations(cadata=authority)
-        shake_hands(peer, accepting, mutual=False)
-    except (OSError, ValueError):
-        return False
-    return True
+    return server.getpeercert() or {}
 
 
 def _validity(certificate: Certificate, authority: str = "") -> Validity:

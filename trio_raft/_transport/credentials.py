@@ -2,6 +2,7 @@
 
 ``load_credentials`` tries them on themselves: a handshake in memory, in which this server is both sides.  So a
 certificate that the other members would refuse is noticed here, with its cause, and not by a cluster without a leader.
+A client never accepts a connection, so only the dialling side's certificate is checked for it.
 
 ``CurrentCredentials`` looks at the files every few seconds.  When they have changed, it loads them for all later
 handshakes.  A change counts only when two looks in a row have found the same, because a file may be written just then.
@@ -15,6 +16,7 @@ import os
 import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -138,13 +140,19 @@ def load_credentials(config: Config, settings: TLS) -> Credentials:
         intermediates.load_verify_locations(path)
     # A resumed session would skip the certificate.  And a peer that closes with an unread ticket resets the connection.
     accepting.num_tickets = 0
-    certificate = _try_out(dialling, accepting, settings)
+    presenting = _context(ssl.PROTOCOL_TLS_CLIENT, settings)
+    presenting.verify_mode = ssl.CERT_NONE  # Only for handshakes in memory, which check the certificate as a client's.
+    if config.node_id == CLIENT_ID:
+        certificate = _try_out(presenting, accepting, settings, "for clients")
+    else:
+        certificate = _try_out(dialling, accepting, settings, "for servers and for clients")
     addresses = {**config.members, config.node_id: config.own_address}
     if problem := why_not_proven(certificate_names(certificate), config.node_id, addresses):
         if config.node_id == CLIENT_ID:
             problem += ". Use a client's certificate, as from: trio-raft certificates DIR client"
         raise ConfigurationError("tls.certificate", f"the other members would refuse {settings.certificate}: {problem}")
-    chain = chain_of(certificate, accepting, [(settings.authority, accepting), (settings.certificate, intermediates)])
+    sources = [(settings.authority, accepting), (settings.certificate, intermediates)]
+    chain = chain_of(certificate, sources, partial(_is_trusted_by, presenting, settings))
     return Credentials(dialling, accepting, certificate, files, chain)
 
 
@@ -203,7 +211,8 @@ class TLSSocket(ssl.SSLSocket):
             raise ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET)) from error
 
 
-def _context(protocol: int, settings: TLS) -> ssl.SSLContext:
+def _context(protocol: int, settings: TLS, only_authority: bytes | None = None) -> ssl.SSLContext:
+    """``only_authority``: a CA in DER format, which it trusts in place of those in the file."""
     context = ssl.SSLContext(protocol)
     context.sslsocket_class = TLSSocket
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -214,8 +223,11 @@ def _context(protocol: int, settings: TLS) -> ssl.SSLContext:
     # The authority of a cluster may be an intermediate one, without the root above it.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
-        with _readable(settings, "authority") as authority:
-            context.load_verify_locations(authority)
+        if only_authority is not None:
+            context.load_verify_locations(cadata=only_authority)
+        else:
+            with _readable(settings, "authority") as authority:
+                context.load_verify_locations(authority)
     except (OSError, ValueError) as error:
         problem = f"{settings.authority} contains no certificates in PEM format: {reason(error)}"
         raise ConfigurationError("tls.authority", problem) from error
@@ -237,13 +249,23 @@ def _refuse_password() -> str:
     raise ConfigurationError("tls.key", "has a password, which the node cannot know; remove it from the file")
 
 
-def _try_out(dialling: ssl.SSLContext, accepting: ssl.SSLContext, settings: TLS) -> Mapping[str, Any]:
+def _try_out(dialling: ssl.SSLContext, accepting: ssl.SSLContext, settings: TLS, usages: str) -> Mapping[str, Any]:
     """Shake hands with oneself, and return the certificate.  Raises ConfigurationError if it would be refused."""
     try:
-        return shake_hands(dialling, accepting, mutual=True)
+        return shake_hands(dialling, accepting)
     except (OSError, ValueError) as error:
         raise ConfigurationError(
             "tls.certificate",
             f"the other members would refuse {settings.certificate}: {reason(error)}. It must be signed by a CA in "
-            f"{settings.authority}, and be valid now, for servers and for clients",
+            f"{settings.authority}, and be valid now, {usages}",
         ) from error
+
+
+def _is_trusted_by(presenting: ssl.SSLContext, settings: TLS, authority: bytes) -> bool:
+    """Would a member that trusts only this CA accept the certificate now?"""
+    accepting = _context(ssl.PROTOCOL_TLS_SERVER, settings, authority)
+    try:
+        shake_hands(presenting, accepting)
+    except (OSError, ValueError):
+        return False
+    return True
