@@ -160,6 +160,7 @@ __all__ = [
     "CertificateRenewed",
     "Changes",
     "Client",
+    "ClientUsage",
     "ClusterStatus",
     "CommandKey",
     "Committed",
@@ -286,6 +287,7 @@ if TYPE_CHECKING:
     from trio_raft import sync as sync
     from trio_raft._node_names import (
         Changes,
+        ClientUsage,
         ClusterStatus,
         Expired,
         FileLogStore,

@@ -15,11 +15,13 @@ from trio_raft._storage.log_store import FileLogStore
 from trio_raft._storage.memory import MemoryLogStore, MemorySnapshotStore
 from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft._transport.frames import prepare_all_messages
+from trio_raft._types.clients import ClientUsage
 from trio_raft._types.histogram import Histogram
 from trio_raft._types.status import ClusterStatus, MemberStatus, Verification
 
 __all__ = [
     "Changes",
+    "ClientUsage",
     "ClusterStatus",
     "Expired",
     "FileLogStore",

@@ -8,6 +8,7 @@ A server may also send the fields that have their default value.  ``*_all_fields
 
 from pathlib import Path
 
+from trio_raft._types.clients import ClientConnection, ClientUsage
 from trio_raft._types.entry import CommandId, EntryKind, in_session, log_time, make_entry
 from trio_raft._types.messages import (
     AppendEntries,
@@ -19,6 +20,8 @@ from trio_raft._types.messages import (
     ClientCalls,
     ClientReplies,
     ClientReply,
+    ClientsReply,
+    ClientsRequest,
     CommandsReply,
     ForwardedCall,
     ForwardedCallReply,
@@ -257,6 +260,20 @@ MESSAGES: dict[str, Message] = {
         commit_seconds=1.5,
         commits_timed=300,
     ),
+    "status_reply_usage": StatusReply(
+        role="follower",
+        term=Term(7),
+        commit_index=LogIndex(45),
+        last_applied=LogIndex(44),
+        version="1.2.3",
+        votes=True,
+        usage=(ClientUsage("connections", 5, 24, {"shop": 3, "": 2}), ClientUsage("watches", 0)),
+    ),
+    "clients_request": ClientsRequest(),
+    "clients_reply": ClientsReply(
+        (ClientConnection("n1", "shop", "10.0.0.9:50000", 1.5, "native", 2),), has_more=True, missing={"n2": "why"}
+    ),
+    "clients_reply_denial": ClientsReply(denial="why"),
     "unsupported": Unsupported(message_type=77),
 }
 """File name → the message that it holds, with ``REQUEST_ID``."""

@@ -442,6 +442,7 @@ def test_clients_do_not_interrupt_members() -> None:
     @attrs.frozen(eq=False)
     class Sender:
         peer: ServerId
+        peer_rights = None
 
     dropped: list[object] = []
     arriving = Arriving(10, dropped.append)

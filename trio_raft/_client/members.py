@@ -13,7 +13,7 @@ House rule: after every await, look again which connection is in use.
 
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from functools import partial
 from itertools import cycle
 from typing import TypeVar
@@ -220,6 +220,15 @@ class Members:
         if link is not None and (link.problem or link.no_leader):
             problems = {**problems, self._name: _problem_of_link(link, link.problem or link.no_leader)}
         return in_words(problems)
+
+    async def dial_each(self) -> AsyncGenerator[Channel, None]:
+        """A further connection to each member that answers.  It ends when the caller goes on."""
+        for member, address in self._places():
+            if (channel := await self._dial(member, address)) is not None:
+                try:
+                    yield channel
+                finally:
+                    await channel.drop()
 
     def close(self) -> None:
         """There are no more connections.  All calls end."""

@@ -15,12 +15,14 @@ from trio_raft._errors import RaftError, one_line
 from trio_raft._runtime.event_hub import LONGEST_LINE, EventReceiver
 from trio_raft._server.core.statistics import Statistics
 from trio_raft._server.membership.reconfiguration import Member
+from trio_raft._types.clients import ClientList
 from trio_raft._types.status import ClusterStatus, Verification
 from trio_raft.abc import StoredSnapshot
 from trio_raft.events import Event
 
 Plain = dict[str, Any]
 Subscribe = Callable[[], AbstractContextManager[EventReceiver]]
+ListClients = Callable[[], Awaitable[ClientList]]
 
 
 class Operated(Protocol):
@@ -61,16 +63,20 @@ class Request:
     _subscribe: Subscribe
     _send: Callable[[Plain], Awaitable[None]]
     _wall_time: Callable[[], float]
+    _list_clients: ListClients
     _step: str = attrs.field(default="", init=False)
     _newcomer: str = attrs.field(default="", init=False)
 
-    VERBS = ("status", "members", "add", "remove", "replace", "transfer", "events", "snapshot", "verify")
+    VERBS = ("status", "members", "clients", "add", "remove", "replace", "transfer", "events", "snapshot", "verify")
 
     async def status(self) -> Plain:
         return attrs.asdict(await self._node.status())
 
     async def members(self) -> Plain:
         return {"leader": self._node.leader, "members": [attrs.asdict(each) for each in self._node.members.values()]}
+
+    async def clients(self) -> Plain:
+        return attrs.asdict(await self._list_clients())
 
     async def add(self, member: str, address: str, *, voter: bool) -> Plain:
         if (known := self._node.members.get(member)) and known.address not in ("", address):

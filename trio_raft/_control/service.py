@@ -15,7 +15,7 @@ import attrs
 import trio
 
 from trio_raft._control.address import Address, is_trusted, renew_address, user_of_peer
-from trio_raft._control.requests import Operated, Plain, Refused, Request, Subscribe
+from trio_raft._control.requests import ListClients, Operated, Plain, Refused, Request, Subscribe
 from trio_raft._errors import NoLeader, NotLeader, RaftError, error_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._runtime.forks import close_socket_in_children
@@ -50,6 +50,7 @@ class ControlService:
     _publish: Callable[[Event], None]
     _subscribe: Subscribe
     _is_removed: Callable[[], bool]
+    _list_clients: ListClients
     _connections: int = attrs.field(default=0, init=False)
     _followers: int = attrs.field(default=0, init=False)
 
@@ -105,7 +106,9 @@ class ControlService:
             verb, arguments = _parsed(line, address)
         except RaftError as error:
             return _failure(error)
-        request = Request(self._node, self._subscribe, caller.send, self._environment.clock.wall_time)
+        request = Request(
+            self._node, self._subscribe, caller.send, self._environment.clock.wall_time, self._list_clients
+        )
         answer: Plain = {}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(caller.wait_gone, nursery.cancel_scope)

@@ -48,6 +48,7 @@ from trio_raft._types.messages import (
     RequestVote,
     TimeoutNow,
 )
+from trio_raft._types.rights import namespace_of
 from trio_raft.events import BadInput, MemberContradicts, PeerRefused
 
 
@@ -98,18 +99,21 @@ class PeerService:
         return self._server.state.configuration.names(channel.peer, channel.peer_incarnation)
 
     def _free_for_clients(self) -> int:
+        """Negative while the reserve is in use."""
         return self._server.handshake.most_clients - self._server.clients
 
     async def _serve_client(self, channel: Channel) -> None:
         # The handshake has asked for this, too, but several may have come at the same time.
-        if self._free_for_clients() <= 0:
+        places = self._server.roster.places
+        namespace = namespace_of(channel.peer_rights)
+        if not self._server.roster.admits(namespace, channel.certificate_ends):
             await channel.drop()
             return
-        self._server.clients += 1
+        places.take(namespace)
         try:
             await self._serve_channel(channel)
         finally:
-            self._server.clients -= 1
+            places.give_back(namespace)
 
     async def _serve_member(self, channel: Channel) -> None:
         if self._members >= self._server.config.limits.max_connections:

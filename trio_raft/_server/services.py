@@ -181,6 +181,7 @@ class Services:
                     nursery.start_soon(keep_membership, server, name="membership")
                     nursery.start_soon(connect_to_leaders, server, name="forwarding")
                     nursery.start_soon(serve_waiters, server, name="waiters")
+                    nursery.start_soon(server.roster.run, name="roster")
                     nursery.start_soon(end_if_removed, server, name="removal")
                     nursery.start_soon(watch_for_rival, server, name="rivals")
                     nursery.start_soon(save_quarantine, server, self._stores.log, name="quarantine")

@@ -1,7 +1,7 @@
 """When do a certificate and the CAs above it expire?
 
-Python 3.11 does not tell which chain a handshake has verified.  So this follows the issuers' names.  Two CAs may have
-one name while the first is replaced; a handshake in memory shows which of them has signed.
+For a server's own chain, this follows the issuers' names, because it needs the file of each CA.  Two CAs may have one
+name while the first is replaced; a handshake in memory shows which of them has signed.
 
 House rule: no I/O.  ``credentials.py`` reads the files.
 """
@@ -71,6 +71,14 @@ def chain_of(
             break
     # A self-signed certificate is its own CA, and needs only one warning.
     return (own,) if certificate == presented else (own, *chain.values())
+
+
+def peer_chain_ends(tls: ssl.SSLSocket) -> float:
+    """After a handshake: when the first certificate in the peer's verified chain expires, in seconds since 1970."""
+    # Since Python 3.10.  The public method of 3.13 returns only bytes, which ``ssl`` cannot parse.
+    verified_chain = getattr(getattr(tls, "_sslobj", None), "get_verified_chain", None)
+    chain: list[Any] = [each.get_info() for each in verified_chain()] if verified_chain else [tls.getpeercert()]
+    return min(ssl.cert_time_to_seconds(each["notAfter"]) for each in chain)
 
 
 def shake_hands(dialling: ssl.SSLContext, accepting: ssl.SSLContext) -> Certificate:

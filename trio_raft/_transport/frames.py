@@ -64,6 +64,8 @@ from trio_raft._types.messages import (
     ClientCalls,
     ClientReplies,
     ClientReply,
+    ClientsReply,
+    ClientsRequest,
     CommandsReply,
     ForwardedCall,
     ForwardedCallReply,
@@ -396,6 +398,8 @@ MESSAGE_TYPES: Mapping[int, type[Message]] = {
     28: ClientReplies,
     29: StatusRequest,
     30: StatusReply,
+    31: ClientsRequest,
+    32: ClientsReply,
     255: Unsupported,
 }
 """The type byte of a frame.  A released number is never reused for another message."""

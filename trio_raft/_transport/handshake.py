@@ -45,10 +45,12 @@ A connection for the purpose ``join`` needs only the checks of version, cluster 
 its sender is a member that tells its new address.
 
 A client (``open_client``) belongs to the cluster without being a member.  It needs the checks of version and cluster,
-that of the receiver if it names one, a certificate that names a client, and this one:
+that of the receiver if it names one, a certificate that names a client, and these:
 
 ``clients``
-    The listening server serves clients, and has room for another one.
+    The listening server serves clients, and has room for another one of this namespace (``_types/places.py``).
+``blocked``
+    The operator has not blocked the namespace of the client's certificate.
 
 A client that follows restores may have the id of a cluster from which the server's was restored (``lineage.py``).
 
@@ -71,11 +73,12 @@ from trio_raft._errors import HandshakeRefused, ProtocolError, RefusedByPeer, ho
 from trio_raft._runtime.platform import open_file_limit
 from trio_raft._settings.config import Config
 from trio_raft._transport.frames import PROTOCOL_VERSION
-from trio_raft._transport.identity import is_limited, why_not_proven
+from trio_raft._transport.identity import is_limited, rights_in, why_not_proven
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import ENTRY_KINDS, LogIndex
 from trio_raft._types.lineage import Lineage
 from trio_raft._types.messages import CLIENT, Feature, Hello, HelloReply, Incarnation, Purpose, ServerId
+from trio_raft._types.rights import namespace_of
 
 LOWEST_VERSION = 1
 """The oldest protocol version that this server knows; the newest is ``PROTOCOL_VERSION``."""
@@ -130,6 +133,10 @@ class Handshake:
     """Where the members are, as one of them told this server when it asked to join."""
     clients: Callable[[], int] = lambda: 0
     """How many clients have a connection to this server."""
+    has_reserve_for: Callable[[str], bool] = lambda _namespace: False
+    """May a client of this namespace connect although ``most_clients`` is reached?"""
+    why_blocked: Callable[[str], str] = lambda _namespace: ""
+    """Empty unless this namespace is blocked."""
     founders: Callable[[], Collection[ServerId]] = tuple[ServerId, ...]
     """The members of the first configuration."""
     quarantined_for: Callable[[], str] = lambda: ""
@@ -189,7 +196,7 @@ class Handshake:
         ``names``: those in the sender's certificate; None if the transport proves nothing about its peers.
         """
         refusal = self.certificate_objection(hello.sender, names, address=self.address_of_newcomer(hello))
-        refusal = refusal or self._objection(hello)
+        refusal = refusal or self._objection(hello, names or ())
         code, reason = refusal or ("", "")
         if hello.cluster_id == self.config.cluster_id and not self.certificate_problem(hello.sender, names):
             self.note_hello(hello, refusal is None)
@@ -331,7 +338,7 @@ class Handshake:
         }
         return explanations.get(refusal.refusal_code, "it gives no reason; see its log")
 
-    def _objection(self, hello: Hello) -> tuple[str, str] | None:
+    def _objection(self, hello: Hello, names: Collection[str]) -> tuple[str, str] | None:
         """The first check that fails, as (code, reason)."""
         config = self.config
         if hello.highest_version < LOWEST_VERSION or hello.lowest_version > PROTOCOL_VERSION:
@@ -356,7 +363,7 @@ class Handshake:
         if hello.sender == config.node_id:
             return "receiver", f"{hello.sender} connected to a server with its own id"
         if CLIENT in (hello.sender, hello.purpose):
-            return self._client_objection(hello)
+            return self._client_objection(hello, names)
         return (
             (self._moved_objection(hello) if joins else self._member_objection(hello))
             or self._purpose_objection(hello)
@@ -376,13 +383,18 @@ class Handshake:
             return "unsettled", f"{reason}, of which it is no member yet"
         return None if lineage.replaces(hello.cluster_id, hello.family) else ("cluster", reason)
 
-    def _client_objection(self, hello: Hello) -> tuple[str, str] | None:
+    def _client_objection(self, hello: Hello, names: Collection[str]) -> tuple[str, str] | None:
         """Only clients make calls of clients, and they can do nothing else."""
         if hello.sender != CLIENT or hello.purpose != Purpose.CLIENT.value:
             return "purpose", f"{shown_id(hello.sender)} must not open a connection for {quoted(hello.purpose)}"
         own, limit = self.config.node_id, self.config.max_clients
         if not limit:
             return "clients", f"{own} serves no clients. To serve them, set max_clients in its settings"
+        namespace = namespace_of(rights_in(names))
+        if problem := self.why_blocked(namespace):
+            return "blocked", problem
+        if self.has_reserve_for(namespace):
+            return None
         if self.clients() >= limit:
             return "clients", f"{own} has {limit} clients. To serve more, raise max_clients in its settings"
         if self.clients() >= (limit := self.most_clients):

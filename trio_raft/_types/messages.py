@@ -16,6 +16,7 @@ from typing import NewType, TypeAlias
 import attrs
 
 from trio_raft._types.client_id import CLIENT_ID
+from trio_raft._types.clients import ClientConnection, ClientUsage
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, Term
 from trio_raft._types.figure import Figure
 
@@ -30,6 +31,8 @@ __all__ = [
     "ClientCalls",
     "ClientReplies",
     "ClientReply",
+    "ClientsReply",
+    "ClientsRequest",
     "CommandsReply",
     "Entry",
     "EntryKind",
@@ -183,7 +186,7 @@ class HelloReply:
     """For people: why it refused, with the values of both sides.  Empty for a peer that has not proved who it is."""
     refusal_code: str = ""
     """``certificate``, ``version``, ``cluster``, ``receiver``, ``members``, ``incarnation``, ``removed``, ``unknown``,
-    ``rival``, ``quarantined``, ``process``, ``purpose``, ``limits``, ``clients`` or ``unsettled``."""
+    ``rival``, ``quarantined``, ``process``, ``purpose``, ``limits``, ``clients``, ``blocked`` or ``unsettled``."""
     version: int = 0
     sender: ServerId = ServerId("")
     incarnation: Incarnation = Incarnation("")
@@ -683,6 +686,24 @@ class StatusReply:
     figures: tuple[Figure, ...] = ()
     has_just_started: bool = False
     """So recently that the leader may not have dialled it again."""
+    usage: tuple[ClientUsage, ...] = ()
+
+
+@attrs.frozen
+class ClientsRequest:
+    """A member asks for another one's clients, or a client with all rights for those of all members."""
+
+
+@attrs.frozen
+class ClientsReply:
+    """One page of the list.  The others follow without a request."""
+
+    connections: tuple[ClientConnection, ...] = ()
+    has_more: bool = False
+    missing: Mapping[str, str] = attrs.field(factory=dict[str, str])
+    """As in ``ClientList``; all pages together have all."""
+    denial: str = ""
+    """Why this client gets no list."""
 
 
 # -------------------------------------------------------------------------------------- unknown messages
@@ -724,5 +745,7 @@ Message: TypeAlias = (
     | ClientReplies
     | StatusRequest
     | StatusReply
+    | ClientsRequest
+    | ClientsReply
     | Unsupported
 )

@@ -22,3 +22,8 @@ class Rights(NamedTuple):
             f"this client's certificate is limited to {'' if self.may_write else 'reading in '}the namespace "
             f"{self.namespace!r}, and does not permit this call. Use a certificate that does"
         )
+
+
+def namespace_of(rights: Rights | None) -> str:
+    """Under which name a member counts the client; empty for all rights."""
+    return "" if rights is None else rights.namespace

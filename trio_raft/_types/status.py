@@ -5,6 +5,7 @@ from typing import Literal
 
 import attrs
 
+from trio_raft._types.clients import ClientUsage
 from trio_raft._types.figure import Figure
 from trio_raft._types.messages import LogIndex, Problem, ServerId, Term
 
@@ -35,6 +36,8 @@ class MemberStatus:
     """The earliest expiry in its certificate chain, in seconds since 1970."""
     is_down: bool = False
     """It is unreachable, and its port refuses connections or its host name is unknown.  False if it may be cut off."""
+    usage: tuple[ClientUsage, ...] = ()
+    """The connections and watches of its clients.  Empty if it serves none, or its version does not say."""
 
 
 @attrs.frozen

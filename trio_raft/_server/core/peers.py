@@ -174,9 +174,11 @@ class Strangers:
         """A new connection, which is served in this block.
 
         If there are too many, the oldest block of the host that has the most is cancelled.  The free places for
-        clients count as room: a crowd of them would otherwise end each other's handshakes, again and again.
+        clients count as room: a crowd of them would otherwise end each other's handshakes, again and again.  Clients
+        beyond their limit, for which that number is negative, take their files from the strangers.
         """
-        if len(self._hosts) >= min(self._limit + free_for_clients, self._files):
+        room = min(self._limit + max(free_for_clients, 0), self._files + min(free_for_clients, 0))
+        while len(self._hosts) >= max(room, 1):
             [(busiest, _)] = Counter(self._hosts.values()).most_common(1)
             oldest = next(scope for scope, each in self._hosts.items() if each == busiest)
             del self._hosts[oldest]

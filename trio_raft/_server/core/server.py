@@ -56,6 +56,7 @@ from trio_raft._server.core.member_limits import MemberLimits
 from trio_raft._server.core.member_vocabularies import MemberVocabularies
 from trio_raft._server.core.proposals import Proposals
 from trio_raft._server.core.reply_queue import ReplyQueue
+from trio_raft._server.core.roster import Roster
 from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._server.core.standing import Standing
 from trio_raft._server.core.waiters import Waiters
@@ -95,9 +96,6 @@ class Server:
     closed = False
     crash: BaseException | None = None
 
-    clients = 0
-    """Programs outside the cluster that are connected to this server."""
-
     def __init__(
         self,
         config: Config,
@@ -122,6 +120,7 @@ class Server:
         self.journal = journal
         self.transport = transport
         self.vocabularies = MemberVocabularies(config.node_id)
+        self.roster = Roster(config.node_id, environment.clock, lambda: handshake.most_clients)
         self.handshake = self._completed(handshake)
         self.events = events
         self.snapshots = snapshots
@@ -188,7 +187,14 @@ class Server:
             quarantined_for=lambda: self.standing.quarantined_for,
             with_committed=partial(divergence.with_committed, self.state),
             vocabulary=lambda: self.vocabularies.announcement,
+            has_reserve_for=self.roster.has_room,
+            why_blocked=self.roster.why_blocked,
         )
+
+    @property
+    def clients(self) -> int:
+        """Programs outside the cluster that are connected to this server."""
+        return self.roster.native_count
 
     # ------------------------------------------------------------------------------------ term and role
 

@@ -9,6 +9,7 @@ from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.journal import JournalStatistics
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_state import ServerSnapshots, SnapshotTransfer
+from trio_raft._types.clients import ClientUsage
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.figure import Figure
 from trio_raft._types.histogram import Histogram
@@ -135,6 +136,8 @@ class Statistics:
     """From when the renewal of a certificate in the chain is overdue (``CertificateExpires``).  None without TLS."""
     figures: tuple[Figure, ...] = ()
     """Of ``StateMachine.status_figures``.  Empty during a restore, and while a new leader replays its log."""
+    usage: tuple[ClientUsage, ...] = ()
+    """The connections and watches of this server's clients, by namespace.  Empty if it serves none."""
 
 
 def take_statistics(
@@ -160,6 +163,7 @@ def take_statistics(
         pending_proposals=len(leadership.tickets) if leadership else 0,
         pending_bytes=leadership.pending_bytes if leadership else 0,
         clients=server.clients,
+        usage=server.roster.usage(),
         leader_contact_age=None if silence == float("inf") else silence,
         why_no_leader=why_no_leader(server),
         bootstrap_missing=server.standing.bootstrap.missing,

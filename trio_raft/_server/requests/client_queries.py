@@ -132,6 +132,9 @@ class Queries:
         """Do some wait, and has each that was woken been asked again?"""
         return bool(self._waiting) and not self._woken
 
+    def count_waiting(self) -> int:
+        return len(self._waiting)
+
     def take(self, number: int, data: bytes, stays_open: bool = False) -> None:
         self._new.append(_Query(number, data, stays_open))
         if self._new_lot:

@@ -14,6 +14,7 @@ import attrs
 import trio
 
 from trio_raft._errors import HandshakeRefused, ProtocolError
+from trio_raft._server.core.server import Server
 from trio_raft._server.membership.reconfiguration import Member, members_of
 from trio_raft._server.status.reporting import Reporter
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, dial
@@ -107,18 +108,7 @@ class Gatherer:
         server, began = self._server, self._clock.now()
         try:
             with self._clock.move_on_after(ASK_SECONDS):
-                if (address := server.addresses.of(member)) is None:
-                    raise ChannelBroken(member, "no address is known for it")
-                # Not ``dial_peer``: what an operator's question finds must not change what this server does.
-                channel = channels[member] = await dial(
-                    server.transport,
-                    address,
-                    server.handshake,
-                    receiver=member,
-                    purpose=Purpose.STATUS,
-                    environment=server.environment,
-                    timeouts=server.config.timeouts,
-                )
+                channel = channels[member] = await dial_for_status(server, member)
                 stack.push_async_callback(channel.drop)
                 server.standing.note_accepted(began)
                 answers.reports[member] = await channel.request(StatusRequest(), StatusReply)
@@ -145,3 +135,18 @@ class Gatherer:
         committed = answers.reports[member].commit_index if member == answers.leader else report.commit_index
         answers.reports[member] = attrs.evolve(report, commit_index=committed)
         return True
+
+
+async def dial_for_status(server: Server, member: ServerId) -> Channel:
+    """Not ``dial_peer``: what an operator's question finds must not change what this server does."""
+    if (address := server.addresses.of(member)) is None:
+        raise ChannelBroken(member, "no address is known for it")
+    return await dial(
+        server.transport,
+        address,
+        server.handshake,
+        receiver=member,
+        purpose=Purpose.STATUS,
+        environment=server.environment,
+        timeouts=server.config.timeouts,
+    )

@@ -11,6 +11,7 @@ import attrs
 from trio_raft._server.core.digests import indexes_in, report_key
 from trio_raft._server.core.server import Server
 from trio_raft._server.membership.reconfiguration import Member
+from trio_raft._server.status.client_limits import problems_of_clients
 from trio_raft._server.status.figures import problems_of
 from trio_raft._server.status.gathering import Answers
 from trio_raft._server.status.refusals import refusals_of_own, remedy_for_refusal
@@ -56,7 +57,8 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
     for each in problems:
         distinct.setdefault((each.code, each.member), each)
     figures = _figures(answers)
-    found = sorted([*distinct.values(), *problems_of(figures)], key=lambda each: not each.degrades)
+    limits = [problem for each in members for problem in problems_of_clients(each)]
+    found = sorted([*distinct.values(), *problems_of(figures), *limits], key=lambda each: not each.degrades)
     health = "unavailable" if not is_available else "degraded" if any(each.degrades for each in found) else "healthy"
     return ClusterStatus(
         server.config.cluster_id,
@@ -118,6 +120,7 @@ def _row(
         disk_free=report.disk_free if report.disk_free >= 0 else None,
         version=report.version,
         certificate_expires=report.certificate_expires or None,
+        usage=report.usage,
     )
 
 

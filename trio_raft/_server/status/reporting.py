@@ -19,8 +19,10 @@ from trio_raft._server.core.statistics import Statistics, take_statistics, why_n
 from trio_raft._server.status.figures import Figures
 from trio_raft._transport.chain import Validity
 from trio_raft._transport.channel import Channel, expect
+from trio_raft._transport.client_list import send_list
 from trio_raft._transport.frames import encode_message
-from trio_raft._types.messages import LogIndex, Problem, ServerId, StatusReply, StatusRequest
+from trio_raft._types.clients import ClientList
+from trio_raft._types.messages import ClientsRequest, LogIndex, Problem, ServerId, StatusReply, StatusRequest
 from trio_raft._version import VERSION
 
 DISK_SECONDS = 0.2
@@ -70,11 +72,17 @@ class Reporter:
         with clock.move_on_after(timeout) as idle:
             while True:
                 frame = await channel.receive()
-                expect(frame.message, StatusRequest, channel.peer)
+                wants_clients = isinstance(frame.message, ClientsRequest)
+                if not wants_clients:
+                    expect(frame.message, StatusRequest, channel.peer)
                 if not self._may_ask(channel):
                     return
                 clock.set_deadline(idle, clock.now() + timeout)
-                await channel.send(await self.report(), request_id=frame.request_id)
+                if wants_clients:
+                    own = ClientList(tuple(self.server.roster.connections()), {})
+                    await send_list(channel, own, request_id=frame.request_id)
+                else:
+                    await channel.send(await self.report(), request_id=frame.request_id)
 
     def _may_ask(self, channel: Channel) -> bool:
         """The handshake also lets a server pass that only claims to be in a newer configuration."""
@@ -113,9 +121,12 @@ class Reporter:
             commit_seconds=server.counts.commit.seconds,
             commits_timed=sum(server.counts.commit.counts),
             figures=figures,
+            usage=server.roster.usage(),
             has_just_started=clock.now() < self._began + server.config.timeouts.heartbeat_timeout,
         )
-        return reply if not figures or _fits(reply) else attrs.evolve(reply, figures=())
+        if not _fits(reply):
+            reply = attrs.evolve(reply, figures=())
+        return reply if _fits(reply) else attrs.evolve(reply, usage=())
 
     def _followers(self) -> list[Follower]:
         """As many as a report has room for: about 200 with short ids."""
@@ -262,7 +273,7 @@ QUARANTINED = (
 
 
 def _fits(reply: StatusReply) -> bool:
-    """Into a frame.  Only the longest problems and the longest figures together do not."""
+    """Into a frame.  Only the longest problems together with long figures or namespaces do not."""
     try:
         encode_message(reply)
     except ValueError:

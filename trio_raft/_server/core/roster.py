@@ -1,0 +1,154 @@
+"""The clients of one member, also those of the gateway: who they are, what they use, and when they must go.
+
+A connection ends when its namespace is blocked, or its certificate has expired (A8).  One task looks at all of them, so
+a connection needs no timer, and a step of the wall clock counts at once.
+
+A client's namespace is that of its certificate.  It is the empty string if the client has all rights.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import attrs
+import trio
+
+from trio_raft._runtime.environment import Clock
+from trio_raft._runtime.platform import open_file_limit
+from trio_raft._types.clients import LISTED_NAMESPACES, ClientConnection, ClientUsage
+from trio_raft._types.places import Places
+
+NATIVE = "native"
+
+LOOK_SECONDS = 0.25
+
+ENDED_PER_TURN = 16
+"""Of the event loop (X5).  A whole fleet may have one certificate."""
+
+RESERVE_FILES_DIVISOR = 16
+"""The reserve takes its descriptors from the quarter for unauthenticated connections, and leaves them most of it."""
+
+
+@attrs.define(eq=False)
+class Listed:
+    """One connection."""
+
+    namespace: str
+    address: str
+    protocol: str
+    began: float
+    expires: float
+    """Seconds since 1970."""
+    end: Callable[[], object]
+    watches: Callable[[], int] = int
+    """How many it has now.  Whoever serves the connection may set this."""
+
+
+class Roster:
+    """Of one member."""
+
+    def __init__(self, node_id: str, clock: Clock, most_clients: Callable[[], int]) -> None:
+        self.is_blocked: Callable[[str], bool] = lambda _namespace: False
+        self._node_id = node_id
+        self._clock = clock
+        self._most_clients = most_clients
+        self._places = Places(0, most_reserve=open_file_limit() // RESERVE_FILES_DIVISOR)
+        self._gateway_limits: dict[str, Places] = {}
+        self._listed: dict[Listed, None] = {}
+        """The oldest comes first."""
+        self._watched: dict[Listed, None] = {}
+        """Those that may have to be ended, and have not been."""
+        self._first_lot = trio.lowlevel.ParkingLot()
+
+    # ------------------------------------------------------------------------------------ admission
+
+    @property
+    def native_count(self) -> int:
+        return self._places.used
+
+    @property
+    def places(self) -> Places:
+        """Of native connections."""
+        self._places.limit = self._most_clients()  # The program may have raised its limit of open files.
+        return self._places
+
+    def has_room(self, namespace: str) -> bool:
+        return self.places.has_room(namespace)
+
+    def admits(self, namespace: str, expires: float) -> bool:
+        """May this native client be served now?"""
+        if expires <= self._clock.wall_time() or self.is_blocked(namespace):
+            return False
+        return self.has_room(namespace)
+
+    def why_blocked(self, namespace: str) -> str:
+        """For the client; empty unless the namespace is blocked."""
+        if self.is_blocked(namespace):
+            return f"the namespace {namespace!r} is blocked. Ask the store's operator to lift the block"
+        return ""
+
+    @contextmanager
+    def listed(
+        self, namespace: str, address: str, *, protocol: str, expires: float = math.inf, end: Callable[[], object]
+    ) -> Iterator[Listed]:
+        """A connection is served in this block.  ``end`` is called at most once, and must not wait."""
+        entry = Listed(namespace, address, protocol, self._clock.now(), expires, end)
+        self._listed[entry] = None
+        if namespace or expires < math.inf:
+            self._watched[entry] = None
+            self._first_lot.unpark_all()
+        try:
+            yield entry
+        finally:
+            del self._listed[entry]
+            self._watched.pop(entry, None)
+
+    # ------------------------------------------------------------------------------------ ending
+
+    async def run(self) -> None:
+        """End the connections that are blocked or have expired.  Runs until cancelled."""
+        while True:
+            while not self._watched:
+                await self._first_lot.park()
+            await self._clock.sleep(LOOK_SECONDS)
+            now = self._clock.wall_time()
+            due = [each for each in self._watched if each.expires <= now or self.is_blocked(each.namespace)]
+            for number, entry in enumerate(due, start=1):
+                if entry in self._watched:
+                    del self._watched[entry]
+                    entry.end()
+                if number % ENDED_PER_TURN == 0:
+                    await trio.lowlevel.checkpoint()
+
+    # ------------------------------------------------------------------------------------ for the operator
+
+    def add_limit(self, name: str, places: Places) -> None:
+        """Report a limit of the gateway from now on."""
+        self._gateway_limits[name] = places
+
+    def usage(self) -> tuple[ClientUsage, ...]:
+        """See ``Statistics.usage``."""
+        gateway = [_usage(name, each.held, each.limit) for name, each in self._gateway_limits.items()]
+        places = self.places
+        if not places.limit:
+            return tuple(gateway)
+        watches = Counter[str]()
+        for each in self._listed:
+            if each.protocol == NATIVE and (count := each.watches()):
+                watches[each.namespace] += count
+        return _usage("connections", places.held, places.limit), _usage("watches", watches, None), *gateway
+
+    def connections(self) -> list[ClientConnection]:
+        """The oldest comes first."""
+        now = self._clock.now()
+        return [
+            ClientConnection(
+                self._node_id, each.namespace, each.address, now - each.began, each.protocol, each.watches()
+            )
+            for each in self._listed
+        ]
+
+
+def _usage(name: str, held: Counter[str], limit: int | None) -> ClientUsage:
+    return ClientUsage(name, held.total(), limit, dict(held.most_common(LISTED_NAMESPACES)))

@@ -1,0 +1,68 @@
+"""Asking all members for their clients.  It needs no leader and no quorum.
+
+House rule: one round at a time, since a member keeps only two such connections of each peer, and one is the status's.
+"""
+
+import math
+
+import trio
+
+from trio_raft._errors import PermissionDenied, ProtocolError
+from trio_raft._server.core.server import Server
+from trio_raft._server.status.gathering import dial_for_status
+from trio_raft._transport.channel import ChannelBroken
+from trio_raft._transport.client_list import GATHER_SECONDS, request_list
+from trio_raft._types.clients import ClientConnection, ClientList
+from trio_raft._types.messages import ServerId
+
+
+class Lister:
+    """Makes the rounds of one server."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._clock = server.environment.clock
+        self._turn = trio.Lock()
+        self._last = ClientList((), {})
+        self._ended_at = -math.inf
+
+    async def list_clients(self) -> ClientList:
+        """By member, the oldest first.  Callers that come during a round share it.  Cancelled: no effect."""
+        asked_at = self._clock.now()
+        async with self._turn:
+            if self._ended_at <= asked_at:
+                self._last = await self._round()
+                self._ended_at = self._clock.now()
+            return self._last
+
+    async def _round(self) -> ClientList:
+        server = self._server
+        found: dict[str, list[ClientConnection]] = {server.node_id: server.roster.connections()}
+        missing: dict[str, str] = {}
+
+        async def ask(member: ServerId) -> None:
+            try:
+                found[member] = await self._clients_of(member)
+            except (ChannelBroken, ProtocolError) as error:
+                missing[member] = error.reason
+            except PermissionDenied as error:  # No correct member sends this.
+                missing[member] = str(error)
+
+        async with trio.open_nursery() as nursery:
+            for member in server.state.configuration.members:
+                if member != server.node_id:
+                    nursery.start_soon(ask, member)
+        connections = tuple(each for member in sorted(found) for each in found[member])
+        return ClientList(connections, dict(sorted(missing.items())))
+
+    async def _clients_of(self, member: ServerId) -> list[ClientConnection]:
+        with self._clock.move_on_after(GATHER_SECONDS):
+            channel = await dial_for_status(self._server, member)
+            try:
+                clients = await request_list(channel)
+            finally:
+                await channel.drop()
+            if clients is None:
+                raise ChannelBroken(member, "its version of trio_raft lists no clients")
+            return [*clients.connections]
+        raise ChannelBroken(member, f"no answer within {GATHER_SECONDS:g} s")

@@ -1,0 +1,63 @@
+"""A list of clients on the wire, between members and to an operator.  Each of its pages fits into a header."""
+
+from collections.abc import Iterator
+
+import trio
+
+from trio_raft._errors import PermissionDenied, one_line
+from trio_raft._transport.channel import Channel, expect
+from trio_raft._transport.frames import MAX_HEADER_BYTES
+from trio_raft._types.clients import ClientConnection, ClientList
+from trio_raft._types.messages import ClientsReply, ClientsRequest, Unsupported
+
+ROW_BYTES = 256
+"""Of a connection, beside the id of its member and its address."""
+
+LONGEST_REASON = 500
+
+GATHER_SECONDS = 3.0
+"""A member waits so long for the lists of the others."""
+
+
+async def send_list(channel: Channel, clients: ClientList, *, request_id: int) -> None:
+    """Raises ChannelBroken."""
+    for page in _pages(clients):
+        await channel.send(page, request_id=request_id)
+        await trio.lowlevel.checkpoint()
+
+
+def _pages(clients: ClientList) -> Iterator[ClientsReply]:
+    for member, reason in clients.missing.items():
+        yield ClientsReply(missing={member: one_line(reason, longest=LONGEST_REASON)}, has_more=True)
+    rows: list[ClientConnection] = []
+    room = MAX_HEADER_BYTES
+    for each in clients.connections:
+        size = ROW_BYTES + len(each.member.encode()) + len(each.address.encode())
+        if size > room:
+            yield ClientsReply(tuple(rows), has_more=True)
+            rows = []
+            room = MAX_HEADER_BYTES
+        rows.append(each)
+        room -= size
+    yield ClientsReply(tuple(rows))
+
+
+async def request_list(channel: Channel) -> ClientList | None:
+    """None if the peer's version lists no clients.  The caller sets a deadline.
+
+    Raises PermissionDenied, ChannelBroken and ProtocolError.  Cancelled: the channel is closed.
+    """
+    await channel.send(ClientsRequest(), request_id=channel.next_request_id())
+    connections: list[ClientConnection] = []
+    missing: dict[str, str] = {}
+    while True:
+        message = (await channel.receive()).message
+        if isinstance(message, Unsupported):
+            return None
+        page = expect(message, ClientsReply, channel.peer)
+        if page.denial:
+            raise PermissionDenied(page.denial)
+        connections += page.connections
+        missing.update(page.missing)
+        if not page.has_more:
+            return ClientList(tuple(connections), missing)
