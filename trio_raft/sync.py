@@ -15,7 +15,7 @@ import contextvars
 import inspect
 import os
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
@@ -52,6 +52,7 @@ from trio_raft.store import (
     Lock,
     LockInfo,
     Mirror,
+    NamespaceUsage,
     NoLeader,
     OutcomeUnknown,
     Page,
@@ -99,6 +100,7 @@ __all__ = [
     "JobInfo",
     "JobStatus",
     "Usage",
+    "NamespaceUsage",
     "Conflict",
     "LeaseLost",
     "HistoryGone",
@@ -426,6 +428,22 @@ class Store(Generic[OwnT_co]):
     def set_quota(self, size: int, *, timeout: Duration | None = None) -> None:
         """Set the quota for keys and jobs, in bytes."""
         self._call(timeout, lambda store: store.set_quota(size))
+
+    def usage_by_namespace(self, *, limit: int = 100, timeout: Duration | None = None) -> Sequence[NamespaceUsage]:
+        """Return the largest users of each limit."""
+        return self._call(timeout, lambda store: store.usage_by_namespace(limit=limit))
+
+    def block_namespace(self, namespace: str, *, end_leases: bool = False, timeout: Duration | None = None) -> int:
+        """Refuse the clients that are limited to this namespace.  Returns the number of leases that were ended."""
+        return self._call(timeout, lambda store: store.block_namespace(namespace, end_leases=end_leases))
+
+    def unblock_namespace(self, namespace: str, *, timeout: Duration | None = None) -> bool:
+        """Lift a block.  Returns whether there was one."""
+        return self._call(timeout, lambda store: store.unblock_namespace(namespace))
+
+    def blocked_namespaces(self, *, timeout: Duration | None = None) -> Sequence[str]:
+        """Return the blocked namespaces, in order."""
+        return self._call(timeout, lambda store: store.blocked_namespaces())
 
     def _call(self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:
         opened = self._store.get()

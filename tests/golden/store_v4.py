@@ -10,13 +10,14 @@ from pathlib import Path
 from tests.golden import store
 from tests.golden.store_v2 import stamp
 from tests.golden.store_v3 import HOLDER
-from tests.store.driving import commit_v2, take_v2
+from tests.store.driving import commit_v2, put, take_v2
 from tests.support import outcomes
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format import commands_v4 as v4
+from trio_raft.store._format.namespaces import lease_id_in
 
 LONG_ERROR = ("KeyError: '" + "é" * 50).encode()
 
@@ -36,10 +37,27 @@ COMMANDS = [
     work(seen=5, returned=[(4, outcomes.FAILED, LONG_ERROR)]),
     take_v2("taker"),
     v2.StoreReleaseV2("taker", 60.0, outcomes.FAILED, LONG_ERROR),
+    v2.StoreQuotaV2(3300),
+    v4.StoreNamespacesV4(["shop", "web"]),
+    v2.StoreNumberedLeaseV2(lease_id_in("shop/", 7), 60),
+    v2.StoreNumberedLeaseV2(lease_id_in("web/", 7), 60),
+    v1.StoreLeaseV1("web/lease", 60.0),
+    commit_v2(put("web/large", bytes(1400))),
+    commit_v2(put("/shop/small")),
+    v4.StoreBlockV4("shop", end_leases=False),
+    v4.StoreBlockV4("web", end_leases=True),
+    v4.StoreUnblockV4("shop"),
 ]
-"""They change the format, and leave spent jobs, a pause without a spare attempt, and errors that the quota has cut."""
+"""They change the format, and leave spent jobs, a pause without a spare attempt, errors that the quota has cut, a key
+in the reserve, and a block."""
 
-QUERIES = [*(v3.StoreJobV3(stamp(count)) for count in range(1, 6)), v1.StoreUsageV1()]
+QUERIES = [
+    *(v3.StoreJobV3(stamp(count)) for count in range(1, 6)),
+    v1.StoreUsageV1(),
+    v4.StoreUsageV4("", 10),
+    v4.StoreBlocksV4(),
+    v4.StoreNumberedLeasesV4("shop/"),
+]
 
 COMMAND_CODEC, QUERY_CODEC = CommandCodec(v4.Command), CommandCodec(v4.Query)
 

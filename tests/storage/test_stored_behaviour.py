@@ -47,6 +47,8 @@ LIMITS = {
     "_format.operations": {"DEEPEST": 32},
     "_format.records": {"NUMBERS_PER_TERM": 1_000_000, "EPOCH": 1_750_000_000, "NUMBERS_PER_SECOND": 100_000},
     "_machine.schedules": {"MOST_SCHEDULES": 20_000},
+    "_machine.namespaces": {"MOST_KNOWN": 20_000, "MOST_BLOCKED": 10_000},
+    "_machine.tally": {"RESERVE_PARTS": 32, "PARTS_FOR_PREFIX": 3, "PARTS_FOR_KNOWN": 4, "PARTS_FOR_OUTSIDE": 5},
     "_machine.state": {"DEFAULT_QUOTA": 512 << 20, "MOST_URLS": 256},
     "_machine.transactions": {"READ_BYTES": 4 << 20, "CONVERSION_FACTOR": 16},
     "_machine.workers": {"DELIVERED_BYTES": 48 << 10},

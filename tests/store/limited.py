@@ -137,6 +137,8 @@ def examples(prefix):
         v2.StoreRevokeV2(number),
         v2.StoreUrlsV2(),
         v4.StoreFormatV4(),
+        v4.StoreUsageV4(prefix, 100),
+        v4.StoreNumberedLeasesV4(prefix),
     ]
 
 
@@ -147,6 +149,10 @@ WHOLE_STORE = [
     v2.StoreAnnounceV2("n1", "http://n1"),
     v2.StoreRepairJobV2(STAMP, True),
     v3.StoreRestoredV3(),
+    v4.StoreNamespacesV4(["shop"]),
+    v4.StoreBlockV4("vault", True),
+    v4.StoreUnblockV4("shop"),
+    v4.StoreBlocksV4(),
 ]
 
 

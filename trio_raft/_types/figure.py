@@ -5,6 +5,9 @@ import attrs
 NEARLY_FULL = 0.8
 """The share of a limit from which there is a notice.  ``monitoring/alerts.yml`` has it, too."""
 
+MOST_SHARES = 20
+"""Of one figure."""
+
 
 @attrs.frozen
 class Figure:
@@ -21,6 +24,9 @@ class Figure:
     """Set this if the machine refuses commands although the value is below the limit."""
     remedy: str = ""
     """What an operator can do about either."""
+    shares: tuple[tuple[str, float], ...] = ()
+    """Namespaces, each with its part of the value: at most 20, the largest first.  An empty name stands for all that is
+    in no known namespace.  The problems name the first."""
 
 
 def split_unit(name: str) -> tuple[str, str]:

@@ -2,7 +2,7 @@
 
 import contextvars
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
@@ -28,6 +28,7 @@ from trio_raft.store import (
     Lock,
     LockInfo,
     Mirror,
+    NamespaceUsage,
     Page,
     Push,
     Put,
@@ -277,6 +278,22 @@ class Store(Generic[OwnT_co]):
     async def set_quota(self, size: int) -> None:
         """Set the quota for keys and jobs, in bytes."""
         await self._call(self._inner.set_quota, size)
+
+    async def usage_by_namespace(self, *, limit: int = 100) -> Sequence[NamespaceUsage]:
+        """Return the largest users of each limit."""
+        return await self._call(partial(self._inner.usage_by_namespace, limit=limit))
+
+    async def block_namespace(self, namespace: str, *, end_leases: bool = False) -> int:
+        """Refuse the clients that are limited to this namespace.  Returns the number of leases that were ended."""
+        return await self._call(partial(self._inner.block_namespace, namespace, end_leases=end_leases))
+
+    async def unblock_namespace(self, namespace: str) -> bool:
+        """Lift a block.  Returns whether there was one."""
+        return await self._call(self._inner.unblock_namespace, namespace)
+
+    async def blocked_namespaces(self) -> Sequence[str]:
+        """Return the blocked namespaces, in order."""
+        return await self._call(self._inner.blocked_namespaces)
 
     def _in_tasks(self, function: Callable[[Any], object]) -> Any:
         start = partial(self._portal.start_task, contextvars.copy_context())

@@ -178,6 +178,7 @@ async def _calls_to(
     if isinstance(source, Client):
         sends = source.propose, partial(source.propose, urgent=True), source.query
         calls_in = partial(Calls, *sends, lambda: source.why_not_connected, patience, longest, False)
+        calls_in = partial(calls_in, is_limited=source._rights is not None)  # noqa: SLF001
         yield partial(calls_in, open_query=source._open_query, renews_early_by=source._renews_early_by)  # noqa: SLF001
         return
     async with source.session() as session, source.session(urgent=True) as urgent:

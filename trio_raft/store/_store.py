@@ -5,7 +5,7 @@ change go through ``Packed``, ``take_changes`` or ``take_expect``.
 """
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from itertools import islice
@@ -41,6 +41,7 @@ from trio_raft.store._client.values import (
     JobInfo,
     JobStatus,
     LockInfo,
+    NamespaceUsage,
     Packed,
     Page,
     Push,
@@ -65,6 +66,7 @@ from trio_raft.store._errors import Conflict, InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format import results
 from trio_raft.store._format.commands_v1 import as_text
 from trio_raft.store._machine.machine import OwnT_co, StoreMachine
@@ -72,6 +74,9 @@ from trio_raft.store._typed.values import ANY, check_value_type, from_plain
 
 Expect = str | None | EllipsisType
 """A revision; None if the key must be absent; ``...`` for no condition."""
+
+_MOST_BLOCK_STEPS = 64
+"""More than all leases take.  A client that is not blocked could take new ones for ever."""
 
 
 class Store(Generic[OwnT_co]):
@@ -547,6 +552,44 @@ class Store(Generic[OwnT_co]):
     async def set_quota(self, size: int) -> None:
         """Set the quota for keys and jobs, in bytes; the default is 512 MiB.  A lower quota deletes nothing."""
         await self._calls.propose(v2.StoreQuotaV2(typed("the quota", size, int)))
+
+    # ------------------------------------------------------------------------------------ namespaces
+
+    async def usage_by_namespace(self, *, limit: int = 100) -> Sequence[NamespaceUsage]:
+        """Return the ``limit`` largest users of each limit, at most 1,000, in the order of their names.
+
+        A store in a namespace gets only that one, also with a limited certificate.  Raises InvalidArgument if the
+        member runs 0.5.0 or older.
+        """
+        answer = await self._calls.query(v4.StoreUsageV4("", typed("the limit", limit, int)))
+        return [NamespaceUsage(*row) for row in results.unpack_namespaces(answer)]
+
+    async def block_namespace(self, namespace: str, *, end_leases: bool = False) -> int:
+        """Let all members disconnect and refuse the clients whose certificates are limited to this namespace.
+
+        Its data stays, and the block lasts until ``unblock_namespace``.  ``end_leases``: also end its leases, with
+        their locks and keys, 1,000 at a time, and return their number.  Its running jobs return to their queues.
+
+        A limited client may not.  Raises InvalidArgument while a member runs 0.5.0 or older, and StoreFull at 10,000
+        blocks.  Cancelled: the block may hold, and only some leases have ended; call it again.
+        """
+        command = v4.StoreBlockV4(typed("the namespace", namespace, str), bool(end_leases))
+        total = 0
+        for _ in range(_MOST_BLOCK_STEPS):
+            [ended] = await self._calls.propose(command)
+            if not ended:
+                break
+            total += ended
+        return total
+
+    async def unblock_namespace(self, namespace: str) -> bool:
+        """Lift a block.  Returns whether there was one.  A limited client may not."""
+        [was_blocked] = await self._calls.propose(v4.StoreUnblockV4(typed("the namespace", namespace, str)))
+        return bool(was_blocked)
+
+    async def blocked_namespaces(self) -> Sequence[str]:
+        """Return the blocked namespaces, in order.  A limited client may not."""
+        return list(await self._calls.query(v4.StoreBlocksV4()))
 
     # ------------------------------------------------------------------------------------ internal
 

@@ -22,8 +22,9 @@ import trio
 
 from trio_raft import PermissionDenied
 from trio_raft.store._client.values import typed
-from trio_raft.store._errors import Conflict, HistoryGone
+from trio_raft.store._errors import Conflict, HistoryGone, InvalidArgument
 from trio_raft.store._format import commands_v2 as v2
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.commands_v1 import STAMP, PutV1
 from trio_raft.store._format.namespaces import lease_id_in
 from trio_raft.store._format.operations import (
@@ -196,7 +197,7 @@ class RawStore:
     async def grant(self, ttl: int, lease: int = 0) -> int:
         """Begin a numbered lease of ``ttl`` seconds, at least 2, and return its id.  The id 0 stands for a random one.
 
-        Nothing renews it for you.  Raises Conflict if the id is in use, and StoreFull at 20,000 such leases.
+        Nothing renews it for you.  Raises Conflict if the id is in use, and StoreFull at the limit of such leases.
         """
         if typed("the lease", lease, int):
             await self._calls.propose(v2.StoreNumberedLeaseV2(lease, typed("the ttl", ttl, int)))
@@ -217,6 +218,19 @@ class RawStore:
         """Describe a lease, on request with its keys.  Raises LeaseLost; and InvalidArgument beyond a read's limits."""
         ttl, left, *names = await self._calls.query(v2.StoreTimeToLiveV2(typed("the lease", lease, int), bool(keys)))
         return LeaseInfo(ttl, left, names)
+
+    async def leases(self, *, namespace: str | None = None) -> list[int]:
+        """Return the ids of the numbered leases, in order: of the store's namespace, or of this one, or else all.
+
+        Raises InvalidArgument if the store has another namespace, or if the member runs 0.5.0 or older.
+        """
+        prefix = ""
+        if namespace is not None:
+            v4.check_namespace(typed("the namespace", namespace, str))
+            prefix = f"{namespace}/"
+        if self._calls.prefix and prefix not in ("", self._calls.prefix):
+            raise InvalidArgument(f"this store is not in the namespace {namespace!r}. Use one without a namespace")
+        return list(await self._calls.query(v4.StoreNumberedLeasesV4("" if self._calls.prefix else prefix)))
 
     # ------------------------------------------------------------------------------------ members
 

@@ -39,6 +39,7 @@ from trio_raft._runtime.environment import Environment
 from trio_raft._runtime.event_hub import EventHub
 from trio_raft._runtime.stalls import Stalls
 from trio_raft._server.core.addresses import AddressBook
+from trio_raft._server.core.blocks import Blocks
 from trio_raft._server.core.candidacy import Candidacy
 from trio_raft._server.core.change_lot import ChangeLot
 from trio_raft._server.core.command_check import CommandCheck
@@ -47,6 +48,7 @@ from trio_raft._server.core.digests import Digests
 from trio_raft._server.core.election_timer import LATE_HEARTBEATS, ElectionTimer
 from trio_raft._server.core.features import MemberFeatures
 from trio_raft._server.core.follower_progress import LONGEST_STALL, Follower, new_follower
+from trio_raft._server.core.housekeeping import Housekeeping
 from trio_raft._server.core.journal import Journal
 from trio_raft._server.core.leader_link import LeaderLinks
 from trio_raft._server.core.leadership import Jobs, LeaderJob, Leadership, Transfer
@@ -174,6 +176,8 @@ class Server:
         self.apply_now: Callable[[], object] = self.apply_lot.unpark_all
         """Apply what is committed.  Called at the end of a step that raised the commit index or the durable index."""
         self.change_lot, self.waiters = ChangeLot(), Waiters()
+        self.blocks = Blocks()
+        self.housekeeping = Housekeeping(environment.clock)
         """Where callers wait for a change that is visible from outside, and queries for their topics."""
         self.reply_queues: list[ReplyQueue] = []
         """One for each open replication connection of a leader to this server."""
@@ -756,6 +760,8 @@ class Server:
             link.admit_waiting()
         self.change_lot.unpark_all()
         self.waiters.note_applied()
+        self.blocks.note_applied()
+        self.housekeeping.note_applied()
 
     def not_leader(self) -> NotLeader:
         """The error for a call that only the leader can serve.  It names the leader, if one is known."""

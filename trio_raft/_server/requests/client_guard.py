@@ -20,6 +20,7 @@ class Guard:
 
     def __init__(self, server: Server, machine: Any, rights: Rights) -> None:
         self._server, self._machine, self._rights = server, machine, rights
+        self._has_written = False
 
     def require(self, call: object) -> None:
         """Raises PermissionDenied for this command or query, or what the machine raises."""
@@ -34,6 +35,9 @@ class Guard:
         server, (namespace, may_write) = self._server, self._rights
         if not may_write:
             raise self._rights.denial()
+        if not self._has_written:
+            self._has_written = True
+            server.housekeeping.note_writer(namespace)
         command_id, rest = split_session_command(data)
         if not command_id.session_index and not command_id.sequence:
             return in_session(command_id, with_owner(rest, namespace))

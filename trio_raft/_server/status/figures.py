@@ -13,17 +13,22 @@ import re
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import PurePath
 from typing import Any
 
+import attrs
 import trio
 
 from trio_raft._errors import one_line
 from trio_raft._server.core.server import Server
-from trio_raft._types.figure import NEARLY_FULL, Figure, amount_text, percent_text, words_of
+from trio_raft._types.figure import MOST_SHARES, NEARLY_FULL, Figure, amount_text, percent_text, words_of
 from trio_raft._types.messages import Problem, ServerId
 
 MOST_FIGURES, LONGEST_TEXT = 32, 300
+
+MOST_WITH_SHARES, LONGEST_NAMESPACE = 5, 63
+"""Later figures lose their shares, so that a report fits into a message."""
 
 LOOK_SECONDS = 1.0
 
@@ -44,7 +49,7 @@ _NAME = re.compile(r"[a-z][a-z0-9_]{0,63}")
 _OVERDUE_SCHEDULES = "store_overdue_schedules"
 """The one figure that is a problem without a limit.  Its prefix is reserved for the store."""
 
-_OF_SCHEDULES = frozenset({"store_schedules", _OVERDUE_SCHEDULES, "store_failed_schedules"})
+_ADDED_LATER = frozenset({"store_schedules", _OVERDUE_SCHEDULES, "store_failed_schedules", "store_blocked_namespaces"})
 """They do not count towards ``MOST_FIGURES``, so a machine beside the store keeps the room that it had in 0.4.0."""
 
 logger = logging.getLogger("trio_raft.node")
@@ -124,13 +129,15 @@ class Figures:
         failure, began = "", self._clock.stopwatch()
         try:
             for place, item in enumerate(self._hook(time), start=1):
-                if place > MOST_FIGURES + len(_OF_SCHEDULES.intersection(found)):
+                if place > MOST_FIGURES + len(_ADDED_LATER.intersection(found)):
                     failure = f"gave more than {MOST_FIGURES} figures"
                     break
                 if (figure := _checked(item)) is None or figure.name in found:
                     failure = (
                         f"gave an item, number {place}, that is no Figure with a valid, new name and a finite value"
                     )
+                elif figure.shares and sum(1 for each in found.values() if each.shares) == MOST_WITH_SHARES:
+                    found[figure.name] = attrs.evolve(figure, shares=())
                 else:
                     found[figure.name] = figure
         except (Exception, SystemExit) as error:
@@ -166,8 +173,16 @@ def _checked(item: Any) -> Figure | None:
             if math.isfinite(value) and (limit is None or math.isfinite(limit)):
                 is_full = bool(item.is_full) or (limit is not None and bool(value >= limit))
                 limit = None if limit is None else float(limit)
-                return Figure(_text(item.name), float(value), _text(item.meaning), limit, is_full, _text(item.remedy))
+                name = _text(item.name)
+                shares = tuple(_checked_share(*each) for each in islice(item.shares, MOST_SHARES))
+                return Figure(name, float(value), _text(item.meaning), limit, is_full, _text(item.remedy), shares)
     return None
+
+
+def _checked_share(namespace: str, amount: float) -> tuple[str, float]:
+    if not math.isfinite(amount):
+        raise ValueError("a share must be finite")
+    return _text(namespace)[:LONGEST_NAMESPACE], float(amount)
 
 
 def _text(text: str) -> str:
@@ -183,10 +198,21 @@ def problems_of(figures: Iterable[Figure]) -> Iterator[Problem]:
         if each.limit is not None:
             amount += f" of {amount_text(each.name, each.limit)}"
         if each.is_full:
-            yield Problem("full", ServerId(""), f"{what} is full ({amount}): what needs more room is refused", remedy)
+            text = f"{what} is full ({amount}): what needs more room is refused"
+            yield Problem("full", ServerId(""), text + _largest_user(each), remedy)
         elif each.limit is not None and each.value >= NEARLY_FULL * each.limit:
             text = f"{what} is at {percent_text(each.value, each.limit)} of the limit ({amount})"
-            yield Problem("nearly_full", ServerId(""), text, remedy, degrades=False)
+            yield Problem("nearly_full", ServerId(""), text + _largest_user(each), remedy, degrades=False)
         elif each.name == _OVERDUE_SCHEDULES and each.value > 0:
             text = f"{amount} {'schedule is' if each.value == 1 else 'schedules are'} overdue"
             yield Problem("schedule_overdue", ServerId(""), text, remedy, degrades=False)
+
+
+def _largest_user(figure: Figure) -> str:
+    """The end of a problem's text."""
+    if not figure.shares:
+        return ""
+    namespace, amount = figure.shares[0]
+    if not namespace:
+        return f". The largest part, {amount_text(figure.name, amount)}, is in no known namespace"
+    return f". The namespace {namespace!r} uses most: {amount_text(figure.name, amount)}"

@@ -80,7 +80,12 @@ def _figures(answers: Answers) -> tuple[Figure, ...]:
     reports = [each for member, each in sorted(answers.reports.items()) if each.figures and member not in behind]
     newest = max(reports, key=lambda each: (each.last_applied, each.role == "leader"), default=None)
     return tuple(
-        attrs.evolve(each, value=_plain(each.value), limit=None if each.limit is None else _plain(each.limit))
+        attrs.evolve(
+            each,
+            value=_plain(each.value),
+            limit=None if each.limit is None else _plain(each.limit),
+            shares=tuple((namespace, _plain(amount)) for namespace, amount in each.shares),
+        )
         for each in (newest.figures if newest else ())
     )
 

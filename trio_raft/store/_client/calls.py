@@ -13,7 +13,7 @@ What the store knows about format 2 decides how a call leaves:
     format 1   ``_format_1_until``  alone, in format 1          in format 1         that time: *unknown*
 
 A refusal of format 2 leads to *format 1*.  A call that format 1 cannot express leaves in format 2 in each state.  A
-call of format 3 always leaves as it is.
+call of format 3 or 4 always leaves as it is.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -34,6 +34,7 @@ from trio_raft.store._errors import LeaseLost, UpgradeNeeded
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.batches import batch_of, outcomes_in, pack_commit
 from trio_raft.store._format.operations import Transaction, pack_operation
 
@@ -48,10 +49,14 @@ REFUSAL_PAUSE = 5.0
 FORMAT_1_SECONDS = 2.0
 """After a refusal of format 2, the store uses format 1 for so long before it tries again."""
 
-_OF_FORMAT_3 = frozenset(get_args(v3.NewCommand | v3.NewQuery))
+_NEEDS = {
+    **dict.fromkeys(get_args(v3.NewCommand | v3.NewQuery), (3, "0.5")),
+    **dict.fromkeys(get_args(v4.NewCommand | v4.NewQuery), (4, "0.6")),
+}
+"""The classes of the calls that no earlier format can express, each with its format and that format's release."""
 
 Send = Callable[[Any], Awaitable[Any]]
-CallT = TypeVar("CallT", bound=v3.Command | v3.Query)
+CallT = TypeVar("CallT", bound=v4.Command | v4.Query)
 
 
 class OpenQuery(Protocol):
@@ -87,6 +92,8 @@ class Calls:
     _renews_early_by: Callable[[float], float] = lambda _: 0.0
     prefix: str = ""
     """Of the namespace.  Callers pass and get names without it, except inside packed parts of answers."""
+    _is_limited: bool = False
+    """By its certificate.  Then its member tells the cluster the namespace."""
     _is_upgrading: bool = attrs.field(default=False, init=False)
     """Has this store changed the cluster to format 2, or is it trying to?"""
     _has_format_2: bool = attrs.field(default=False, init=False)
@@ -100,12 +107,14 @@ class Calls:
     _fenced: int = attrs.field(default=0, init=False)
     """How many of the writes in doubt can no longer be applied."""
     format_switch: FormatSwitch = attrs.field(init=False)
+    _naming: FormatSwitch = attrs.field(init=False)
     _commits: Batcher = attrs.field(init=False)
     _gets: Batcher = attrs.field(init=False)
     _reads: Batcher = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.format_switch = FormatSwitch(self.nursery, self._propose)
+        self.format_switch = FormatSwitch(self.nursery, self._propose, v4.StoreFormatV4())
+        self._naming = FormatSwitch(self.nursery, self._propose, v4.StoreNamespacesV4([self.prefix.strip("/")]))
         commit = partial(self._send, partial(self._in_order, self._propose))
         get = partial(self._send, self._query)
         closed = OutcomeUnknown("the store was closed")
@@ -113,7 +122,7 @@ class Calls:
         self._gets = Batcher(self.nursery, _packed_key, self._get_together, get, if_interrupted=None)
         self._reads = Batcher(self.nursery, _only_operation, self._read_together, get, if_interrupted=None)
 
-    def propose(self, command: v3.Command, *, urgent: bool = False) -> Awaitable[Any]:
+    def propose(self, command: v4.Command, *, urgent: bool = False) -> Awaitable[Any]:
         """``urgent`` is for leases: it overtakes the writes."""
         if urgent:
             send: Send = partial(self._send, self._propose_urgent)
@@ -127,6 +136,8 @@ class Calls:
             send = partial(self._until_restore, send)
         if self.prefix:
             command = self.inside(command)
+            if not self._is_limited:
+                self._naming.ask()
         if urgent:
             return send(command)
         return self.writes.run(send, command)
@@ -178,6 +189,11 @@ class Calls:
             send = await self.after_writes()
             await send(v1.StoreCommitV1([], {}, "", ""))  # It changes nothing, but fences the writes in doubt.
 
+    def note_restored(self) -> None:
+        """The backup may be from before the switch, or lack the namespace."""
+        self.format_switch.forget()
+        self._naming.forget()
+
     def refuse_to_finish(self, leases: set[str]) -> None:
         """A commit names only the lease of its job.  In a restored cluster, it could finish a job that nobody did."""
         self._lost_leases = leases
@@ -195,7 +211,7 @@ class Calls:
             self._finishing.remove(scope)
         raise OutcomeUnknown("the cluster was restored")
 
-    def query(self, query: v3.Query) -> Awaitable[Any]:
+    def query(self, query: v4.Query) -> Awaitable[Any]:
         if self.prefix:
             query = self.inside(query)
         if query.__class__ is v2.StoreGetV2:
@@ -206,7 +222,7 @@ class Calls:
             return self._query_for_names(query)
         return self._send(self._query, query)
 
-    async def _query_for_names(self, query: v3.Query) -> Any:
+    async def _query_for_names(self, query: v4.Query) -> Any:
         """For a query whose answer may have names of the namespace."""
         return self.outside(await self._send(self._query, query))
 
@@ -220,8 +236,8 @@ class Calls:
     async def _send(self, send: Send, call: Any) -> Any:
         """Send one call in the format that the table at the top of this module gives."""
         call.validate()
-        if call.__class__ in _OF_FORMAT_3:
-            return await _send_format_3(send, call)
+        if call.__class__ in _NEEDS:
+            return await _send_as_is(send, call)
         if self._format_1_until is not None and trio.current_time() >= self._format_1_until:
             self._format_1_until = None
         # A commit means the same in both formats.  In format 2, a leader might refuse its second copy, and so leave
@@ -325,13 +341,14 @@ class Calls:
         raise OutcomeUnknown(f"timeouts.outcome_timeout, {self._outcome_timeout:g} s, has passed")
 
 
-async def _send_format_3(send: Send, call: v3.Command | v3.Query) -> Any:
+async def _send_as_is(send: Send, call: v4.Command | v4.Query) -> Any:
     try:
         return await send(call)
     except ValueError as error:
         if not is_unknown_class(error, type(call)):
             raise
-        problem = "this call needs format 3 of the store. Upgrade all members to trio_raft 0.5 or later"
+        number, release = _NEEDS[type(call)]
+        problem = f"this call needs format {number} of the store. Upgrade all members to trio_raft {release} or later"
         raise UpgradeNeeded(f"{problem} ({error})") from None
 
 

@@ -1,7 +1,7 @@
-"""Asking the cluster for store format 4, in the background.
+"""Asking the cluster for store format 4, or telling it the store's namespace, in the background.
 
-The switch changes no call, so nobody waits for it, and a failure is not reported.  There is no timer: the next job asks
-again.
+Neither changes a call, so nobody waits for it, and a failure is not reported.  There is no timer: the next job or write
+asks again.
 """
 
 import math
@@ -20,14 +20,17 @@ REFUSED_SECONDS = 60.0
 class FormatSwitch:
     """See the top of this module."""
 
-    def __init__(self, nursery: trio.Nursery, propose: Callable[[Any], Awaitable[Any]]) -> None:
+    def __init__(self, nursery: trio.Nursery, propose: Callable[[Any], Awaitable[Any]], command: v4.NewCommand) -> None:
         self._nursery = nursery
         self._propose = propose
+        self._command = command
         self._not_before = -math.inf
         """When to ask again.  Never, while a request is under way, and once one has succeeded."""
 
     def ask(self) -> None:
-        """Call this before each request for jobs."""
+        """Call this before each call that the command is for."""
+        if self._not_before == math.inf:
+            return
         if trio.current_time() < self._not_before or self._nursery.cancel_scope.cancel_called:
             return
         self._not_before = math.inf
@@ -39,7 +42,7 @@ class FormatSwitch:
 
     async def _switch(self) -> None:
         try:
-            await self._propose(v4.StoreFormatV4())
+            await self._propose(self._command)
         except (NoLeader, OutcomeUnknown):
             self._not_before = -math.inf
         except (RaftError, ValueError, trio.ClosedResourceError):  # Above all, a member runs an earlier version.

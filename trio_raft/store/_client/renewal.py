@@ -136,7 +136,7 @@ class HeldLeases:
 
     def lose_all(self) -> None:
         """The cluster was restored.  A lease that it knows as a waiter may have got another job or token there."""
-        self.calls.format_switch.forget()
+        self.calls.note_restored()
         self.calls.refuse_to_finish({lease for renewer in self.renewers for lease in renewer.lease_ids})
         for renewer in self.renewers:
             renewer.stop()

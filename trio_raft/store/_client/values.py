@@ -199,6 +199,20 @@ class Usage:
     quota: int
 
 
+@attrs.frozen
+class NamespaceUsage:
+    """The part of each limit that one namespace uses."""
+
+    namespace: str
+    """Empty for all that is outside namespaces.  ``#`` and a hash for the numbered leases of an unknown one."""
+    size: int
+    """Bytes, as the quota counts them."""
+    leases: int
+    """Each held lock, running job, worker and waiter has one."""
+    numbered_leases: int
+    schedules: int
+
+
 class Packed:
     """Stands for a value as it is now, for a call that goes on later or in another thread.  Raises as ``pack`` does."""
 

@@ -15,6 +15,7 @@ import hashlib
 from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
+from trio_raft._settings.names import is_namespace
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
@@ -25,6 +26,9 @@ from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
 
 RANDOM_BITS = 32
 """Of the id of a numbered lease in a namespace."""
+
+OUTSIDE = ""
+"""In place of a namespace."""
 
 
 def permits(namespace: str, call: object) -> bool:
@@ -46,13 +50,20 @@ def are_inside(prefix: str, calls: Iterable[object]) -> bool:
     return True
 
 
+def namespace_of(name: str) -> str:
+    """Of a key, lease or schedule.  The key of a schedule belongs to the schedule's."""
+    first, slash, _ = name.removeprefix(v3.STARTED).removeprefix("/").partition("/")
+    return first if slash and is_namespace(first) else OUTSIDE
+
+
 def lease_id_in(prefix: str, random: int) -> int:
     """For a numbered lease in the namespace with this prefix, if that is not empty.  ``random`` has 63 bits."""
-    return _hash_of(prefix) << RANDOM_BITS | random % (1 << RANDOM_BITS) if prefix else random or 1
+    return hash_of(prefix) << RANDOM_BITS | random % (1 << RANDOM_BITS) if prefix else random or 1
 
 
 @functools.lru_cache(maxsize=1024)
-def _hash_of(prefix: str) -> int:
+def hash_of(prefix: str) -> int:
+    """Of a namespace, with or without its slashes.  Never 0."""
     return int.from_bytes(hashlib.sha256(prefix.strip("/").encode()).digest()) % ((1 << 63 - RANDOM_BITS) - 1) + 1
 
 
@@ -90,7 +101,7 @@ def is_worker(prefix: str, worker: str) -> bool:
 
 
 def is_numbered_lease(prefix: str, lease: int | None) -> bool:
-    return not lease or lease >> RANDOM_BITS == _hash_of(prefix)
+    return not lease or lease >> RANDOM_BITS == hash_of(prefix)
 
 
 def is_operation(prefix: str, packed: bytes) -> bool:
@@ -149,6 +160,7 @@ RULES = {
     **_rule(v3.StoreJobV3, v3.StoreRepairJobV3, prefix=is_prefix),
     # It names nothing, and any worker or taker asks for it.
     **_rule(v4.StoreFormatV4),
+    **_rule(v4.StoreUsageV4, v4.StoreNumberedLeasesV4, prefix=is_prefix),
     # ``raw``, and so the gateway
     **_rule(v2.StoreTransactV2, operation=is_operation),
     **_rule(v2.StoreReadV2, operations=are_operations),
@@ -171,5 +183,9 @@ OF_WHOLE_STORE = (
     v2.StoreAnnounceV2,
     v2.StoreRepairJobV2,
     v3.StoreRestoredV3,
+    v4.StoreNamespacesV4,
+    v4.StoreBlockV4,
+    v4.StoreUnblockV4,
+    v4.StoreBlocksV4,
 )
 """These have no rule on purpose."""

@@ -211,6 +211,27 @@ def unpack_job_answer(answer: Sequence[Any]) -> JobAnswer:
     return JobAnswer(queue, STATES[state], value, attempts, float(due), holder, float(since), error)
 
 
+# ---------------------------------------------------------------------------------------------- namespaces
+
+
+class NamespaceRow(NamedTuple):
+    """In the answer to ``StoreUsageV4``."""
+
+    namespace: str
+    size: int
+    leases: int
+    numbered_leases: int
+    schedules: int
+
+
+def pack_namespaces(rows: Sequence[NamespaceRow]) -> Answer:
+    return [part for row in rows for part in row]
+
+
+def unpack_namespaces(answer: Sequence[Any]) -> list[NamespaceRow]:
+    return [NamespaceRow(*row) for row in _rows(iter(answer), len(NamespaceRow._fields))]
+
+
 def _rows(parts: Iterator[Any], width: int) -> Iterator[tuple[Any, ...]]:
     """Takes the parts of a row only when it is asked for that row."""
     return zip(*[parts] * width, strict=True)

@@ -6,7 +6,7 @@
     2           any command of ``commands_v2.py``, even one that is refused
     3           ``StoreRestoredV3``; or a worker's command, a claim or a repair of a job in ``commands_v3.py``, unless
                 it is refused
-    4           ``StoreFormatV4``
+    4           any command of ``commands_v4.py``, unless it is refused
 
 House rules: a command is checked completely before its first change, so a refusal changes nothing, and no argument
 stops a server.  No step does work that grows with the number of keys, queues or jobs.  In a released format, every
@@ -29,20 +29,20 @@ from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.batches import commits_in, pack_outcomes, refusal
 from trio_raft.store._format.commands_v1 import ABSENT, FAILED, MOST_ITEMS, STAMP, Answer, Result, as_text
 from trio_raft.store._format.commands_v4 import Command, Query
-from trio_raft.store._format.namespaces import is_queue, permits
+from trio_raft.store._format.namespaces import is_queue, namespace_of, permits
 from trio_raft.store._format.operations import AFTER_ALL_KEYS, operation_in
 from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.records import DELETED, EXPIRED, PUT
 from trio_raft.store._format.results import GrantResult, pack_grant, pack_holders, pack_work_result
 from trio_raft.store._machine.figures import figures_of
 from trio_raft.store._machine.history import KeyChange, without_previous
-from trio_raft.store._machine.jobs import JobState, size_of_job
+from trio_raft.store._machine.jobs import JobState, charged_to, size_of_job
 from trio_raft.store._machine.keys import Owner, Staged, size_of, tick_at
 from trio_raft.store._machine.leases import LOCK, PLAIN, RELEASED, TAKE, LeaseState, LineName
 from trio_raft.store._machine.listing import MOST_SCANNED, holder_rows, job_status, page, under
 from trio_raft.store._machine.numbered_leases import NumberedLease, owner_id
 from trio_raft.store._machine.raw_answers import answer_raw
-from trio_raft.store._machine.shares import shares
+from trio_raft.store._machine.shares import shares, usage_by_namespace
 from trio_raft.store._machine.state import Refusal, State, unpacked
 from trio_raft.store._machine.transactions import Plan
 from trio_raft.store._machine.workers import Work
@@ -147,6 +147,16 @@ class PlainStore(StateMachine[Command, Result]):
                 self._end_lock(command)
             case v1.StoreQuotaV1():
                 state.quota = command.quota
+            # Namespaces
+            case v4.StoreNamespacesV4():
+                self._upgrade(4)
+                for namespace in command.namespaces:
+                    state.namespaces.know(namespace)
+            case v4.StoreBlockV4():
+                result = self._block(command)
+            case v4.StoreUnblockV4():
+                self._upgrade(4)
+                result = [int(state.namespaces.unblock(command.namespace))]
             # Formats
             case v3.StoreRestoredV3():
                 self._upgrade(3)
@@ -257,9 +267,19 @@ class PlainStore(StateMachine[Command, Result]):
         growth = self._growth(staged, pushes, finished)
         if state.refused is not None and state.size + state.refused.growth <= state.quota:
             state.refused = None
-        if growth > 0 and state.size + growth > state.quota:
+        if growth > 0 and state.size + growth > state.quota and not self._fits_reserve(staged, pushes, growth):
             state.refused = Refusal(growth, state.leases.time)
             raise StoreFull(f"the store has {state.size} of {state.quota} bytes. Delete something, or call set_quota")
+
+    def _fits_reserve(self, staged: Staged, pushes: list[v1.PushV1], growth: int) -> bool:
+        """A write in several namespaces must fit as a whole into each."""
+        state = self._state
+        if state.format < 4:
+            return False
+        names = [key for key, new in staged.items() if new is not None]
+        names += [charged_to(push.queue) for push in pushes]
+        namespaces = set(map(namespace_of, names))
+        return all(state.tally.admits(each, growth, total=state.size, limit=state.quota) for each in namespaces)
 
     def _growth(self, staged: Staged, pushes: list[v1.PushV1], finished: JobState | None) -> int:
         """Bytes by which these changes would grow the store.  Negative if they shrink it."""
@@ -368,7 +388,7 @@ class PlainStore(StateMachine[Command, Result]):
         state = self._state
         if owner_id(command.lease) in state.keys.ended_leases:
             raise Conflict(f"the lease {command.lease} has just ended, and its keys are still being deleted")
-        state.numbered.grant(command.lease, command.ttl, time, state.leases.term)
+        state.numbered.grant(command.lease, command.ttl, time, state.leases.term, has_reserve=state.format >= 4)
 
     def _renew_numbered(self, command: v2.StoreKeepAliveV2, time: float) -> Result:
         lease = self._state.numbered.get(command.lease)
@@ -477,6 +497,22 @@ class PlainStore(StateMachine[Command, Result]):
         self._remove_hidden()
         return list(lines)
 
+    # ------------------------------------------------------------------------------------ namespaces
+
+    def _block(self, command: v4.StoreBlockV4) -> Result:
+        state = self._state
+        state.namespaces.check_block(command.namespace)
+        self._upgrade(4)
+        state.namespaces.block(command.namespace)
+        if not command.end_leases:
+            return [0]
+        if leases := state.leases.of_namespace(command.namespace)[:MOST_ITEMS]:
+            self._end(leases)
+            return [len(leases)]
+        numbered = state.numbered.of_namespace(command.namespace)[:MOST_ITEMS]
+        self._end_numbered([state.numbered.by_id[lease_id] for lease_id in numbered])
+        return [len(numbered)]
+
     # ------------------------------------------------------------------------------------ expiry
 
     def next_expiry(self) -> float:
@@ -549,6 +585,12 @@ class PlainStore(StateMachine[Command, Result]):
                 return shares(state, question)
             case v3.StoreDueV3():
                 return state.schedules.when_due(question.name)
+            case v4.StoreUsageV4():
+                return usage_by_namespace(state, question)
+            case v4.StoreBlocksV4():
+                return [*sorted(state.namespaces.blocked)]
+            case v4.StoreNumberedLeasesV4():
+                return self._numbered_leases(question.prefix)
             case _:
                 return answer_raw(state, question, self._wait_for)
 
@@ -579,6 +621,11 @@ class PlainStore(StateMachine[Command, Result]):
         state = self._state
         leases = len(state.leases.by_id) if state.format == 1 else state.leases.count
         return [len(state.keys.records), len(state.jobs), leases, state.size, state.quota]
+
+    def _numbered_leases(self, prefix: str) -> Answer:
+        numbered = self._state.numbered
+        lease_ids = numbered.of_namespace(namespace_of(prefix)) if prefix else numbered.by_id
+        return [*sorted(int.from_bytes(lease_id, signed=True) for lease_id in lease_ids)]
 
     def _watch(self, question: v1.StoreWatchV1) -> Answer:
         history = self._state.history

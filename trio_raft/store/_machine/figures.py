@@ -1,15 +1,19 @@
 """What the store reports to the status and the metrics.
 
-House rule: only totals, each of which the state keeps up to date.  No name of a key, lock, queue or schedule appears.
+House rule: only totals, each of which the state keeps up to date.  No name of a key, lock, queue or schedule appears,
+and so no prefix unless it is a known namespace.
 """
 
 from collections.abc import Iterator
 
 from trio_raft import Figure
+from trio_raft._types.figure import MOST_SHARES, NEARLY_FULL
 from trio_raft.store._machine.keys import size_of
 from trio_raft.store._machine.leases import MOST_LEASES
 from trio_raft.store._machine.numbered_leases import MOST_NUMBERED
+from trio_raft.store._machine.schedules import MOST_SCHEDULES
 from trio_raft.store._machine.state import State
+from trio_raft.store._machine.tally import Tally
 
 _SMALLEST_KEY = size_of("k", b"\0")
 
@@ -24,6 +28,7 @@ _FEWER_LEASES = (
     "This limit is fixed. Stop programs that hold or wait for many leases, locks or jobs; theirs then expire"
 )
 _REVOKE = "This limit is fixed. Find the program that takes leases and never revokes them, or give those a shorter ttl"
+_REMOVE = "This limit is fixed. See them with trio-raft schedule list, and remove some with trio-raft schedule remove"
 _FIND_SCHEDULE = (
     "See which with trio-raft schedule list. Start its program, or end a run that hangs. If it is retired, remove it "
     "with trio-raft schedule remove"
@@ -35,25 +40,51 @@ def figures_of(state: State, time: float) -> Iterator[Figure]:
     jobs = state.jobs
     schedules = state.schedules
     meaning = "Bytes of keys and jobs, as the quota counts them"
-    yield Figure("store_size_bytes", state.size, meaning, state.quota, _is_full(state, time), _MORE_BYTES)
+    is_full = _is_full(state, time)
+    yield Figure("store_size_bytes", state.size, meaning, state.quota, is_full, _MORE_BYTES, _shares(state.tally))
     yield Figure("store_keys", len(state.keys.records), "Keys")
     meaning = "Leases; each held lock, running job, worker and waiter has one"
-    yield Figure("store_leases", leases.count, meaning, MOST_LEASES, leases.is_full, _FEWER_LEASES)
+    shares = _shares(leases.tally)
+    yield Figure("store_leases", leases.count, meaning, MOST_LEASES, leases.is_full, _FEWER_LEASES, shares)
     yield Figure("store_waiters", leases.waiters, "Requests that wait for a lock or a job")
     yield Figure("store_jobs", len(jobs), "Jobs in all queues, also delayed, running and failed ones")
     yield Figure("store_failed_jobs", jobs.failed, "Jobs that have used all their attempts")
     if numbered := len(state.numbered.by_id):
         meaning = "Leases by id, such as those of etcd's clients"
-        yield Figure("store_numbered_leases", numbered, meaning, MOST_NUMBERED, numbered >= MOST_NUMBERED, _REVOKE)
+        is_full = numbered >= MOST_NUMBERED
+        shares = _shares(state.numbered.tally)
+        yield Figure("store_numbered_leases", numbered, meaning, MOST_NUMBERED, is_full, _REVOKE, shares)
     # Format 1 notes no times.
     if state.format >= 2 or len(jobs) == jobs.failed:
         meaning = "Time since the oldest unfinished job became due, without failed jobs"
         yield Figure("store_oldest_job_seconds", round(jobs.age_of_oldest(time), 3), meaning)
     if schedules.by_name:
-        yield Figure("store_schedules", len(schedules.by_name), "Schedules of singletons and of lock --every")
+        meaning = "Schedules of singletons and of lock --every"
+        count = len(schedules.by_name)
+        is_full = schedules.is_full()
+        # A value at its limit would count as full, but new schedules still replace idle ones.
+        limit = MOST_SCHEDULES if is_full or count < MOST_SCHEDULES else None
+        shares = _shares(schedules.tally)
+        yield Figure("store_schedules", count, meaning, limit, is_full, _REMOVE, shares)
         meaning = "Schedules whose run should have started over a minute ago"
         yield Figure("store_overdue_schedules", schedules.overdue(time), meaning, remedy=_FIND_SCHEDULE)
         yield Figure("store_failed_schedules", schedules.failed, "Schedules whose last run failed, or was cut off")
+    if blocked := len(state.namespaces.blocked):
+        yield Figure("store_blocked_namespaces", blocked, "Namespaces whose limited clients the members refuse")
+
+
+def is_nearly_full(state: State) -> bool:
+    """Is any limit nearly reached?"""
+    return (
+        state.size >= NEARLY_FULL * state.quota
+        or len(state.leases.by_id) >= NEARLY_FULL * MOST_LEASES
+        or len(state.numbered.by_id) >= NEARLY_FULL * MOST_NUMBERED
+        or len(state.schedules.by_name) >= NEARLY_FULL * MOST_SCHEDULES
+    )
+
+
+def _shares(tally: Tally) -> tuple[tuple[str, float], ...]:
+    return tuple((namespace, amount) for namespace, amount in tally.largest_known(MOST_SHARES))
 
 
 def _is_full(state: State, time: float) -> bool:

@@ -28,6 +28,10 @@ from sortedcontainers import SortedList
 from trio_raft.store._format.commands_v1 import FAILED, MOST_ITEMS
 from trio_raft.store._format.outcomes import Isolation
 from trio_raft.store._machine.keys import size_of
+from trio_raft.store._machine.tally import Tally
+
+JOB_BYTES = 110
+"""What a job counts beyond ``ITEM_BYTES``, from format 2 on."""
 
 DELIVERY_BYTES = 200
 """What a remembered delivery counts towards the quota."""
@@ -74,6 +78,11 @@ def size_of_job(job: JobState) -> int:
     return size_of(job.queue, job.value) + len(job.error) + len(job.holder) + DELIVERY_BYTES * len(job.expired)
 
 
+def charged_to(queue: str) -> str:
+    """The name whose namespace a job counts for.  ``shop/failed`` has the failed jobs of a queue without one."""
+    return queue.removesuffix(FAILED)
+
+
 _Stored = tuple[Any, ...]
 """The fields of a job.  The garbage collector skips plain tuples, but would visit each of a million ``JobState``s."""
 
@@ -88,7 +97,9 @@ _NOTHING_ADDED = JobState("", 0, b"", b"")[_FIELDS_IN_FORMAT_2:]
 class Jobs:
     """See the top of this module."""
 
-    def __init__(self) -> None:
+    def __init__(self, tally: Tally) -> None:
+        self._tally = tally
+        """Of bytes, as format 2 counts them."""
         self._waiting = SortedList[_Stored]()
         self._isolated = SortedList[_Stored]()
         self._taken = SortedList[_Stored]()
@@ -182,7 +193,9 @@ class Jobs:
         self._list_for(stored).add(stored)
         for worker, number in job.expired:
             self._expired.add((worker, number, job.id))
-        self.size += size_of_job(job)
+        size = size_of_job(job)
+        self.size += size
+        self._tally.add_name(charged_to(job.queue), size + JOB_BYTES)
         if job.queue.endswith(FAILED):
             self.failed += 1
         else:
@@ -204,7 +217,9 @@ class Jobs:
             self._list_for(stored).remove(stored)
         for worker, number in job.expired:
             self._expired.remove((worker, number, job.id))
-        self.size -= size_of_job(job)
+        size = size_of_job(job)
+        self.size -= size
+        self._tally.add_name(charged_to(job.queue), -size - JOB_BYTES)
         if job.queue.endswith(FAILED):
             self.failed -= 1
         else:

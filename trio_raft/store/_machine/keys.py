@@ -21,11 +21,15 @@ from sortedcontainers import SortedList
 
 from trio_raft.store._format.commands_v1 import STAMP
 from trio_raft.store._format.records import TAIL, number_of
+from trio_raft.store._machine.tally import Tally
 
 TICKS_PER_SECOND = 10
 
 ITEM_BYTES = 160
 """What a key or a job counts towards the quota beside its name and value: about its cost in memory."""
+
+OWNER_BYTES = 160
+"""What a key with a ttl or a lease counts beyond that, from format 2 on."""
 
 SORTED_AT_ONCE = 16_384
 """Keys.  No other thread runs during a sort."""
@@ -40,6 +44,8 @@ _NEVER = b"\xff" * (STAMP.size + 1)
 """After every revision.  A record begins with its revision, so the two compare as bytes."""
 _TAIL_START = -TAIL.size
 _WITHOUT_TAIL = slice(_TAIL_START)
+_WITH_TAIL = ITEM_BYTES + STAMP.size + TAIL.size
+"""What a key counts in format 2 beside its name and value."""
 
 
 def tick_at(time: float) -> int:
@@ -55,7 +61,9 @@ def size_of(name: str, data: bytes) -> int:
 class Keys:
     """See the top of this module."""
 
-    def __init__(self) -> None:
+    def __init__(self, tally: Tally) -> None:
+        self._tally = tally
+        """Of bytes.  It counts as format 2 does, so the change to that format needs no recount."""
         self.records: dict[str, bytes] = {}
         """By key, also the hidden ones."""
         self.owners: dict[str, Owner] = {}
@@ -113,12 +121,17 @@ class Keys:
         record = self.successor(old, revision, value, owner)
         self.records[key] = record
         if old >= self.tails_from:
-            self.size += len(record) - len(old)
+            growth = len(record) - len(old)
+            self.size += growth
         elif old:  # It has no tail, so its size counts that of the new record already.
-            self.size += len(value) + STAMP.size - len(old)
+            growth = len(value) + STAMP.size - len(old)
+            self.size += growth
         else:
             self._order.add(key)
             self.size += size_of(key, record)
+            growth = _WITH_TAIL + len(key) + len(value)
+        if growth:
+            self._tally.add_name(key, growth)
         if key in self.owners:
             self._disown(key)
         if owner is not None:
@@ -134,6 +147,8 @@ class Keys:
             self.size += sum(map(size_of, records, records.values()))
             without_tail = [record for record in records.values() if record < self.tails_from]
             self.size += len(without_tail) * (self.frame_bytes - STAMP.size)
+            for key, record in records.items():
+                self._tally.add_name(key, self._size_with_tail(key, record))
             runs.append(sorted(records))
         for key in heapq.merge(*runs):
             self._order.add(key)
@@ -142,6 +157,7 @@ class Keys:
         """Returns its record."""
         record = self.records.pop(key)
         self.size -= self.size_of(key, record)
+        self._tally.add_name(key, -self._size_with_tail(key, record))
         self._order.remove(key)
         if key in self.owners:
             self._disown(key)
@@ -159,6 +175,10 @@ class Keys:
         if record >= self.tails_from:
             return size_of(key, record)
         return size_of(key, record) + self.frame_bytes - STAMP.size
+
+    def _size_with_tail(self, key: str, record: bytes) -> int:
+        size = ITEM_BYTES + len(key) + len(record)
+        return size if record >= self.tails_from else size + TAIL.size
 
     def successor(self, old: bytes, revision: bytes, value: bytes, owner: Owner | None) -> bytes:
         """The record that replaces ``old``, which is empty for a new key."""
@@ -185,6 +205,7 @@ class Keys:
 
     def own(self, key: str, owner: Owner) -> None:
         self.owners[key] = owner
+        self._tally.add_name(key, OWNER_BYTES)
         if owner not in self._owned:
             self._owned[owner] = {}
             if isinstance(owner, int):
@@ -193,6 +214,7 @@ class Keys:
 
     def _disown(self, key: str) -> None:
         owner = self.owners.pop(key)
+        self._tally.add_name(key, -OWNER_BYTES)
         del self._owned[owner][key]
         if not self._owned[owner]:
             del self._owned[owner]

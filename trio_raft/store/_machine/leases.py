@@ -39,13 +39,15 @@ from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import FAILED, SHORTEST_LEASE, Grant
+from trio_raft.store._format.namespaces import namespace_of
 from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._machine.attempts import SPARE_ATTEMPTS, after_attempt, failed_if_spent, isolated, with_delivery
 from trio_raft.store._machine.failure_quota import Space, within_quota
 from trio_raft.store._machine.jobs import Jobs, JobState
+from trio_raft.store._machine.tally import Tally
 
 MOST_LEASES = 20_000
-"""All of them may end in one step, after an outage."""
+"""Without the reserve.  All of them may end in one step, after an outage."""
 
 ANSWER_SECONDS = 3.0
 """A waiter that is asked has so long to renew its lease."""
@@ -159,7 +161,7 @@ class Leases:
     """See the top of this module."""
 
     def __init__(
-        self, notify: Callable[[str], None], new_token: Callable[[], bytes], space: Callable[[], Space]
+        self, jobs: Jobs, notify: Callable[[str], None], new_token: Callable[[], bytes], space: Callable[[], Space]
     ) -> None:
         """``notify`` gets the id of each lease that is served, is asked, or ends."""
         self._notify = notify
@@ -167,7 +169,7 @@ class Leases:
         self._space = space
         self.by_id: dict[str, LeaseState] = {}
         """In the order of their grants; a worker's from when it last entered its line.  So a snapshot has the lines."""
-        self.jobs = Jobs()
+        self.jobs = jobs
         self.granted = 0
         """The ``number`` of the last lease."""
         self.format = 1
@@ -179,6 +181,8 @@ class Leases:
         # The rest follows from the above.
         self.count = 0
         """Leases, without those that were released before their grant."""
+        self.tally = Tally()
+        """Of ``by_id``.  The id of a lease shows its namespace."""
         self.waiters = 0
         """Leases that wait in a line."""
         self.lines: dict[LineName, Line] = {}
@@ -200,6 +204,20 @@ class Leases:
     def is_full(self) -> bool:
         return len(self.by_id) >= MOST_LEASES
 
+    def has_room_for(self, lease_id: str) -> bool:
+        """For one more lease in the namespace of this one."""
+        if not self.is_full:
+            return True
+        if self.format < 4:
+            return False
+        return self.tally.admits(namespace_of(lease_id), 1, total=len(self.by_id), limit=MOST_LEASES)
+
+    def of_namespace(self, namespace: str) -> list[LeaseState]:
+        """Those that wait come first.  So if they end in this order, none of them is served meanwhile."""
+        prefixes = f"{namespace}/", f"/{namespace}/"
+        found = [lease for lease in self.by_id.values() if lease.id.startswith(prefixes) and lease.kind != RELEASED]
+        return sorted(found, key=lambda lease: not lease.waits)
+
     def holders(self, name: str) -> list[LeaseState]:
         line = self.lines.get((LOCK, name))
         return [] if line is None else list(line.holders.values())
@@ -220,7 +238,7 @@ class Leases:
         """Raises LeaseLost, StoreFull and Conflict."""
         if lease.id in self.by_id:
             raise LeaseLost("the lease was granted or released before")
-        if self.is_full:
+        if not self.has_room_for(lease.id):
             raise StoreFull(f"the store has {MOST_LEASES} leases, locks and waiters. Try again when some have ended")
         if lease.kind == LOCK and (holders := self.holders(lease.name)):
             if holders[0].limit != lease.limit:
@@ -239,6 +257,7 @@ class Leases:
     def add(self, lease: LeaseState) -> None:
         """Also for the leases of a snapshot, after its jobs."""
         self.by_id[lease.id] = lease
+        self.tally.add_name(lease.id, 1)
         if lease.kind != RELEASED:
             self.count += 1
         self._by_end.add((lease.ends, lease.number, lease.id))
@@ -285,6 +304,7 @@ class Leases:
     def end(self, lease: LeaseState, outcome: JobOutcome, error: bytes) -> LineName | None:
         """``outcome`` and ``error`` are for its job.  Returns the line that may have something to give now."""
         del self.by_id[lease.id]
+        self.tally.add_name(lease.id, -1)
         if lease.kind != RELEASED:
             self.count -= 1
         if lease.waits:
@@ -347,7 +367,7 @@ class Leases:
         takes_isolated = worker.takes_isolated and not job.isolation
         self._ask(worker)
         self.set_room(worker, 0)
-        if self.is_full:
+        if not self.has_room_for(worker.id):
             return
         self.granted += 1
         while (lease_id := v3.lease_of(worker.id, self.granted)) in self.by_id:

@@ -7,16 +7,27 @@ the lease of a dead holder.
 
 The machine learns the time and the term only from entries.  So while there are such leases, it asks for an entry every
 ``TICK_SECONDS``.  An outage is a new term, or a long gap between two ticks.
+
+An id begins with the hash of its namespace, or else is random.  It counts::
+
+    its hash                            for
+    is that of a known namespace        that namespace
+    is also that of another lease       ``#`` and the hash: probably a namespace that is not known yet
+    is 0, or that of no other lease     no namespace
 """
 
 import math
+from collections.abc import Iterator
+from contextlib import contextmanager
 from operator import attrgetter
-from typing import Any
+from typing import Any, TypeVar
 
 import attrs
 from sortedcontainers import SortedList
 
 from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
+from trio_raft.store._format.namespaces import OUTSIDE, RANDOM_BITS, hash_of
+from trio_raft.store._machine.tally import Tally
 
 MOST_NUMBERED = 20_000
 """They count apart from the other leases, because some clients never revoke theirs."""
@@ -25,6 +36,8 @@ TICK_SECONDS = 1.0
 OUTAGE_SECONDS = 3.0
 """A longer gap between two ticks is an outage.  Only the excess is taken from uptime."""
 GRACE_SECONDS = 60.0
+
+T = TypeVar("T")
 
 
 @attrs.frozen
@@ -46,6 +59,10 @@ def owner_id(number: int) -> bytes:
     return number.to_bytes(8, signed=True)
 
 
+def _hash_in(lease_id: bytes) -> int:
+    return int.from_bytes(lease_id) >> RANDOM_BITS
+
+
 class NumberedLeases:
     """See the top of this module."""
 
@@ -59,7 +76,12 @@ class NumberedLeases:
         """Log time less uptime."""
         self._resumed = 0.0
         """Uptime at the end of the last outage."""
-        # This follows from the above.
+        # The rest follows from the above, and from the known namespaces.
+        self.tally = Tally()
+        self._of_hash: dict[int, set[bytes]] = {}
+        """The ids that begin with each hash."""
+        self._known: dict[int, set[str]] = {}
+        """The known namespaces that have each hash: hardly ever more than one."""
         self._by_end = SortedList[tuple[float, bytes]]()
         """The uptime at which each lease ends, and its id."""
 
@@ -70,11 +92,11 @@ class NumberedLeases:
             raise LeaseLost(f"there is no lease {number}: it has expired or was revoked")
         return lease
 
-    def grant(self, number: int, ttl: int, time: float, term: int) -> None:
+    def grant(self, number: int, ttl: int, time: float, term: int, *, has_reserve: bool) -> None:
         """Raises Conflict and StoreFull."""
         if owner_id(number) in self.by_id:
             raise Conflict(f"the lease {number} exists")
-        if len(self.by_id) >= MOST_NUMBERED:
+        if len(self.by_id) >= MOST_NUMBERED and not (has_reserve and self._fits_reserve(owner_id(number))):
             raise StoreFull(f"the store has {MOST_NUMBERED} numbered leases. Revoke those that you no longer use")
         if not self.by_id:  # There were no ticks, so uptime begins anew.
             self._ticked = time
@@ -84,14 +106,26 @@ class NumberedLeases:
         self.add(NumberedLease(owner_id(number), ttl, time - self._downtime))
 
     def renew(self, lease: NumberedLease, time: float) -> None:
-        self.remove(lease)
-        self.add(NumberedLease(lease.id, lease.ttl, time - self._downtime))
+        self._unlist(lease)
+        self._list(NumberedLease(lease.id, lease.ttl, time - self._downtime))
 
     def add(self, lease: NumberedLease) -> None:
+        self._list(lease)
+        hashed = _hash_in(lease.id)
+        with self._recounting(hashed):
+            self._of_hash.setdefault(hashed, set()).add(lease.id)
+
+    def remove(self, lease: NumberedLease) -> None:
+        self._unlist(lease)
+        hashed = _hash_in(lease.id)
+        with self._recounting(hashed):
+            _discard(self._of_hash, hashed, lease.id)
+
+    def _list(self, lease: NumberedLease) -> None:
         self.by_id[lease.id] = lease
         self._by_end.add(self._place_of(lease))
 
-    def remove(self, lease: NumberedLease) -> None:
+    def _unlist(self, lease: NumberedLease) -> None:
         del self.by_id[lease.id]
         self._by_end.remove(self._place_of(lease))
 
@@ -108,6 +142,45 @@ class NumberedLeases:
     def _place_of(self, lease: NumberedLease) -> tuple[float, bytes]:
         """In ``_by_end``."""
         return self._end_of(lease), lease.id
+
+    # ------------------------------------------------------------------------------------ namespaces
+
+    def of_namespace(self, namespace: str) -> list[bytes]:
+        """The ids of its leases, in order."""
+        return sorted(self._of_hash.get(hash_of(namespace), ()))
+
+    def know(self, namespace: str) -> None:
+        hashed = hash_of(namespace)
+        with self._recounting(hashed):
+            self._known.setdefault(hashed, set()).add(namespace)
+
+    def forget(self, namespace: str) -> None:
+        hashed = hash_of(namespace)
+        with self._recounting(hashed):
+            _discard(self._known, hashed, namespace)
+
+    def _fits_reserve(self, lease_id: bytes) -> bool:
+        hashed = _hash_in(lease_id)
+        user = self._user_of(hashed, self._count(hashed) + 1)
+        return self.tally.admits(user, 1, total=len(self.by_id), limit=MOST_NUMBERED)
+
+    @contextmanager
+    def _recounting(self, hashed: int) -> Iterator[None]:
+        """Around a change of the leases or the names that have this hash."""
+        count = self._count(hashed)
+        self.tally.add(self._user_of(hashed, count), -count)
+        yield
+        count = self._count(hashed)
+        self.tally.add(self._user_of(hashed, count), count)
+
+    def _count(self, hashed: int) -> int:
+        return len(self._of_hash.get(hashed, ()))
+
+    def _user_of(self, hashed: int, count: int) -> str:
+        """By the table at the top of this module."""
+        if hashed in self._known:
+            return min(self._known[hashed])
+        return f"#{hashed:08x}" if hashed and count > 1 else OUTSIDE
 
     # ------------------------------------------------------------------------------------ expiry
 
@@ -147,3 +220,9 @@ class NumberedLeases:
     def restore_uptime(self, item: Any) -> None:
         """Before the leases."""
         self._ticked, self._term, self._downtime, self._resumed = item
+
+
+def _discard(sets: dict[int, set[T]], key: int, item: T) -> None:
+    sets[key].remove(item)
+    if not sets[key]:
+        del sets[key]

@@ -34,10 +34,12 @@ from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.commands_v1 import LONGEST_TTL, STAMP, Answer
 from trio_raft.store._format.commands_v3 import STARTED
+from trio_raft.store._format.namespaces import namespace_of
 from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.schedules import RUNNING, Claim, Run, Schedule
 from trio_raft.store._machine.keys import TICKS_PER_SECOND, Keys, Staged, tick_at
 from trio_raft.store._machine.leases import LOCK, Leases
+from trio_raft.store._machine.tally import Tally
 
 MOST_SCHEDULES = 20_000
 
@@ -72,6 +74,7 @@ class Schedules:
         self._notify = notify
         self.by_name: dict[str, Schedule] = {}
         # The rest follows from the above.
+        self.tally = Tally()
         self.failed = 0
         """Schedules whose last run has failed."""
         self.next_expiry = math.inf
@@ -80,6 +83,10 @@ class Schedules:
         """The names of those that are not due, each after the time at which it will be."""
         self._by_overdue = SortedList[tuple[float, str]]()
         """All names, each after the time at which it is overdue."""
+
+    def is_full(self) -> bool:
+        """Is only the reserve left?"""
+        return len(self.by_name) >= MOST_SCHEDULES and self._forgettable() is None
 
     def overdue(self, time: float) -> int:
         return self._by_overdue.bisect_left((time, ""))
@@ -107,8 +114,14 @@ class Schedules:
         """Raises LeaseLost and StoreFull."""
         if claim.lease and all(each.id != claim.lease for each in self._leases.holders(claim.name)):
             raise LeaseLost("the lease has ended")
-        if claim.name not in self.by_name and len(self.by_name) >= MOST_SCHEDULES and self._forgettable() is None:
+        if claim.name not in self.by_name and not self._has_room_for(claim.name):
             raise StoreFull(f"the store has {MOST_SCHEDULES} schedules. Remove some with trio-raft schedule remove")
+
+    def _has_room_for(self, name: str) -> bool:
+        if not self.is_full():
+            return True
+        total = len(self.by_name)
+        return self._leases.format >= 4 and self.tally.admits(namespace_of(name), 1, total=total, limit=MOST_SCHEDULES)
 
     def claim(self, claim: v3.StoreClaimV3, write: Write) -> Claim:
         """Take the caller's rule, and give it the run that is due, if one is."""
@@ -244,6 +257,8 @@ class Schedules:
 
     def _forgettable(self) -> str | None:
         """One whose period has ended, and that nobody runs.  Its next start would be the same without it."""
+        if len(self._waiting) == len(self.by_name):
+            return None  # None is due.
         for _, name in self._by_overdue:
             schedule = self.by_name[name]
             if schedule.is_due and schedule.period and not self._leases.holders(name):
@@ -253,10 +268,13 @@ class Schedules:
     def _remove(self, name: str) -> None:
         self._unlist(name)
         del self.by_name[name]
+        self.tally.add_name(name, -1)
         self._notify((_TOPIC, name))
         self._note_next_expiry()
 
     def _list(self, schedule: Schedule) -> None:
+        if schedule.name not in self.by_name:
+            self.tally.add_name(schedule.name, 1)
         self._unlist(schedule.name)
         self.by_name[schedule.name] = schedule
         if schedule.last.outcome in _FAILURES:

@@ -1,4 +1,4 @@
-"""What fills the store: its size by prefix and by queue.
+"""What fills the store: its size by prefix and by queue, and the part of each limit that each namespace uses.
 
 House rules: a page reads a bounded number of keys or jobs, and copies no value.  The pages of an unchanged store add up
 to ``State.size``, so hidden keys count, too.
@@ -10,7 +10,10 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.commands_v1 import MOST_ITEMS, Answer
+from trio_raft.store._format.namespaces import namespace_of
+from trio_raft.store._format.results import NamespaceRow, pack_namespaces
 from trio_raft.store._machine.jobs import JobState, size_of_job
 from trio_raft.store._machine.listing import MOST_SCANNED, place_of_job, start_at, under
 from trio_raft.store._machine.state import State
@@ -27,6 +30,20 @@ class _Item(NamedTuple):
     start: str
     """The key, or the job's queue."""
     job: JobState | None
+
+
+def usage_by_namespace(state: State, question: v4.StoreUsageV4) -> Answer:
+    if question.prefix:
+        namespace = namespace_of(question.prefix)
+        row = _row_of(state, namespace)
+        # Also while the namespace is not known.
+        return pack_namespaces([row._replace(numbered_leases=len(state.numbered.of_namespace(namespace)))])
+    largest = {share.namespace for tally in state.tallies for share in tally.largest(question.limit)}
+    return pack_namespaces([_row_of(state, namespace) for namespace in sorted(largest)])
+
+
+def _row_of(state: State, namespace: str) -> NamespaceRow:
+    return NamespaceRow(namespace, *(tally.used(namespace) for tally in state.tallies))
 
 
 def shares(state: State, question: v3.StoreSharesV3) -> Answer:

@@ -21,18 +21,15 @@ from trio_raft.store._format.records import revision_after, revision_of
 from trio_raft.store._format.schedules import schedule_in
 from trio_raft.store._machine.failure_quota import Space
 from trio_raft.store._machine.history import KeyChange, KeyHistory
-from trio_raft.store._machine.jobs import JobState
-from trio_raft.store._machine.keys import Keys
+from trio_raft.store._machine.jobs import JOB_BYTES, Jobs, JobState
+from trio_raft.store._machine.keys import OWNER_BYTES, Keys
 from trio_raft.store._machine.leases import TAKE, LeaseKind, Leases, LeaseState
+from trio_raft.store._machine.namespaces import Namespaces
 from trio_raft.store._machine.numbered_leases import NumberedLease, NumberedLeases
 from trio_raft.store._machine.schedules import Schedules
+from trio_raft.store._machine.tally import Tally
 
 DEFAULT_QUOTA = 512 << 20
-
-OWNER_BYTES = 160
-"""What a key with a ttl or a lease counts beyond ``ITEM_BYTES``, from format 2 on."""
-JOB_BYTES = 110
-"""Likewise, a job."""
 
 LARGEST_QUOTA = (1 << 63) - 1
 
@@ -80,12 +77,17 @@ class State:
     def __init__(self, notify: Callable[[Hashable], None]) -> None:
         self.format = 1
         """A store keeps its format until all members know the next, so that they can read each other's snapshots."""
-        self.keys = Keys()
+        self.tally = Tally()
+        """Of bytes."""
+        self.keys = Keys(self.tally)
         self.history = KeyHistory(floor=bytes(STAMP.size))
-        self.leases = Leases(notify, self.new_token, self._space_for_job)
-        self.jobs = self.leases.jobs
+        self.jobs = Jobs(self.tally)
+        self.leases = Leases(self.jobs, notify, self.new_token, self._space_for_job)
         self.numbered = NumberedLeases()
         self.schedules = Schedules(self.keys, self.leases, notify)
+        self.tallies = self.tally, self.leases.tally, self.numbered.tally, self.schedules.tally
+        """One for each limit, in the order of ``NamespaceRow``."""
+        self.namespaces = Namespaces(self.tallies, self.numbered)
         self.urls: dict[str, str] = {}
         """By member, in the order of their announcements."""
         self.quota = DEFAULT_QUOTA
@@ -170,6 +172,8 @@ class State:
         }
         if self.format >= 3:
             captured["schedules"] = list(self.schedules.by_name.values())
+        if self.format >= 4:
+            captured.update(self.namespaces.capture())
         return captured
 
     def snapshot(self) -> Iterator[bytes]:
@@ -194,6 +198,8 @@ class State:
                 self.keys.restore(items)
             elif kind == "schedules":
                 self.schedules.restore(map(schedule_in, items))
+            elif kind == "blocks":
+                self.namespaces.blocked = frozenset(items)
             else:
                 for item in items:
                     self._restore_item(kind, name, item)
@@ -229,6 +235,8 @@ class State:
                 self.numbered.restore_uptime(item)
             case "numbered leases":
                 self.numbered.add(NumberedLease(*item))
+            case "namespaces":
+                self.namespaces.know(item)
             case "urls":
                 member, url = item
                 self.urls[member] = url

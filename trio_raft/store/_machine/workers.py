@@ -63,7 +63,7 @@ class Work:
         if self._own is None:
             is_full = command.room >= 0
         else:
-            is_full = command.room > 0 and self._leases.is_full
+            is_full = command.room > 0 and not self._leases.has_room_for(command.worker)
         return WorkResult(is_full, ended, failed, self._accept_offers())
 
     # ------------------------------------------------------------------------------------ the jobs that it has
@@ -197,7 +197,7 @@ class Work:
             self._own = None
             return
         if self._own is None:
-            if self._leases.is_full:
+            if not self._leases.has_room_for(command.worker):
                 return
             self._own = self._grant_own_lease()
         takes_isolated = command.takes_isolated and not any(map(self._has_isolated_job, kept))

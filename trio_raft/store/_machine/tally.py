@@ -1,0 +1,145 @@
+"""How much of one limit each namespace uses, and who may go beyond the limit.
+
+A limit is for all together, and one namespace may take all of it.  In format 4 there is a *reserve* beyond it.  A
+namespace gets more only if it then uses no more than is left of the reserve.  So one that has filled the store gets
+nothing, a second one takes at most half of the reserve, and a third at most half of the rest.
+
+Any first part of a name counts as a namespace, and a program without one may use thousands of them.  So the reserve has
+three sizes::
+
+    for                                       reserve
+    any such prefix                           3/32 of the limit
+    a known namespace (``namespaces.py``)     4/32
+    names without a namespace: the operator   5/32
+
+House rule: a tally follows from the rest of the state, so no snapshot has it.  ``admits`` depends on no order.
+"""
+
+import heapq
+from collections import defaultdict
+from collections.abc import Iterable, Set
+from itertools import islice
+from operator import itemgetter
+from typing import NamedTuple
+
+from trio_raft.store._format.commands_v3 import STARTED
+from trio_raft.store._format.namespaces import OUTSIDE, namespace_of
+
+RESERVE_PARTS = 32
+PARTS_FOR_PREFIX = 3
+PARTS_FOR_KNOWN = 4
+PARTS_FOR_OUTSIDE = 5
+
+MOST_COMPARED = 10_000
+"""Namespaces in a search for the largest.  One that it leaves out uses less than twice as much as any it finds."""
+
+_MOST_PENDING = 256
+
+_OWN_KEYS = STARTED[: STARTED.index("/") + 1]
+"""Begins the keys of schedules, whose namespace comes later."""
+
+
+class Share(NamedTuple):
+    namespace: str
+    amount: int
+
+
+class Tally:
+    """See the top of this module."""
+
+    def __init__(self) -> None:
+        self._pending = defaultdict[str, int](int)
+        """Changes that the rest lacks, by the start of their names.  So a write costs little more than a lookup."""
+        self._used: dict[str, int] = {}
+        """By namespace, without zeros."""
+        self._known: set[str] = set()
+        self._used_by_known = 0
+        self._of_magnitude = defaultdict[int, set[str]](set)
+        """The namespaces, by the ``bit_length`` of what they use."""
+        self._used_by_magnitude = defaultdict[int, int](int)
+
+    # ------------------------------------------------------------------------------------ changes
+
+    def add_name(self, name: str, amount: int) -> None:
+        """To the namespace of this key, queue, lease or schedule.  The amount may be negative."""
+        start = name[: name.find("/", 1) + 1]
+        self._pending[name if start == _OWN_KEYS else start] += amount
+        if len(self._pending) > _MOST_PENDING:
+            self._settle()
+
+    def _settle(self) -> None:
+        for start, amount in self._pending.items():
+            self.add(namespace_of(start), amount)
+        self._pending.clear()
+
+    def add(self, namespace: str, amount: int) -> None:
+        old = self._used.get(namespace, 0)
+        new = old + amount
+        if new:
+            self._used[namespace] = new
+        else:
+            self._used.pop(namespace, None)
+        if namespace in self._known:
+            self._used_by_known += amount
+        self._used_by_magnitude[old.bit_length()] -= old
+        self._used_by_magnitude[new.bit_length()] += new
+        self._of_magnitude[old.bit_length()].discard(namespace)
+        if new:
+            self._of_magnitude[new.bit_length()].add(namespace)
+
+    def know(self, namespace: str) -> None:
+        self._used_by_known += self.used(namespace)
+        self._known.add(namespace)
+
+    def forget(self, namespace: str) -> None:
+        self._used_by_known -= self.used(namespace)
+        self._known.remove(namespace)
+
+    # ------------------------------------------------------------------------------------ the reserve
+
+    def admits(self, namespace: str, amount: int, *, total: int, limit: int) -> bool:
+        """May this namespace take so much more, with which ``total`` exceeds the limit?"""
+        reserve = limit * self._parts_for(namespace) // RESERVE_PARTS
+        wanted = self.used(namespace) + amount
+        # Failures and a lower quota can put a large namespace beyond the limit.  That takes nothing from the reserve.
+        by_small = sum(used for bits, used in self._used_by_magnitude.items() if bits <= reserve.bit_length())
+        taken = max(min(total - limit, by_small), 0)
+        return wanted <= reserve - taken
+
+    def _parts_for(self, namespace: str) -> int:
+        if namespace == OUTSIDE:
+            return PARTS_FOR_OUTSIDE
+        return PARTS_FOR_KNOWN if namespace in self._known else PARTS_FOR_PREFIX
+
+    # ------------------------------------------------------------------------------------ who uses it
+
+    def used(self, namespace: str) -> int:
+        self._settle()
+        return self._used.get(namespace, 0)
+
+    def largest(self, most: int) -> list[Share]:
+        """The largest first."""
+        self._settle()
+        return self._largest_of(self._from_the_top(), most)
+
+    def largest_known(self, most: int) -> list[Share]:
+        """Likewise, but all that is in no known namespace counts as outside.  Empty if that is everything."""
+        self._settle()
+        if not self._used_by_known:
+            return []
+        shares = self._largest_of((group & self._known for group in self._from_the_top()), most)
+        if rest := sum(self._used_by_magnitude.values()) - self._used_by_known:
+            shares.append(Share(OUTSIDE, rest))
+        return sorted(shares, key=itemgetter(1), reverse=True)[:most]
+
+    def _from_the_top(self) -> list[set[str]]:
+        return [self._of_magnitude[bits] for bits in sorted(self._of_magnitude, reverse=True)]
+
+    def _largest_of(self, groups: Iterable[Set[str]], most: int) -> list[Share]:
+        names: list[str] = []
+        for group in groups:
+            names += islice(group, MOST_COMPARED - len(names))
+            if len(names) >= most:
+                break
+        names.sort()  # Decides between equal ones.
+        return [Share(name, self._used[name]) for name in heapq.nlargest(most, names, key=self._used.__getitem__)]
