@@ -27,12 +27,14 @@ from trio_raft._client.crowd import FEW, Crowd
 from trio_raft._client.link import Link, PendingCall, lineage_behind, why_no_leader
 from trio_raft._client.outage import Outage
 from trio_raft._client.problems import EarlyWarning, WhyNot, in_words, problem_of
+from trio_raft._client.renewal import dial_when_renewed
 from trio_raft._errors import HandshakeRefused, NoLeader, ProtocolError
 from trio_raft._runtime.environment import Environment, random_id
 from trio_raft._runtime.event_hub import EventHub
 from trio_raft._settings.config import Config
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import Channel, ChannelBroken, dial
+from trio_raft._transport.credentials import CurrentCredentials
 from trio_raft._transport.handshake import Handshake
 from trio_raft._transport.names import addresses_behind
 from trio_raft._transport.reasons import Cause
@@ -376,6 +378,8 @@ class Members:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._prefer_leader, link)
                 nursery.start_soon(self._leave_without_leader, link)
+                if isinstance(self._transport, TLSTransport):
+                    nursery.start_soon(self._move_when_renewed, link, channel, self._transport.credentials)
                 reason = await link.run()
                 nursery.cancel_scope.cancel()
         finally:
@@ -419,6 +423,24 @@ class Members:
                         return
                     await channel.drop()
             next_try, pause = self.clock.now() + pause, min(2 * pause, LONGEST_LEADER_PAUSE)
+
+    async def _move_when_renewed(self, link: Link, old: Channel, credentials: CurrentCredentials) -> None:
+        """See ``renewal.py``."""
+        channel = await dial_when_renewed(old, credentials, self._environment, partial(self._dial_again, link))
+        if self._leader is None:
+            self._leader = channel
+            link.retire("this client's certificate was renewed")
+        else:
+            await channel.drop()
+
+    async def _dial_again(self, link: Link) -> Channel | None:
+        """A second connection: to the same member, or else to another one."""
+        own_address = link.members.get(link.member)
+        places = sorted(self._places(), key=lambda place: place[0] != link.member and place[1] != own_address)
+        for member, address in places:
+            if (channel := await self._dial(member, address)) is not None:
+                return channel
+        return None
 
     async def _leave_without_leader(self, link: Link) -> None:
         """Whenever the member has no leader, wait until it has one again, or until another member has."""

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import attrs
+import trio
 
 from trio_raft._errors import ConfigurationError
 from trio_raft._runtime.environment import Environment, Worker, date_of, unix_time
@@ -37,6 +38,10 @@ from trio_raft._types.event import CertificateExpires, CertificateNotLoaded, Cer
 
 LOOK_SECONDS = 5.0
 """Seconds between two looks at the files.  A renewed certificate is in use after two to three of them."""
+
+HURRIED_LOOK_SECONDS = 0.25
+HURRY_SECONDS = 20.0
+"""So near to the expiry, before or after it, the looks are hurried.  A late renewal must be noticed in time."""
 
 LARGEST_FILE = 1 << 20
 """Bytes."""
@@ -74,6 +79,8 @@ class CurrentCredentials:
         self.settings = attrs.evolve(settings, **{name: getattr(settings, name).absolute() for name in FILES})
         self.problem = ""
         """Why the files cannot be used as they are now; empty if they can."""
+        self.renewed_lot = trio.lowlevel.ParkingLot()
+        """Where tasks wait until ``current`` changes."""
         self._config = config
         self._warned: dict[Validity, int] = {}
         """Warnings so far about the end of each certificate in the current chain."""
@@ -86,7 +93,8 @@ class CurrentCredentials:
         found = self.current.files
         while True:
             self._warn(events)
-            await environment.clock.sleep(LOOK_SECONDS)
+            is_hurried = abs(self.current.ends - unix_time()) < HURRY_SECONDS
+            await environment.clock.sleep(HURRIED_LOOK_SECONDS if is_hurried else LOOK_SECONDS)
             before = found
             found = await environment.run_blocking(Worker.CERTIFICATES, digest_files, self.settings)
             if found == self.current.files:
@@ -103,6 +111,7 @@ class CurrentCredentials:
                 else:
                     self.problem = ""
                     self._warned.clear()
+                    self.renewed_lot.unpark_all()
                     events.publish(CertificateRenewed(date_of(self.current.ends)))
 
     def _warn(self, events: EventHub) -> None:

@@ -1,0 +1,36 @@
+"""Replacing a client's connection after its certificate was renewed, before the member ends it at the expiry (A8).
+
+The new connection opens first, and the old one ends after its last reply.  So no call fails, and no renewal of a lease
+waits for a handshake.
+"""
+
+from collections.abc import Awaitable, Callable
+
+from trio_raft._runtime.environment import Environment
+from trio_raft._transport.channel import Channel
+from trio_raft._transport.credentials import CurrentCredentials
+
+LONGEST_PAUSE = 30.0
+"""Seconds over which the clients spread that share a certificate."""
+
+RETRY_SECONDS = 1.0
+
+
+async def dial_when_renewed(
+    old: Channel,
+    credentials: CurrentCredentials,
+    environment: Environment,
+    dial: Callable[[], Awaitable[Channel | None]],
+) -> Channel:
+    """A connection with a certificate that lasts longer than that of ``old``.  ``dial`` returns None if it fails."""
+    clock = environment.clock
+    while True:
+        while credentials.current.ends <= old.certificate_ends:
+            await credentials.renewed_lot.park()
+        left = old.certificate_ends - clock.wall_time()
+        # A member of an earlier version does not end the connection, so there is no hurry after the expiry.
+        spread = min(left / 2, LONGEST_PAUSE) if left > 0 else LONGEST_PAUSE
+        await clock.sleep(spread * environment.random.random())
+        if (channel := await dial()) is not None:
+            return channel
+        await clock.sleep(RETRY_SECONDS)
