@@ -62,6 +62,9 @@ COMMAND, QUERY = BATCHED_ASKS.index(ClientAsks.COMMAND), BATCHED_ASKS.index(Clie
 LONGEST_LEADER_PAUSE = 60.0
 """Seconds between two attempts to reach a leader that this client cannot reach."""
 
+BLOCKED_TURNS = 4
+"""A blocked crowd spreads its attempts over so many times the usual time.  Each costs a member a handshake."""
+
 _ANY_MEMBER = ServerId("")
 
 _OTHER_CLUSTER = (
@@ -139,6 +142,8 @@ class Members:
         """The last connection that bound this client to a cluster, and has ended."""
         self._is_replaced = False
         """Did all members belong to another cluster at the last attempt?"""
+        self._is_blocked = False
+        """Has the last attempt shown that this client's namespace is blocked?"""
         self._stranger = ""
         """A place at which an unrelated cluster has answered since the last connection."""
         self._has_logged_stranger = False
@@ -257,12 +262,10 @@ class Members:
             places, began = self._places(), self.clock.now()
             names = {member or address for member, address in places}
             self._problems = {name: problem for name, problem in self._problems.items() if name in names}
-            for member, address in places:
-                if await self._try(member, address):
-                    backoff.reset()
-                    self._warning.note_served()
-                    failed_for = 0.0
-                    break  # It has told where the others are.
+            if await self._try_each(places):
+                backoff.reset()
+                self._warning.note_served()
+                failed_for = 0.0
             else:
                 failed_for = self.clock.now() - began
                 if not (self._follows_restores and self._stranger and self._bound):  # See ``_log_stranger``.
@@ -272,7 +275,20 @@ class Members:
                 self._lot.unpark_all()
             self._log_stranger()
             head_start, self._has_lost_leader = self._crowd.head_start * self._has_lost_leader, False
-            await self.clock.sleep(max(backoff.next_pause(), head_start + self._crowd.draw_pause(failed_for)))
+            turn = self._crowd.draw_pause(failed_for) * (BLOCKED_TURNS if self._is_blocked else 1)
+            await self.clock.sleep(max(backoff.next_pause(), head_start + turn))
+
+    async def _try_each(self, places: Sequence[tuple[ServerId, str]]) -> bool:
+        """True once a member has answered: it has told where the others are."""
+        for member, address in places:
+            self._is_blocked = False
+            if await self._try(member, address):
+                return True
+            if self._is_blocked:
+                # The others would say the same, and each refusal costs them a handshake.
+                self._problems = {member or address: self._problems[member or address]}
+                break
+        return False
 
     def _log_stranger(self) -> None:
         """Tasks that retry for ever log only their first error, which was the outage before this."""
@@ -325,6 +341,7 @@ class Members:
             self._problems[member or address] = problem_of(error, address)
             if isinstance(error, HandshakeRefused) and error.code == "cluster":
                 self._stranger = address
+            self._is_blocked = isinstance(error, HandshakeRefused) and error.code == "blocked"
             return None
         if problem := self._cluster_problem(channel):
             self._problems[member or address] = WhyNot(Cause.ANSWERED, problem)

@@ -122,7 +122,8 @@ class Server:
         self.journal = journal
         self.transport = transport
         self.vocabularies = MemberVocabularies(config.node_id)
-        self.roster = Roster(config.node_id, environment.clock, lambda: handshake.most_clients)
+        self.blocks = Blocks()
+        self.roster = Roster(config.node_id, environment.clock, self.blocks, lambda: handshake.most_clients)
         self.handshake = self._completed(handshake)
         self.events = events
         self.snapshots = snapshots
@@ -176,7 +177,6 @@ class Server:
         self.apply_now: Callable[[], object] = self.apply_lot.unpark_all
         """Apply what is committed.  Called at the end of a step that raised the commit index or the durable index."""
         self.change_lot, self.waiters = ChangeLot(), Waiters()
-        self.blocks = Blocks()
         self.housekeeping = Housekeeping(environment.clock)
         """Where callers wait for a change that is visible from outside, and queries for their topics."""
         self.reply_queues: list[ReplyQueue] = []

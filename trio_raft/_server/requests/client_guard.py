@@ -1,7 +1,7 @@
 """What a member refuses a limited client, before a call is logged, forwarded or answered (A7).
 
 The state machine decides about commands and queries.  This module adds what holds for every machine: a client that may
-only read sends no command, and a session belongs to the namespace that opened it.
+only read sends no command, a session belongs to the namespace that opened it, and a blocked namespace is not served.
 
 House rule: only the member that has the client's connection knows its certificate, so no other one checks again.
 """
@@ -23,7 +23,12 @@ class Guard:
         self._has_written = False
 
     def require(self, call: object) -> None:
-        """Raises PermissionDenied for this command or query, or what the machine raises."""
+        """Raises PermissionDenied for this command or query, or what the machine raises.
+
+        Raises NoLeader for a blocked namespace, because then a client waits and tries again.
+        """
+        if problem := self._server.roster.why_blocked(self._rights.namespace):
+            raise NoLeader(0.0, problem)
         if self._machine.permits_client(self._rights.namespace, call) is not True:
             raise self._rights.denial()
 
@@ -35,6 +40,9 @@ class Guard:
         server, (namespace, may_write) = self._server, self._rights
         if not may_write:
             raise self._rights.denial()
+        if server.state.last_applied < server.start_index:
+            # The rest of its log may block the namespace.
+            raise NoLeader(0.0, f"{server.node_id} has just started, and is replaying its log")
         if not self._has_written:
             self._has_written = True
             server.housekeeping.note_writer(namespace)
