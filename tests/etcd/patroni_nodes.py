@@ -90,11 +90,14 @@ class Node:
         """Only in the file."""
         self.settings.write_text(yaml.safe_dump(yaml.safe_load(self.settings.read_text()) | sections))
 
-    def restart_patroni(self) -> None:
+    def stop_patroni(self) -> None:
         """As a service manager does it.  Unless Patroni is paused, it shuts PostgreSQL down."""
         assert self._patroni is not None
         self._patroni.terminate()
         self._patroni.wait(DEADLINE_SECONDS)
+
+    def restart_patroni(self) -> None:
+        self.stop_patroni()
         self.start()
 
     def run(self, command: str) -> str:

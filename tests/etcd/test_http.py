@@ -5,8 +5,10 @@ The clock crawls, so that a slow machine meets no time limit; tests jump over th
 
 import errno
 import json
+import math
 import socket
-from contextlib import suppress
+import time
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import h2.connection
@@ -14,7 +16,7 @@ import pytest
 import trio
 import trio.testing
 
-from trio_raft._etcd import browsers, connections, http
+from trio_raft._etcd import browsers, connections, http, turns
 from trio_raft._etcd.connections import Phase
 from trio_raft._etcd.http_parser import LARGEST_BODY
 from trio_raft._etcd.replies import Refusal, Reply
@@ -77,10 +79,33 @@ class Site:
         self.server = http.Server(self.respond, admit=self.admit, check=check, descriptors=200)
         self.asked, self.waiting, self.clients = [], 0, []
         self.go_on, self.is_admitting = trio.Event(), True
+        self.namespace, self.expires, self.blocked, self.ends = "", math.inf, set(), []
 
     async def admit(self, stream):
         if not self.is_admitting:
             await trio.sleep_forever()
+        namespace = self.namespace
+
+        def why_blocked():
+            return "it is blocked" if namespace in self.blocked else ""
+
+        return http.Admitted(self.respond, namespace, self.expires, why_blocked, self.listed)
+
+    @contextmanager
+    def listed(self, connection, end):
+        self.ends.append(end)
+        yield
+
+    def limit_to(self, most):
+        self.server.connections.places.limit, self.server.streams.limit = most, http.most_streams(most)
+
+    async def connect_as(self, namespace, request):
+        """Returns once the request has arrived."""
+        self.namespace, before = namespace, len(self.ends)
+        client = await self.connect(request)
+        await until(lambda: len(self.ends) > before)
+        await trio.testing.wait_all_tasks_blocked()
+        return client
 
     async def respond(self, method, path, body):
         self.asked.append((method, path, body))
@@ -88,7 +113,8 @@ class Site:
             await self.wait()
         if path == "/fault":
             raise KeyError("secret")
-        return Reply({"/watch": self.watch, "/broken": self.break_off, "/large": LARGE}.get(path, body))
+        bodies = {"/watch": self.watch, "/pages": self.watch, "/broken": self.break_off, "/large": LARGE}
+        return Reply(bodies.get(path, body), is_watch=path == "/watch")
 
     async def wait(self):
         self.waiting += 1
@@ -130,7 +156,9 @@ async def site(mock_clock):
         for client in site.clients:
             client.stream.socket.close()
         nursery.cancel_scope.cancel()
-    assert (site.server.body_bytes, site.server.streams, site.server.connections.open) == (0, 0, set())
+    server = site.server
+    assert [server.body_bytes.held, server.streams.held, server.connections.places.held] == [{}, {}, {}]
+    assert not server.connections.open
 
 
 # ---------------------------------------------------------------------------------------------- HTTP
@@ -313,7 +341,7 @@ async def test_a_new_connection_does_not_wait_for_each_busy_stream(site):
     site.watch, sent = flood, 0
     for _ in range(100):
         await site.connect(post("/watch"))
-    await until(lambda: site.server.streams == 100)
+    await until(lambda: site.server.streams.used == 100)
     crowd = [socket.create_connection(site.listener.socket.getsockname()) for _ in range(40)]
     before = sent
     assert await site.ask(post()) == (200, b"{}")
@@ -343,7 +371,7 @@ async def test_every_wait_for_a_client_ends(site, mock_clock, phase, sent):
 
 
 async def test_idle_connections_give_way_and_streams_leave_room(site):
-    site.server.connections.limit = 4
+    site.limit_to(4)
     watches = [await site.connect(post("/watch")) for _ in range(3)]
     await until(lambda: site.waiting == 3)
     assert (await site.ask(post("/watch")))[0] == 429
@@ -359,7 +387,7 @@ async def test_idle_connections_give_way_and_streams_leave_room(site):
 
 
 async def test_strangers_displace_each_other(site):
-    site.server.connections.limit = 4
+    site.limit_to(4)
     known = [await site.connect() for _ in range(2)]
     await until(lambda: site.count(Phase.REQUEST) == 2)
     site.is_admitting = False
@@ -369,11 +397,11 @@ async def test_strangers_displace_each_other(site):
     assert [await each.ask(post()) for each in known] == 2 * [(200, b"{}")]
 
 
-async def test_large_bodies_share_a_bound_that_small_ones_pass(site, monkeypatch):
-    monkeypatch.setattr(http, "BODY_BYTES", LARGEST_BODY)
+async def test_large_bodies_share_a_bound_that_small_ones_pass(site):
+    site.server.body_bytes.limit = LARGEST_BODY
     largest = post("/echo", b"x" * LARGEST_BODY)
     stalled = await site.connect(largest[:-1])
-    await until(lambda: site.server.body_bytes == LARGEST_BODY - 1)
+    await until(lambda: site.server.body_bytes.used == LARGEST_BODY - 1)
     assert [(await site.ask(each))[0] for each in (largest, post())] == [429, 200]
     assert [(await stalled.ask(each))[0] for each in (b"x", largest)] == [200, 200]
 
@@ -397,7 +425,7 @@ async def test_flood_leaves_turns_to_other_tasks(site):
         await trio.lowlevel.checkpoint()
         most = max(most, len(site.asked) - before)
     # This task may come first in one turn, and last in the next.
-    assert most <= 4 * connections.WORK_PER_TURN // http.WORK_PER_REQUEST
+    assert most <= 4 * turns.WORK_PER_TURN // http.WORK_PER_REQUEST
 
 
 async def test_lack_of_descriptors_passes(site, mock_clock, caplog):
@@ -412,3 +440,78 @@ async def test_lack_of_descriptors_passes(site, mock_clock, caplog):
     site.listener.accept = accept_later
     assert [await site.ask(post()) for _ in range(2)] == 2 * [(200, b"{}")]
     assert (errors, caplog.messages) == ([], ["cannot accept a connection: Too many open files"])
+
+
+# ---------------------------------------------------------------------------------------------- namespaces
+
+
+async def test_namespace_that_keeps_all_connections_busy_locks_nobody_out(site, caplog):
+    site.limit_to(8)
+    for path in ["/watch"] * 6 + ["/slow"] * 2:
+        await site.connect_as("leak", post(path))
+    idle = await site.connect_as("shop", post())
+    assert await idle.response() == (200, b"{}")
+    site.namespace = "leak"
+    for _ in range(20):
+        assert await (await site.connect(post())).rest() == b""
+    assert "no connection is left for the namespace leak" in caplog.text
+    assert await idle.ask(post()) == (200, b"{}")
+    for namespace in ("blog", ""):
+        await (await site.connect_as(namespace, post("/watch"))).through(b"second")
+    assert site.waiting == 10
+
+
+async def test_idle_connections_of_the_largest_namespace_give_way_first(site):
+    site.limit_to(8)
+    oldest = await site.connect_as("shop", post())
+    leaked = [await site.connect_as("leak", post()) for _ in range(30)]
+    assert [await each.response() for each in (oldest, *leaked)] == 31 * [(200, b"{}")]
+    assert await oldest.ask(post()) == (200, b"{}")
+    assert site.server.connections.places.held == {"shop": 1, "leak": 7}
+
+
+async def test_stalled_bodies_of_one_namespace_leave_room_for_others(site):
+    site.server.body_bytes.limit = LARGEST_BODY
+    await site.connect_as("leak", post("/echo", b"x" * LARGEST_BODY)[:-1])
+    await until(lambda: site.server.body_bytes.used == LARGEST_BODY - 1)
+    for site.namespace, status in {"leak": 429, "shop": 200, "": 200}.items():
+        assert (await site.ask(post("/echo", b"x" * 100_000)))[0] == status
+
+
+async def test_reader_of_the_namespace_with_most_unread_is_closed(site, monkeypatch):
+    monkeypatch.setattr(connections, "UNREAD_BYTES", len(LARGE) * 7 // 2)
+    first, second, *_ = [await site.connect_as(each, post("/large")) for each in ("shop", "leak", "leak", "leak")]
+    await until(lambda: len(site.asked) == 4)
+    assert len(await second.rest()) < len(LARGE)
+    assert await first.response() == (200, LARGE)
+
+
+async def test_block_ends_a_watch_with_the_cause_and_refuses_until_it_is_lifted(site):
+    """Patroni would give up for good after the code 7."""
+    watch, idle = await site.connect_as("leak", post("/watch")), await site.connect_as("leak", post())
+    await watch.through(b"second")
+    await idle.response()
+    site.blocked.add("leak")
+    for client in (idle, await site.connect()):
+        status, body = await client.ask(post())
+        assert (status, json.loads(body)["code"], await client.rest()) == (403, 9, b"")
+    site.ends[0]()
+    assert b"it is blocked" in await watch.through(b"\r\n0\r\n\r\n")
+    assert (await watch.rest(), len(site.asked)) == (b"", 2)
+    site.blocked.clear()
+    assert await site.ask(post()) == (200, b"{}")
+
+
+async def test_connections_are_retired_before_their_certificate_expires(site, mock_clock):
+    site.expires = time.time() + 500
+    busy, idle, watch, pages = [await site.connect_as("shop", post(path)) for path in ("/", "/", "/watch", "/pages")]
+    assert [await each.response() for each in (busy, idle)] == 2 * [(200, b"{}")]
+    mock_clock.jump(445)
+    await busy.send(post())
+    assert b"Connection: close" in await busy.rest()
+    mock_clock.jump(50)
+    assert (await idle.rest(), site.waiting) == (b"", 2)
+    for end in site.ends:
+        end()
+    assert (await watch.rest()).endswith(b"second\r\n0\r\n\r\n")
+    assert (await pages.rest()).endswith(b"second\r\n")  # It must not look complete.

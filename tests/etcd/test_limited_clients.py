@@ -32,6 +32,9 @@ UNREADABLE = [
     ["trio-raft://namespace/shop%2F..?access=write"],
     ["trio-raft://namespace/shop?access=all"],
     ["trio-raft://namespace/shop?access=read&access=write"],
+    ["trio_raft://namespace/shop?access=write", "client"],
+    ["trio-raft://namespaces/client"],
+    ["trioraft://namespace/client"],
     ["TRIO-RAFT://namespace/shop?access=write", "client"],
 ]
 
@@ -115,6 +118,17 @@ def test_each_cause_of_a_failed_handshake_is_logged_once(cluster, client_named):
                 client.post("/v3/kv/range", OWN)
         wait_for(lambda cause=cause: cause in member.log, cause)
     assert [member.log.count(cause) for cause in causes] == [1, 1, 1, 1]
+
+
+@pytest.mark.parametrize("name", [WRITER, "client"])
+def test_watch_ends_without_an_error_when_its_certificate_expires(client_named, name):
+    client = client_named(name, days=(-1, 4 / 86400))
+    with closing(client.connect()) as watch:
+        watch.request("POST", "/v3/watch", b'{"create_request": %s}' % OWN)
+        with watch.getresponse() as response:
+            assert json.loads(response.read())["result"]["created"]
+    with pytest.raises((OSError, http.client.HTTPException)):
+        client.post("/v3/kv/range", OWN)
 
 
 def test_tooz_needs_the_namespace_tooz(cluster):

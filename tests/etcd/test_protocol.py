@@ -201,6 +201,36 @@ async def test_renewals_and_single_keys_pass_a_line_of_ranges(raft_cluster, monk
         assert done[-200:] == [EVERYTHING] * 200
 
 
+async def test_a_range_passes_the_line_of_another_namespace(raft_cluster, monkeypatch):
+    async def slowly(self, operation, **options):
+        await trio.sleep(0.1)
+        return await run(self, operation, **options)
+
+    run = RawStore.run
+    async with gateway(raft_cluster) as etcd:
+        monkeypatch.setattr(RawStore, "run", slowly)
+        for _ in range(500):
+            etcd.nursery.start_soon(etcd.limited("blog").post, "kv/range", {"key": b"blog/", "range_end": b"blog0"})
+        await trio.sleep(0.05)
+        with trio.fail_after(0.5):
+            await etcd.limited("shop").ok("kv/range", {"key": b"shop/", "range_end": b"shop0"})
+
+
+async def test_a_holder_is_answered_while_the_member_cannot_read_its_own_state(raft_cluster, monkeypatch):
+    """As while it restores a snapshot."""
+
+    async def restoring(*_, **__):
+        await trio.sleep_forever()
+
+    async with gateway(raft_cluster, size=3) as etcd:
+        before = await etcd.ok("lease/grant", {"TTL": 60})
+        monkeypatch.setattr(RawStore, "run", restoring)
+        with trio.fail_after(1):
+            lease = (await etcd.ok("lease/grant", {"TTL": 30}))["ID"]
+            answer = await etcd.ok("lease/keepalive", {"ID": lease})
+        assert answer["result"] == {"header": before["header"], "ID": lease, "TTL": "30"}
+
+
 # ---------------------------------------------------------------------------------------------- outages
 
 

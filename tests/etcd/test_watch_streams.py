@@ -130,6 +130,17 @@ async def test_watches_are_bounded_and_an_ended_one_makes_room(raft_cluster):
         assert (await etcd.gateway.respond("POST", "/v3/watch", b'{"create_request": {}}')).status == 200
 
 
+async def test_namespace_with_all_watches_leaves_some_to_the_others(raft_cluster):
+    async with gateway(raft_cluster) as etcd:
+        leak, shop = etcd.limited("leak"), etcd.limited("shop")
+        for _ in range(1000):
+            await leak.watch(key=b"leak/k")
+        watches = [await each.watch(key=b"shop/k") for each in (shop, etcd)]
+        assert (await leak.error("watch", {"create_request": {"key": b"leak/k"}}))[:2] == (429, 8)
+        await shop.ok("kv/put", {"key": b"shop/k"})
+        assert [len((await each.receive())["result"]["events"]) for each in watches] == [1, 1]
+
+
 async def test_stalled_watches_delay_nobody_and_go_on_where_they_were(raft_cluster, monkeypatch):
     """What they have not read is dropped, and fetched again."""
     monkeypatch.setattr(kept_events, "KEPT_BYTES", 200_000)

@@ -2,5 +2,5 @@
 
 Reading order: ``replies``; then the protocol: ``gateway`` with ``requests``, ``operations``, ``keys``, ``answers``,
 ``pages``, ``watches``, ``events`` and ``rights``; then the server: ``http`` with ``http_parser``, ``connections``,
-``browsers`` and ``grpc``.
+``turns``, ``browsers`` and ``grpc``.
 """

@@ -1,7 +1,17 @@
-"""What all HTTP connections share: descriptors, memory and the event loop, which also runs the node.
+"""What all HTTP connections share: descriptors and memory.
 
 One task looks at all connections a few times a second, for those that are late or whose client has gone.  So a request
 needs neither a timer nor a second task.
+
+House rule: where something is short, the namespace that has the most gives way.
+
+The member ends a connection when its certificate expires.  A client whose certificate was renewed must not notice::
+
+    before the end            what happens                        why
+    -----------------------   ---------------------------------   ---------------------------------------------
+    ``LAST_REUSE_SECONDS``    a response closes the connection    no request can cross the close on its way
+    ``LAST_IDLE_SECONDS``     an idle connection is closed        a request that begins in time can still finish
+    0                         a watch ends, without an error      the client watches again
 """
 
 import enum
@@ -9,11 +19,14 @@ import logging
 import math
 import select
 import socket
+from collections import Counter
 from collections.abc import Hashable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Protocol
 
 import trio
+
+from trio_raft._types.places import RESERVE_DIVISOR, Places
 
 logger = logging.getLogger("trio_raft.etcd")
 
@@ -22,10 +35,10 @@ HALF_CLOSED_SECONDS = 1.0
 """A client that has closed its side may still read, as ``nc`` does.  Its request gets so long."""
 
 UNREAD_BYTES = 64 << 20
-"""Of all responses that wait for their readers.  Beyond it, the connection that has waited longest is closed."""
+"""Of all responses that wait for their readers.  Beyond it, the largest user's oldest one is given up."""
 
-WORK_PER_TURN = 64 << 10
-"""Bytes that all connections may begin to work on in one turn of the event loop."""
+LAST_REUSE_SECONDS = 60.0
+LAST_IDLE_SECONDS = 10.0
 
 LOG_SECONDS = 60.0
 """Between two lines of one kind."""
@@ -59,35 +72,72 @@ class Phase(enum.Enum):
 
 class Connection:
     def __init__(self, stream: Stream) -> None:
-        self.stream, self.scope = stream, trio.CancelScope()
-        self.phase, self.since = Phase.HANDSHAKE, trio.current_time()
+        self.stream = stream
+        self.scope = trio.CancelScope()
+        self.phase = Phase.HANDSHAKE
+        self.since = trio.current_time()
+        """The start of the phase."""
+        self.namespace: str | None = None
+        """None until it is admitted.  Empty if the client has all rights."""
+        self.expires_at = math.inf
+        """The end of the client's certificate, on Trio's clock."""
+        self.is_watching = False
 
     def enter(self, phase: Phase) -> None:
-        self.phase, self.since = phase, trio.current_time()
+        self.phase = phase
+        self.since = trio.current_time()
+
+    def expires_within(self, seconds: float) -> bool:
+        return self.expires_at - trio.current_time() < seconds
 
 
 class Connections:
+    """``limit`` is for all clients.  A reserve of an eighth comes on top."""
+
     def __init__(self, limit: int) -> None:
-        self.limit = limit
+        self.places = Places(limit, most_reserve=limit // RESERVE_DIVISOR)
+        """Of those that are admitted."""
         self.open: set[Connection] = set()
         self._unread: dict[Connection, int] = {}
         """Bytes.  The oldest comes first."""
 
     def close(self, connection: Connection) -> None:
+        if connection in self.open and connection.namespace is not None:
+            self.places.give_back(connection.namespace)
         self.open.discard(connection)
         self._unread.pop(connection, None)
         connection.scope.cancel()
 
     def make_room(self) -> bool:
-        """At the limit, close the connection that has waited longest for its client.  False if none does."""
-        if len(self.open) < self.limit:
+        """For a new connection, whose namespace is not known yet.  False if there is none."""
+        limit = self.places.limit
+        if len(self.open) < limit:
             return True
-        strangers = [each for each in self.open if each.phase is Phase.HANDSHAKE]
         # Without a certificate, one can displace only a quarter.
-        if len(strangers) > self.limit // 4:
-            waiting = strangers
-        else:
-            waiting = [each for each in self.open if each.phase is not Phase.ANSWER]
+        if len(self.open) - self.places.used > limit // 4:
+            return self._close_one_of(None)
+        if self._close_one_of(self._largest()) or len(self.open) < limit + self.places.reserve:
+            return True
+        return any(map(self._close_one_of, [None, *self.places.held]))
+
+    def admit(self, connection: Connection, namespace: str) -> bool:
+        """False if the namespace has no room, or the connection was closed meanwhile."""
+        if connection not in self.open:
+            return False
+        while not self.places.has_room(namespace):
+            if not (self._close_one_of(self._largest()) or self._close_one_of(namespace)):
+                return False
+        self.places.take(namespace)
+        connection.namespace = namespace
+        return True
+
+    def _largest(self) -> str | None:
+        held = self.places.held
+        return max(held, key=held.__getitem__, default=None)
+
+    def _close_one_of(self, namespace: str | None) -> bool:
+        """Close the connection that has waited longest for its client.  False if none does."""
+        waiting = [each for each in self.open if each.namespace == namespace and each.phase is not Phase.ANSWER]
         if waiting:
             self.close(min(waiting, key=lambda each: each.since))
         return bool(waiting)
@@ -96,14 +146,22 @@ class Connections:
     def unread(self, connection: Connection, size: int) -> Iterator[None]:
         """Hold so many bytes for a slow reader."""
         while self._unread and sum(self._unread.values()) + size > UNREAD_BYTES:
-            self.close(next(iter(self._unread)))
-        before, self._unread[connection] = connection.phase, size
+            self._close_a_reader()
+        before = connection.phase
+        self._unread[connection] = size
         connection.enter(Phase.READER)
         try:
             yield
         finally:
             self._unread.pop(connection, None)
             connection.enter(before)
+
+    def _close_a_reader(self) -> None:
+        sizes = Counter[str | None]()
+        for each, size in self._unread.items():
+            sizes[each.namespace] += size
+        [(largest, _)] = sizes.most_common(1)
+        self.close(next(each for each in self._unread if each.namespace == largest))
 
     async def close_late_and_abandoned(self) -> None:
         """Never returns."""
@@ -114,38 +172,13 @@ class Connections:
                 if now - each.since > each.phase.value[1]:
                     logger.debug("closing a connection that waited too long for %s", each.phase.value[0])
                     self.close(each)
+                elif each.phase is Phase.IDLE and each.expires_within(LAST_IDLE_SECONDS):
+                    self.close(each)
                 elif each.phase is Phase.ANSWER and now - each.since > HALF_CLOSED_SECONDS:
                     waiting[each.stream.socket.fileno()] = each
                     poll.register(each.stream.socket, _HUNG_UP)
             for descriptor, _ in poll.poll(0):
                 self.close(waiting[descriptor])
-
-
-class Turns:
-    """Spreads the work of many connections over turns of the event loop, so that the node runs in between."""
-
-    def __init__(self) -> None:
-        self._left = WORK_PER_TURN
-        self._join, self._queue = trio.open_memory_channel[tuple[int, trio.Event]](math.inf)
-
-    async def wait(self, work: int) -> None:
-        """This is a checkpoint only if the present share is used up."""
-        if self._left > 0:
-            self._left -= work
-        else:
-            self._join.send_nowait((work, turn := trio.Event()))
-            await turn.wait()
-
-    async def run(self) -> None:
-        async for first in self._queue:
-            self._left, (work, turn) = WORK_PER_TURN, first
-            with suppress(trio.WouldBlock):
-                while True:
-                    self._left -= work
-                    turn.set()
-                    if self._left <= 0:
-                        break
-                    work, turn = self._queue.receive_nowait()
 
 
 class SparseLog:

@@ -10,6 +10,7 @@ import trio
 
 from trio_raft._etcd.answers import Writer, key_value
 from trio_raft._etcd.replies import FAILURES
+from trio_raft._etcd.turns import Line
 from trio_raft.store.raw import Changes, RawStore, Record
 
 KEPT_BYTES, STEP_BYTES = 32 << 20, 400
@@ -20,13 +21,14 @@ FRAGMENT_BYTES = 2 << 20
 
 
 class View(NamedTuple):
-    """All that decides the events of a watch."""
+    """All that decides the events of a watch, and whose turn it is to fetch them."""
 
     key: str
     end: str | None
     has_previous: bool
     filters: frozenset[str]
     has_fragments: bool
+    namespace: str
 
 
 class Step(NamedTuple):
@@ -41,7 +43,7 @@ class Events:
     """Those of one member.  A step is known by its view and by the revision from which on it was looked for."""
 
     def __init__(self, raw: RawStore) -> None:
-        self._raw, self._line, self._size = raw, trio.Semaphore(2), 0
+        self._raw, self._line, self._size = raw, Line(2), 0
         self.kept = OrderedDict[tuple[View, int], Step]()
         self._fetches: dict[tuple[View, int], tuple[trio.Event, list[Exception]]] = {}
 
@@ -62,7 +64,7 @@ class Events:
             little = await self.changes(view, since, wait=True, at_most=LITTLE_BYTES)
             if little.next > since:
                 return await self._keep(view, since, little)
-            async with self._line:
+            async with self._line.place(view.namespace):
                 return await self._keep(view, since, await self.changes(view, since))
         except FAILURES as error:
             errors.append(error)

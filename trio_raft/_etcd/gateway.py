@@ -1,8 +1,8 @@
 """The routes of etcd's JSON gateway, on one member's store.
 
 House rule: this runs on the member's event loop, and one round of a linearizable read releases all reads that wait for
-it in the same turn.  So the more work a request can be, the fewer like it run at once.  Calls on leases never wait for
-others.
+it in the same turn.  So the more work a request can be, the fewer like it run at once.  Grants and keepalives wait
+neither for others nor for this member's state.
 """
 
 import json
@@ -18,10 +18,12 @@ from trio_raft._etcd import requests
 from trio_raft._etcd.answers import Headers, Writer, array, base64, id_of, number
 from trio_raft._etcd.operations import Translation, is_in_key_order
 from trio_raft._etcd.pages import Pages
-from trio_raft._etcd.replies import FAILURES, Code, Refusal, Reply, Send, in_time, unsupported
+from trio_raft._etcd.replies import FAILURES, Code, Refusal, Reply, Send, blocked, in_time, unsupported
 from trio_raft._etcd.requests import Fields, Message
 from trio_raft._etcd.rights import WITH_ALL_RIGHTS, Caller
-from trio_raft._etcd.watches import Watches
+from trio_raft._etcd.turns import Line
+from trio_raft._etcd.watches import MOST_WATCHES, Watches
+from trio_raft._types.places import RESERVE_DIVISOR, Places
 from trio_raft.store import Conflict, InvalidArgument, LeaseLost, Store, StoreFull
 from trio_raft.store.raw import RawStore, Read
 
@@ -34,6 +36,8 @@ HEALTH_SECONDS = 2.0
 ANNOUNCE_SECONDS = 2.0
 """Between two looks at this member's URL in the store."""
 SHORTEST_TTL, LONGEST_TTL = 2, 10**9
+REVISION_SECONDS = 0.1
+"""How long the answer to a grant or a keepalive waits for the revision in its header."""
 MOST_KEEPALIVES = 1000
 """In one body."""
 AT_ONCE = {"one value": 32, "large": 3}
@@ -55,14 +59,18 @@ _LEFT_OUT = {
 class Gateway:
     """``url`` is where clients reach this member."""
 
-    def __init__(self, store: Store[Any], url: str) -> None:
+    def __init__(self, store: Store[Any], url: str, most_watches: int = MOST_WATCHES) -> None:
         if store.node is None:
             raise ValueError("only the store of a member can serve etcd's clients")
         self._raw, self._node, self._url = RawStore(store), store.node, url
         self._headers = Headers(self._node)
-        self._watches = Watches(self._raw, self._headers)
+        self._known_revision = 0
+        """The last that ``_revision`` has returned."""
+        self._has_been_current = False
+        self.watch_places = Places(most_watches, most_reserve=most_watches // RESERVE_DIVISOR)
+        self._watches = Watches(self._raw, self._headers, self.watch_places)
         # Stale reads have lines of their own, so that they do not stand behind requests that wait for a leader.
-        self._lines = {(size, stale): trio.Semaphore(most) for size, most in AT_ONCE.items() for stale in (False, True)}
+        self._lines = {(size, stale): Line(most) for size, most in AT_ONCE.items() for stale in (False, True)}
         calls: dict[str, Callable[[bytes, Caller], Awaitable[Reply]]] = {
             "kv/range": partial(self._operate, "range", requests.RANGE),
             "kv/put": partial(self._operate, "put", requests.PUT),
@@ -115,11 +123,29 @@ class Gateway:
             await trio.sleep(ANNOUNCE_SECONDS)
 
     async def _revision(self, *, stale: bool) -> int:
-        return (await self._raw.run(Read("", ""), stale=stale)).revision
+        self._known_revision = (await self._raw.run(Read("", ""), stale=stale)).revision
+        return self._known_revision
+
+    async def _prepare_write(self, caller: Caller) -> None:
+        """Raises Refusal if the caller is blocked."""
+        if not caller.namespace:
+            return
+        if not self._has_been_current:
+            await self._node.barrier()  # A member that has just started could forward a write before it knows a block.
+            self._has_been_current = True
+        server = self._node._server  # noqa: SLF001
+        if why := server.roster.why_blocked(caller.namespace):
+            raise blocked(why)
 
     async def _answer(self, fields: str) -> str:
         """With the revision that this member has reached."""
         return f"{{{self._headers.at(await self._revision(stale=True))}{fields}}}"
+
+    async def _answer_holder(self, fields: str) -> str:
+        """A holder gives up its lease without an answer.  So none waits while this member restores or catches up."""
+        with suppress(*FAILURES), trio.move_on_after(REVISION_SECONDS):
+            await self._revision(stale=True)
+        return f"{{{self._headers.at(self._known_revision)}{fields}}}"
 
     # ------------------------------------------------------------------------------------ keys
 
@@ -127,40 +153,39 @@ class Gateway:
         request = layout.parse(body)
         translation = Translation(kind, request)
         caller.require_operation(translation.operation, writes=translation.writes)
+        if translation.writes:
+            await self._prepare_write(caller)
         size, stale = translation.size, translation.is_stale
         if size == "large" and not translation.writes and not stale:
             # Outside of the line, so that all such reads share the wait.  Any later state is then current.
             await self._node.barrier()
             stale = True
         if line := self._lines.get((size, stale)):
-            try:
-                line.acquire_nowait()  # Saves a turn of the event loop.
-            except trio.WouldBlock:
-                await line.acquire()
+            await line.enter(caller.namespace)
         try:
             outcome = await self._raw.run(translation.operation, stale=stale)
             fields = await Writer().fields(kind, request, outcome)
         except InvalidArgument:
             if kind != "range" or size != "large":
                 raise
-            return await self._in_pages(request, cast("Read", translation.operation))
+            return await self._in_pages(request, cast("Read", translation.operation), caller)
         except Conflict:
             if kind == "put" and request["lease"]:
                 await self._raw.lease_info(request["lease"])  # If both are missing, etcd names the lease, not the key.
             raise
         finally:
             if line:
-                line.release()
+                line.leave()
         return Reply(f"{{{self._headers.at(outcome.revision)}{fields}}}".encode())
 
-    async def _in_pages(self, request: Fields, read: Read) -> Reply:
+    async def _in_pages(self, request: Fields, read: Read, caller: Caller) -> Reply:
         """For a range beyond the limits of one read."""
         if not is_in_key_order(request):
             problem = "a range that is sorted or filtered by revision may have 10,000 keys and 4 MiB: narrow it"
             raise Refusal(Code.INVALID_ARGUMENT, f"trio-raft: {problem}")
         first = await self._raw.run(Read(read.key, read.end, limit=0), stale=True)
         await Writer().fields("range", request, first)  # Refuses another revision.
-        pages = Pages(self._raw, read, first, self._lines["large", True])
+        pages = Pages(self._raw, read, first, partial(self._lines["large", True].place, caller.namespace))
         return Reply(partial(pages.send, self._headers.at(first.revision)))
 
     async def _watch(self, body: bytes, caller: Caller) -> Reply:
@@ -176,6 +201,7 @@ class Gateway:
         caller.require_lease(request["ID"], writes=True)
         if (ttl := max(request["TTL"], SHORTEST_TTL)) > LONGEST_TTL:
             raise Refusal(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
+        await self._prepare_write(caller)
         lease = 0
         while not lease:  # An id in a namespace has so few random bits that it may be in use.
             try:
@@ -185,7 +211,7 @@ class Gateway:
                     raise Refusal(Code.FAILED_PRECONDITION, "etcdserver: lease already exists") from None
             except StoreFull as error:
                 raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: {error}") from None
-        return Reply((await self._answer(number("ID", lease) + number("TTL", ttl))).encode())
+        return Reply((await self._answer_holder(number("ID", lease) + number("TTL", ttl))).encode())
 
     async def _keep_alive(self, body: bytes, caller: Caller) -> Reply:
         leases = [request["ID"] for request in requests.LEASE.parse_stream(body, MOST_KEEPALIVES + 1)]
@@ -211,7 +237,7 @@ class Gateway:
         ttl = 0
         with suppress(LeaseLost):
             ttl = await self._raw.renew(lease)
-        return f'{{"result":{await self._answer(number("ID", lease) + number("TTL", ttl))}}}\n'.encode()
+        return f'{{"result":{await self._answer_holder(number("ID", lease) + number("TTL", ttl))}}}\n'.encode()
 
     async def _revoke(self, body: bytes, caller: Caller) -> Reply:
         caller.require_lease(lease := requests.LEASE.parse(body)["ID"], writes=True)
@@ -223,7 +249,7 @@ class Gateway:
         caller.require_lease(request["ID"], writes=False)
         fields = number("TTL", -1)
         with suppress(LeaseLost):
-            async with self._lines["large", False] if request["keys"] else nullcontext():
+            async with self._lines["large", False].place(caller.namespace) if request["keys"] else nullcontext():
                 info = await self._raw.lease_info(request["ID"], keys=request["keys"])
                 # A client with all rights may have attached a key from outside.
                 keys = await Writer().each(base64(key.encode()) for key in info.keys if caller.may_use(Read(key)))

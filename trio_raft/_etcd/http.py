@@ -3,19 +3,32 @@
 No ASGI server for Trio will do: they bound neither connections nor memory, and a request costs several times as much.
 """
 
+import math
 import socket
+import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from http import HTTPStatus
 from typing import Any
 
+import attrs
 import trio
 
 from trio_raft._etcd import grpc
-from trio_raft._etcd.connections import LOOK_SECONDS, Connection, Connections, Phase, SparseLog, Stream, Turns
+from trio_raft._etcd.connections import (
+    LAST_REUSE_SECONDS,
+    LOOK_SECONDS,
+    Connection,
+    Connections,
+    Phase,
+    SparseLog,
+    Stream,
+)
 from trio_raft._etcd.http_parser import LARGE_READ, LARGEST_HEAD, Headers, Request, Requests
-from trio_raft._etcd.replies import STOPPED, Code, HandshakeFailed, Refusal, Reply, Respond, Send
+from trio_raft._etcd.replies import STOPPED, Code, HandshakeFailed, Refusal, Reply, Respond, Send, blocked
+from trio_raft._etcd.turns import Turns
+from trio_raft._types.places import RESERVE_DIVISOR, Places
 
 MOST_CONNECTIONS = 2048
 """Streams may take three quarters of the connections, so that leases can still be renewed."""
@@ -39,25 +52,45 @@ _UNBUFFERED = b"X-Accel-Buffering: no\r\n"
 _TOO_MANY = "etcdserver: too many requests"
 
 
+def most_streams(connections: int) -> int:
+    return connections * 3 // 4
+
+
+@attrs.frozen
+class Admitted:
+    """Who is at a connection, and what the member does for it."""
+
+    respond: Respond
+    namespace: str = ""
+    """Empty with all rights."""
+    expires: float = math.inf
+    """The end of its certificate, in seconds since 1970."""
+    why_blocked: Callable[[], str] = str
+    listed: Callable[[Connection, Callable[[], None]], AbstractContextManager[object]] = lambda *_: nullcontext()
+    """The connection is served in this block.  The member calls the function at a block, or at the expiry."""
+
+
 class Server:
     """``admit`` sees each new connection, and ``check`` the headers of each request.  Both may raise Refusal.
 
-    ``admit`` may also raise HandshakeFailed.  It may return what responds on that connection in place of ``respond``.
+    ``admit`` may also raise HandshakeFailed.  If it returns None, ``respond`` serves the client, with all rights.
     """
 
     def __init__(
         self,
         respond: Respond,
         *,
-        admit: Callable[[Any], Awaitable[Respond | None]],
+        admit: Callable[[Any], Awaitable[Admitted | None]],
         check: Callable[[Headers], None],
         descriptors: int,
     ) -> None:
         self.respond, self.admit, self.check = respond, admit, check
-        self.connections = Connections(min(MOST_CONNECTIONS, descriptors))
+        limit = min(MOST_CONNECTIONS, descriptors)
+        self.connections = Connections(limit)
+        self.streams = Places(most_streams(limit), most_reserve=most_streams(limit) // RESERVE_DIVISOR)
+        self.body_bytes = Places(BODY_BYTES)
         # Apart, so that no request waits behind the messages of busy watches.
         self.turns, self.turns_of_streams, self.warn = Turns(), Turns(), SparseLog().warn
-        self.body_bytes = self.streams = 0
 
     async def serve(self, listeners: Sequence[trio.abc.Listener[Any]]) -> None:
         """Runs until cancelled."""
@@ -77,8 +110,8 @@ class Server:
                 self.warn("cannot accept a connection: %s", error.strerror)
                 await trio.sleep(LOOK_SECONDS)
                 continue
-            if len(self.connections.open) >= self.connections.limit:
-                self.warn("all %s connections are in use; closing idle ones", self.connections.limit)
+            if len(self.connections.open) >= self.connections.places.limit:
+                self.warn("all %s connections are in use; closing idle ones", self.connections.places.limit)
                 await trio.lowlevel.checkpoint()  # A socket is closed by its task, so one more must not come at once.
             connection = Connection(stream)
             if self.connections.make_room():
@@ -97,7 +130,7 @@ class Server:
         except* Exception as errors:
             self.report(errors)
         finally:
-            self.body_bytes -= conversation.body_bytes
+            conversation.hold(0)
             self.connections.close(connection)
             await trio.aclose_forcefully(connection.stream)  # type: ignore[arg-type]
 
@@ -115,11 +148,14 @@ class _Conversation:
     def __init__(self, server: Server, connection: Connection) -> None:
         self._server, self._connection = server, connection
         self._stream: Stream = connection.stream
-        self._requests, self._respond = Requests(server.check), server.respond
+        self._requests = Requests(server.check)
+        self._client = Admitted(server.respond)
         self._is_sending, self._missing = False, 0
         """Is a send unfinished; and the bytes that the last message of a stream lacks."""
-        self.body_bytes = 0
+        self._body_bytes = 0
         """Its part of the server's."""
+        self._is_ended = False
+        """By the member, for a block or for the expiry of the certificate."""
 
     async def run(self) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -128,26 +164,48 @@ class _Conversation:
             with suppress(AttributeError, OSError):
                 self._stream.socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
         peer = self._stream.peer_name
-        refused = "the connection"
         try:
-            self._respond = await self._server.admit(self._stream) or self._respond
-            refused = "a request"
-            await self._answer_all(peer)
+            self._client = await self._server.admit(self._stream) or self._client
+            self._require_unblocked()
+            if not self._take_place(peer):
+                return
+            with self._client.listed(self._connection, self._end):
+                await self._answer_all(peer)
         except HandshakeFailed as cause:
             self._server.warn("the TLS handshake of %s failed: %s", peer, cause, kind=str(cause))
             return
         except Refusal as refusal:
+            refused = "the connection" if self._connection.namespace is None else "a request"
             self._server.warn(
                 f"refused {refused} of %s with status {refusal.status}: %s", peer, refusal, kind=refusal.code
             )
             self._requests.body.clear()
-            self._hold(0)
+            self.hold(0)
             await self._send_reply(refusal.reply(), None)
         # To close with unread input would reset the connection, and the client might lose the answer.
         self._connection.enter(Phase.CLOSE)
         socket.socket.shutdown(self._stream.socket, socket.SHUT_WR)  # That of ``SSLSocket`` would end TLS.
         while discarded := await self._stream.receive_some(LARGE_READ):
-            await self._server.turns.wait(len(discarded))
+            await self._server.turns.wait(len(discarded), self._connection.namespace)
+
+    def _require_unblocked(self) -> None:
+        """Raises Refusal."""
+        if why := self._client.why_blocked():
+            raise blocked(why)
+
+    def _take_place(self, peer: str) -> bool:
+        """A client that finds its connection closed tries another member.  After status 429, Patroni would not."""
+        client, connection = self._client, self._connection
+        connection.expires_at = trio.current_time() + client.expires - time.time()
+        is_admitted = self._server.connections.admit(connection, client.namespace)
+        if not is_admitted:
+            who = f"the namespace {client.namespace}" if client.namespace else "clients with all rights"
+            self._server.warn("refused %s: no connection is left for %s; see trio-raft clients", peer, who)
+        return is_admitted
+
+    def _end(self) -> None:
+        self._is_ended = True
+        self._server.connections.close(self._connection)
 
     async def _answer_all(self, peer: str) -> None:
         """Raises Refusal."""
@@ -172,14 +230,14 @@ class _Conversation:
     async def _receive(self) -> bytes:
         if not (data := await self._stream.receive_some(self._requests.wanted)):
             raise trio.BrokenResourceError
-        await self._server.turns.wait(len(data))
+        await self._server.turns.wait(len(data), self._connection.namespace)
         return data
 
     async def _next_request(self) -> Request:
         """Raises Refusal."""
         requests = self._requests
         while not requests.complete:
-            self._hold(len(requests.body))
+            self.hold(len(requests.body))
             if requests.is_arriving and self._connection.phase is Phase.IDLE:
                 self._connection.enter(Phase.REQUEST)
             if requests.expects_continue:
@@ -188,30 +246,42 @@ class _Conversation:
             requests.feed(await self._receive())
         if isinstance(request := requests.complete.popleft(), Refusal):
             raise request
-        self._hold(len(request.body))
+        self.hold(len(request.body))
         return request
 
-    def _hold(self, size: int) -> None:
+    def hold(self, size: int) -> None:
         """Account for the body.  Raises Refusal."""
-        if more := (size if size > SMALL_BODY else 0) - self.body_bytes:
-            if self._server.body_bytes + more > BODY_BYTES:
+        places, namespace = self._server.body_bytes, self._client.namespace
+        more = (size if size > SMALL_BODY else 0) - self._body_bytes
+        if more > 0:
+            if not places.has_room(namespace, more):
                 raise Refusal(Code.RESOURCE_EXHAUSTED, _TOO_MANY)
-            self._server.body_bytes += more
-            self.body_bytes += more
+            places.take(namespace, more)
+        elif more < 0:
+            places.give_back(namespace, -more)
+        self._body_bytes += more
 
     async def _answer_next(self) -> bool:
         """Returns whether the connection stays open."""
         request = await self._next_request()
+        self._require_unblocked()
         self._connection.enter(Phase.ANSWER)
-        await self._send_reply(await self._reply_to(request), request)
+        reply = await self._reply_to(request)
+        if reply.status == HTTPStatus.OK and self._client.why_blocked():
+            # A member that has just started may learn of it only now.  No refusal, because a write has taken effect.
+            raise trio.BrokenResourceError
+        # Not for a watch: after "Connection: close", Patroni cannot find the socket to interrupt it.
+        if self._connection.expires_within(LAST_REUSE_SECONDS) and not reply.is_watch:
+            request = request._replace(keep_alive=False)
+        await self._send_reply(reply, request)
         self._connection.enter(Phase.IDLE)
         return request.keep_alive
 
     async def _reply_to(self, request: Request) -> Reply:
         server = self._server
         try:
-            await server.turns.wait(WORK_PER_REQUEST + len(request.body))
-            return await self._respond(
+            await server.turns.wait(WORK_PER_REQUEST + len(request.body), self._connection.namespace)
+            return await self._client.respond(
                 "GET" if request.method == "HEAD" else request.method, request.path, request.body
             )
         except Exception as error:
@@ -235,36 +305,61 @@ class _Conversation:
         elif is_head:
             await self._send(head + b"\r\n")
         else:
-            await self._send_stream(head, body, is_chunked=request is not None and not request.is_http_1_0)
+            is_chunked = request is not None and not request.is_http_1_0
+            await self._send_stream(head, body, is_chunked=is_chunked, is_watch=reply.is_watch)
 
-    async def _send_stream(self, head: bytes, produce: Callable[[Send], Awaitable[None]], *, is_chunked: bool) -> None:
-        server = self._server
+    async def _send_stream(
+        self, head: bytes, produce: Callable[[Send], Awaitable[None]], *, is_chunked: bool, is_watch: bool
+    ) -> None:
+        server, namespace = self._server, self._client.namespace
 
         async def send(data: bytes, missing: int = 0) -> None:
             await trio.lowlevel.checkpoint()
             size, self._missing = b"" if self._missing else b"%x\r\n" % (len(data) + missing), missing
             await self._send(b"".join([size, data, b"" if missing else b"\r\n"]) if is_chunked else data)
             if not missing:
-                await server.turns_of_streams.wait(WORK_PER_REQUEST + len(data) // 16)  # They are only copied.
+                work = WORK_PER_REQUEST + len(data) // 16  # They are only copied.
+                await server.turns_of_streams.wait(work, namespace)
 
-        if server.streams >= server.connections.limit * 3 // 4:
+        if not server.streams.has_room(namespace):
             raise Refusal(Code.RESOURCE_EXHAUSTED, _TOO_MANY)
-        server.streams += 1
+        server.streams.take(namespace)
+        self._connection.is_watching = is_watch
         try:
             await self._send(head + _UNBUFFERED + (b"Transfer-Encoding: chunked\r\n\r\n" if is_chunked else b"\r\n"))
             await produce(send)
         except Refusal as error:  # It is too late for a status.
             raise trio.BrokenResourceError from error
         except trio.Cancelled:
-            if not (self._is_sending or self._missing or self._connection.scope.cancel_called):  # The member stops.
-                last = Refusal(Code.UNAVAILABLE, STOPPED).in_stream()
-                with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-                    self._stream.send_nowait(_chunk(last) + _chunk(b"") if is_chunked else last)
+            last = self._last_message(is_watch=is_watch)
+            if last is not None:
+                self._end_stream(last, is_chunked=is_chunked)
             raise
         finally:
-            server.streams -= 1
+            server.streams.give_back(namespace)
+            self._connection.is_watching = False
         if is_chunked:
             await self._send(_chunk(b""))
+
+    def _last_message(self, *, is_watch: bool) -> bytes | None:
+        """Of a stream that was cancelled.  Empty for a plain end; None if the stream must break off."""
+        if self._is_sending or self._missing:
+            return None
+        if not self._connection.scope.cancel_called:
+            return Refusal(Code.UNAVAILABLE, STOPPED).in_stream()
+        if not (self._is_ended and is_watch):
+            return None
+        why = self._client.why_blocked()
+        return blocked(why).in_stream() if why else b""
+
+    def _end_stream(self, last: bytes, *, is_chunked: bool) -> None:
+        if is_chunked:
+            last = (_chunk(last) if last else b"") + _chunk(b"")
+        # The close then arrives with the end of the stream, so that the client sends no request in between.
+        with suppress(AttributeError, OSError):
+            self._stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            self._stream.send_nowait(last)
 
 
 def _chunk(message: bytes) -> bytes:

@@ -4,8 +4,10 @@ Each page is read when the client has taken the one before.  The history then un
 page, so the whole answer is that of one revision.
 """
 
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+
 import attrs
-import trio
 
 from trio_raft._etcd.answers import Writer, flag, key_value, number
 from trio_raft._etcd.replies import Code, Refusal, Send, in_time
@@ -16,10 +18,15 @@ PAGE_BYTES, PAGE_KEYS = 256 << 10, 1000
 
 
 class Pages:
-    """``first`` has the revision and the count of the answer.  A page is made while it has a place in ``line``."""
+    """``first`` has the revision and the count of the answer.  A page is made inside ``place()``."""
 
-    def __init__(self, raw: RawStore, read: Read, first: Outcome, line: trio.Semaphore) -> None:
-        self._raw, self._line, self._revision, self._count = raw, line, first.revision, first.count
+    def __init__(
+        self, raw: RawStore, read: Read, first: Outcome, place: Callable[[], AbstractAsyncContextManager[None]]
+    ) -> None:
+        self._raw = raw
+        self._place = place
+        self._revision = first.revision
+        self._count = first.count
         self._rest: Read = attrs.evolve(read, limit=16)
         self._limit, self._sent = read.limit, 0
 
@@ -28,7 +35,7 @@ class Pages:
         await send(f"{{{header}".encode())
         while self._rest.key != self._rest.end and self._sent != self._limit:
             with in_time():
-                async with self._line:
+                async with self._place():
                     page = await self._next_text()
             if page:
                 await send(page)

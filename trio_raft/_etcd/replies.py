@@ -26,6 +26,8 @@ class Reply:
     body: bytes | Callable[[Send], Awaitable[None]]
     """A function makes a stream.  It is cancelled when the client has gone, and raises Refusal to disconnect it."""
     status: int = 200
+    is_watch: bool = False
+    """Such a stream may end after any message."""
 
 
 Respond: TypeAlias = Callable[[str, str, bytes], Awaitable[Reply]]
@@ -80,6 +82,11 @@ class Refusal(Exception):
 
 class HandshakeFailed(Exception):
     """The text is the cause.  It has nothing that the client chose, so that there are only a few such texts."""
+
+
+def blocked(why: str) -> Refusal:
+    """Not PERMISSION_DENIED, after which Patroni makes no request until it is restarted."""
+    return Refusal(Code.FAILED_PRECONDITION, f"trio-raft: {why}", 403)
 
 
 def unsupported(what: str) -> Refusal:

@@ -26,6 +26,8 @@ class Caller:
 
     def __init__(self, rights: Rights | None = None) -> None:
         self._rights = rights
+        self.namespace = "" if rights is None else rights.namespace
+        """Empty with all rights."""
         self._prefix = "" if rights is None else f"{rights.namespace}/"
 
     def may_use(self, operation: object) -> bool:

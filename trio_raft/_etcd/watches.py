@@ -14,6 +14,7 @@ from trio_raft._etcd.keys import NO_END, range_of
 from trio_raft._etcd.replies import FAILURES, Code, Refusal, Reply, Send, refusal_for
 from trio_raft._etcd.requests import Fields
 from trio_raft._etcd.rights import DENIED, Caller
+from trio_raft._types.places import Places
 from trio_raft.store import HistoryGone
 from trio_raft.store.raw import RawStore, Read
 
@@ -28,8 +29,10 @@ _END = b"]}}\n"
 class Watches:
     """Those of one member."""
 
-    def __init__(self, raw: RawStore, headers: Headers) -> None:
-        self._events, self._headers, self._count = Events(raw), headers, 0
+    def __init__(self, raw: RawStore, headers: Headers, places: Places) -> None:
+        self._events = Events(raw)
+        self._headers = headers
+        self._places = places
 
     def open(self, request: Fields, caller: Caller, revision: int) -> Reply:
         """``revision`` is the present one.  Raises Refusal."""
@@ -38,29 +41,30 @@ class Watches:
             return Reply(
                 partial(self._refuse, request, revision, f"rpc error: code = PermissionDenied desc = {DENIED}")
             )
-        self._check_count()
+        self._require_room(caller.namespace)
         if end not in (b"", NO_END) and key >= end:
             return Reply(partial(self._refuse, request, revision, "mvcc: watcher range is empty"))
-        return Reply(partial(self._stream, request, revision))
+        return Reply(partial(self._stream, request, caller.namespace, revision), is_watch=True)
 
     async def _refuse(self, request: Fields, revision: int, reason: str, send: Send) -> None:
-        watch = _Watch(self._events, self._headers, request | {"watch_id": -1}, send)
+        watch = _Watch(self._events, self._headers, request | {"watch_id": -1}, "", send)
         await watch.tell(revision, f',"created":true,"canceled":true,"cancel_reason":"{reason}"')
 
-    def _check_count(self) -> None:
-        if self._count >= MOST_WATCHES:
-            raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: this member has {MOST_WATCHES} watches, its limit")
+    def _require_room(self, namespace: str) -> None:
+        if not self._places.has_room(namespace):
+            problem = f"this member has {self._places.limit} watches, its limit"
+            raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: {problem}")
 
-    async def _stream(self, request: Fields, revision: int, send: Send) -> None:
-        watch = _Watch(self._events, self._headers, request, send)
+    async def _stream(self, request: Fields, namespace: str, revision: int, send: Send) -> None:
+        watch = _Watch(self._events, self._headers, request, namespace, send)
         try:
-            self._check_count()  # Others may have begun since ``open``.
-            self._count += 1
+            self._require_room(namespace)  # Others may have begun since ``open``.
+            self._places.take(namespace)
             try:
                 await watch.tell(revision, ',"created":true')
                 await watch.follow(request["start_revision"] or revision + 1)
             finally:
-                self._count -= 1
+                self._places.give_back(namespace)
         except FAILURES as error:
             if watch.is_mid_message:
                 raise refusal_for(error) from None
@@ -73,12 +77,12 @@ class Watches:
 class _Watch:
     """A header names the revision up to which the watch is complete, because clients may resume after it."""
 
-    def __init__(self, events: Events, headers: Headers, request: Fields, send: Send) -> None:
+    def __init__(self, events: Events, headers: Headers, request: Fields, namespace: str, send: Send) -> None:
         self._events, self._headers, self._send = events, headers, send
         self._id = number("watch_id", request["watch_id"])
         self._quiet = PROGRESS_SECONDS if request["progress_notify"] else math.inf
         keys = range_of(request["key"] or b"\0", request["range_end"])
-        self._view = View(*keys, request["prev_kv"], frozenset(request["filters"]), request["fragment"])
+        self._view = View(*keys, request["prev_kv"], frozenset(request["filters"]), request["fragment"], namespace)
         self._progress_due, self.is_mid_message = math.inf, False
 
     async def tell(self, revision: int, fields: str) -> None:

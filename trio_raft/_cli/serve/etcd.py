@@ -1,9 +1,10 @@
-"""``trio-raft serve --etcd``: gives the gateway its sockets, its URL and the node's certificates."""
+"""``trio-raft serve --etcd``: gives the gateway its sockets, its URL, and the node's certificates and roster."""
 
 import ipaddress
+import math
 import socket
-from collections.abc import Awaitable, Callable, Collection
-from contextlib import ExitStack
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
@@ -15,12 +16,14 @@ from trio_raft._cli.serve.log import logger
 from trio_raft._cli.serve.sockets import listening
 from trio_raft._errors import ConfigurationError
 from trio_raft._etcd import browsers
+from trio_raft._etcd.connections import Connection
 from trio_raft._etcd.gateway import Gateway
-from trio_raft._etcd.http import MOST_CONNECTIONS, Server
-from trio_raft._etcd.replies import Code, HandshakeFailed, Refusal, Respond
+from trio_raft._etcd.http import MOST_CONNECTIONS, Admitted, Server, most_streams
+from trio_raft._etcd.replies import Code, HandshakeFailed, Refusal
 from trio_raft._etcd.rights import Caller
 from trio_raft._etcd.watches import MOST_WATCHES
 from trio_raft._runtime.platform import open_file_limit
+from trio_raft._server.core.roster import Roster
 from trio_raft._settings.names import is_wildcard
 from trio_raft._transport.credentials import CurrentCredentials
 from trio_raft._transport.identity import certificate_names, host_of, is_limited, rights_in, why_not_proven
@@ -28,6 +31,7 @@ from trio_raft._transport.reasons import has_peer_expired, is_tls_refusal, reaso
 from trio_raft._transport.tcp import TCPListener
 from trio_raft._transport.tls import TLSListener, TLSStream
 from trio_raft._types.messages import CLIENT
+from trio_raft._types.rights import Rights
 from trio_raft.store import Store
 
 
@@ -60,23 +64,30 @@ def _default_url(config: Config, address: str, port: int) -> str:
 
 
 async def _serve(config: Config, hosts: set[str], url: str, sockets: list[socket.socket], store: Store) -> None:
-    gateway, host = Gateway(store, url), urlsplit(url).hostname or ""
+    node: Any = store.node
+    roster: Roster = node._server.roster  # noqa: SLF001
+    host = urlsplit(url).hostname or ""
     plain = [TCPListener(trio.SocketListener(trio.socket.from_stdlib_socket(each))) for each in sockets]
     # The node stops if it cannot open a file, and its own port may take as many for strangers.
-    if (descriptors := open_file_limit() // 4) < MOST_CONNECTIONS:
+    descriptors = open_file_limit() // 4
+    most_watches = min(most_streams(descriptors), MOST_WATCHES)
+    if descriptors < MOST_CONNECTIONS:
         text = "etcd's clients get only %d connections, and %d watches. Raise the hard limit of open files to %d"
-        logger.warning(text, descriptors, min(descriptors * 3 // 4, MOST_WATCHES), 4 * MOST_CONNECTIONS)
+        logger.warning(text, descriptors, most_watches, 4 * MOST_CONNECTIONS)
+    gateway = Gateway(store, url, most_watches)
     make_server = partial(Server, gateway.respond, descriptors=descriptors)
     if config.tls is None:
         names = frozenset([host.removesuffix("."), *hosts, host_of(config.own_address)])
         check = partial(browsers.refuse_pages_and_other_hosts, names=names, is_loopback=_is_loopback(sockets))
-        serve = partial(make_server(admit=_admit_all, check=check).serve, plain)
+        server = make_server(admit=partial(_admit_all, gateway, roster), check=check)
+        serve = partial(server.serve, plain)
     else:
-        node: Any = store.node
         credentials: CurrentCredentials = node._server.transport.credentials  # noqa: SLF001
         _warn_unless_certified(config, credentials, host)
-        server = make_server(admit=partial(_admit_clients, gateway, credentials), check=browsers.refuse_pages)
+        server = make_server(admit=partial(_admit_clients, gateway, roster, credentials), check=browsers.refuse_pages)
         serve = partial(server.serve, [TLSListener(each, credentials) for each in plain])
+    roster.add_limit("etcd_connections", server.connections.places)
+    roster.add_limit("etcd_watches", gateway.watch_places)
     logger.info("etcd's JSON gateway is at %s", url)
     try:
         async with trio.open_nursery() as nursery:
@@ -88,11 +99,13 @@ async def _serve(config: Config, hosts: set[str], url: str, sockets: list[socket
             each.close()
 
 
-async def _admit_all(_: object) -> None:
-    pass
+async def _admit_all(gateway: Gateway, roster: Roster, _: object) -> Admitted:
+    return _client(gateway, roster, None, math.inf)
 
 
-async def _admit_clients(gateway: Gateway, credentials: CurrentCredentials, stream: TLSStream) -> Respond:
+async def _admit_clients(
+    gateway: Gateway, roster: Roster, credentials: CurrentCredentials, stream: TLSStream
+) -> Admitted:
     """Also with ``tls.required`` false, which is for the members' own change to TLS."""
     await _shake_hands(credentials, stream)
     if stream.is_plain:
@@ -100,7 +113,26 @@ async def _admit_clients(gateway: Gateway, credentials: CurrentCredentials, stre
     if problem := why_not_proven(stream.names, CLIENT, {}):
         usual = "this is no client's certificate; create one with trio-raft certificates DIR client"
         raise Refusal(Code.PERMISSION_DENIED, problem if is_limited(stream.names) else usual)
-    return partial(gateway.respond, caller=Caller(rights_in(stream.names)))
+    return _client(gateway, roster, rights_in(stream.names), stream.certificate_ends)
+
+
+def _client(gateway: Gateway, roster: Roster, rights: Rights | None, expires: float) -> Admitted:
+    caller = Caller(rights)
+
+    @contextmanager
+    def listed(connection: Connection, end: Callable[[], None]) -> Iterator[None]:
+        address = connection.stream.peer_name
+        with roster.listed(caller.namespace, address, protocol="etcd", expires=expires, end=end) as entry:
+            entry.watches = lambda: 1 if connection.is_watching else 0
+            yield
+
+    return Admitted(
+        respond=partial(gateway.respond, caller=caller),
+        namespace=caller.namespace,
+        expires=expires,
+        why_blocked=partial(roster.why_blocked, caller.namespace),
+        listed=listed,
+    )
 
 
 async def _shake_hands(credentials: CurrentCredentials, stream: TLSStream) -> None:

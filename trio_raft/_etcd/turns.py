@@ -1,0 +1,99 @@
+"""The order in which requests get the member's event loop, and the places for work that may be large.
+
+House rule: the namespaces take turns.  So a request waits for one request of each other namespace, not for all of them.
+"""
+
+from collections import deque
+from collections.abc import AsyncGenerator, Hashable
+from contextlib import asynccontextmanager
+from typing import NamedTuple
+
+import trio
+
+WORK_PER_TURN = 64 << 10
+"""Bytes that all connections may begin to work on in one turn of the event loop."""
+
+SMALL_WORK = 8 << 10
+"""Bytes.  So little, such as a keepalive, does not wait for all large requests of its own namespace either."""
+
+
+class _Waiter(NamedTuple):
+    work: int
+    turn: trio.Event
+
+
+class Turns:
+    """Spreads the work of many connections over turns of the event loop, so that the node runs in between."""
+
+    def __init__(self) -> None:
+        self._left = WORK_PER_TURN
+        self._queues: dict[Hashable, deque[_Waiter]] = {}
+        """None is empty.  The first is served next."""
+        self._idle = trio.lowlevel.ParkingLot()
+
+    async def wait(self, work: int, namespace: str | None) -> None:
+        """This is a checkpoint only if the present share is used up."""
+        if self._left > 0:
+            self._left -= work
+            return
+        waiter = _Waiter(work, trio.Event())
+        self._queues.setdefault((namespace, work <= SMALL_WORK), deque()).append(waiter)
+        self._idle.unpark()
+        await waiter.turn.wait()
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            if self._queues:
+                await trio.lowlevel.checkpoint()
+            else:
+                await self._idle.park()
+            self._left = WORK_PER_TURN
+            while self._queues and self._left > 0:
+                waiter = self._take_next()
+                self._left -= waiter.work
+                waiter.turn.set()
+
+    def _take_next(self) -> _Waiter:
+        first = next(iter(self._queues))
+        queue = self._queues.pop(first)
+        waiter = queue.popleft()
+        if queue:
+            self._queues[first] = queue
+        return waiter
+
+
+class Line:
+    """A semaphore at which the namespaces take turns."""
+
+    def __init__(self, places: int) -> None:
+        self._free = places
+        self._waiting: dict[str, trio.lowlevel.ParkingLot] = {}
+        """The first is served next.  A lot whose tasks were cancelled is dropped then."""
+
+    async def enter(self, namespace: str) -> None:
+        """This is a checkpoint only if it has to wait.  Cancelled: no effect."""
+        if self._free:
+            self._free -= 1
+        else:
+            await self._waiting.setdefault(namespace, trio.lowlevel.ParkingLot()).park()
+
+    def leave(self) -> None:
+        while self._waiting:
+            first = next(iter(self._waiting))
+            lot = self._waiting.pop(first)
+            woken = lot.unpark()
+            if lot:
+                self._waiting[first] = lot
+            if woken:
+                return
+        self._free += 1
+
+    @asynccontextmanager
+    async def place(self, namespace: str) -> AsyncGenerator[None]:
+        await trio.lowlevel.checkpoint()
+        await self.enter(namespace)
+        try:
+            yield
+        finally:
+            self.leave()
