@@ -40,7 +40,14 @@ def wording_for_a_malformed_body(path, request, answer):
         answer["error"] = answer["message"] = answer["error"] == answer["message"]
 
 
+def order_and_chosen_ids_in_a_list_of_leases(path, request, answer):
+    if "leases" in answer:
+        ids = [int(each.pop("ID")) for each in answer["leases"]]
+        answer["ids"] = sorted(each for each in ids if each in LEASES)
+
+
 DIFFERENCES = [
+    order_and_chosen_ids_in_a_list_of_leases,
     identity_and_term,
     id_that_the_server_chooses,
     remaining_time_and_order_of_keys,
@@ -72,6 +79,7 @@ def run_series(pair):
         pair.send("kv/txn", {"success": [{"request_put": {"key": key}} for key in KEYS]})
     pair.send("kv/deleterange", EVERYTHING)
     pair.compare_watches()
+    pair.send("lease/leases", {})
     for lease in LEASES:
         pair.send("lease/revoke", {"ID": lease})
 

@@ -14,6 +14,7 @@ from tests.etcd.programs import eventually, need_modules
 from tests.etcd.servers import our_cluster, wait_for
 from tests.etcd.test_tooz_outage import tooz_user
 from tests.support.tls import Authority
+from trio_raft.sync import connect_store
 
 pytestmark = pytest.mark.xdist_group("etcd_limited_clients")
 
@@ -129,6 +130,27 @@ def test_watch_ends_without_an_error_when_its_certificate_expires(client_named, 
             assert json.loads(response.read())["result"]["created"]
     with pytest.raises((OSError, http.client.HTTPException)):
         client.post("/v3/kv/range", OWN)
+
+
+def test_block_ends_the_connections_of_one_namespace_until_it_is_lifted(cluster):
+    [leak], [shop] = cluster.limited_to("leak").members, cluster.limited_to("shop").members
+    key = body_of({"key": b"leak/k"})
+    with (
+        connect_store([leak.address], tls=cluster.client_files) as operator,
+        closing(leak.connect()) as watch,
+        closing(shop.connect()) as other,
+    ):
+        assert ask(other, "/v3/kv/put", OWN)[0] == 200
+        watch.request("POST", "/v3/watch", b'{"create_request": %s}' % key)
+        with watch.getresponse() as response:
+            assert json.loads(response.readline())["result"]["created"]
+            operator.block_namespace("leak")
+            assert "'leak' is blocked" in json.loads(response.read())["error"]["message"]
+        status, answer = leak.post("/v3/kv/put", key)
+        assert (status, answer["code"], "'leak' is blocked" in answer["message"]) == (403, 9, True)
+        assert ask(other, "/v3/kv/put", OWN)[0] == 200
+        operator.unblock_namespace("leak")
+        assert leak.post("/v3/kv/put", key)[0] == 200
 
 
 def test_tooz_needs_the_namespace_tooz(cluster):

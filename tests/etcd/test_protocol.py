@@ -48,7 +48,6 @@ REFUSED = [
     ("kv/range", {"key": b"k", "revision": 1}, 501, "past revisions"),
     ("kv/txn", {"success": [{"request_range": {"key": b"k", "revision": 2}}, put(b"a")]}, 501, "at a revision"),
     ("kv/compaction", {"revision": 1}, 501, "compactions"),
-    ("lease/leases", {}, 501, "all leases"),
     ("auth/user/add", {}, 501, "users"),
     ("auth/authenticate", {}, 412, "etcdserver: authentication is not enabled"),
     ("lock/lock", {}, 501, "locks"),

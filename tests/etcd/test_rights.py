@@ -104,6 +104,7 @@ def writes(prefix=None, lease=None):
 
 
 WITHOUT_DATA = {"cluster/member/list": 200, "maintenance/status": 200, "auth/authenticate": 412}
+LISTS_OF_LEASES = "lease/leases", "kv/lease/leases"
 WITHOUT_VERSION = "/version", "/health"
 
 
@@ -187,7 +188,10 @@ def versions_of(client):
 
 async def test_every_route_has_a_rule_and_a_case(raft_cluster):
     async with gateway(raft_cluster) as full:
-        calls = {call for call, _ in [*reads(b"shop/", OWN), *writes(b"shop/", OWN)]} | set(WITHOUT_DATA)
+        calls = {call for call, _ in [*reads(b"shop/", OWN), *writes(b"shop/", OWN)]} | {
+            *WITHOUT_DATA,
+            *LISTS_OF_LEASES,
+        }
         paths = {f"/{version}/{call}" for version in versions_of(full) for call in calls}
         assert set(full.gateway._routes) == paths | set(WITHOUT_VERSION)
         assert calls | {path[1:] for path in WITHOUT_VERSION} == rights.CHECKED
@@ -237,14 +241,14 @@ async def test_calls_without_data_are_open_whatever_their_body_names(raft_cluste
         routes += [("GET", path, 200) for path in WITHOUT_VERSION]
         for path, (method, _) in full.gateway._routes.items():
             routes += [("OPTIONS", path, 200), ("GET" if method == "POST" else "POST", path, 405)]
-        routes += [("OPTIONS", "/", 200), ("POST", "/v3/lease/leases", 501), ("POST", "/v3/maintenance/alarm", 501)]
+        routes += [("OPTIONS", "/", 200), ("POST", "/v3/maintenance/alarm", 501)]
         async with nothing_logged(applied):
             for (method, path, status), may_write in product(routes, [True, False]):
                 answer = await ask(full.limited("shop", may_write=may_write), path, {"key": b"shop2/k"}, method)
                 assert (answer[0], has_secret(answer)) == (status, False), (method, path)
 
 
-@pytest.mark.parametrize("path", ["/v3/kv/compaction", "/v3beta/lease/leases", "/metrics"])
+@pytest.mark.parametrize("path", ["/v3/kv/compaction", "/v3beta/lock/lock", "/metrics"])
 async def test_a_route_that_is_added_later_is_refused(raft_cluster, path):
     async def added(*_):
         return Reply(b"{}")
@@ -367,6 +371,18 @@ async def test_a_lease_has_its_namespace_from_the_grant_on(raft_cluster):
         # Patroni takes a new lease after these answers, but gives up after a refusal.
         assert "TTL" not in (await shop.ok("lease/keepalive", {"ID": lease}))["result"]
         assert (await shop.error("kv/put", {"key": b"shop/k", "lease": lease}))[:2] == (404, 5)
+
+
+@pytest.mark.parametrize("call", LISTS_OF_LEASES)
+async def test_a_list_of_leases_has_only_those_of_the_namespace(raft_cluster, call):
+    async def listed(client):
+        return sorted(int(each["ID"]) for each in (await client.ok(call))["leases"])
+
+    async with gateway(raft_cluster) as full:
+        await fill(full)
+        assert await listed(full) == sorted([OWN, FOREIGN, OF_FULL_CLIENT])
+        assert [await listed(full.limited("shop", may_write=each)) for each in (True, False)] == [[OWN], [OWN]]
+        assert [*await full.limited("blog").ok(call)] == ["header"]
 
 
 async def test_a_lease_does_not_show_a_key_that_a_full_client_has_attached_from_outside(raft_cluster):

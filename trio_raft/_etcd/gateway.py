@@ -45,8 +45,6 @@ AT_ONCE = {"one value": 32, "large": 3}
 
 _LEFT_OUT = {
     "kv/compaction": "compactions",
-    "lease/leases": "lists of all leases",
-    "kv/lease/leases": "lists of all leases",
     "auth/": "users and roles",
     "lock/": "etcd's locks",
     "election/": "etcd's elections",
@@ -82,6 +80,8 @@ class Gateway:
             "kv/lease/revoke": self._revoke,
             "lease/timetolive": self._time_to_live,
             "kv/lease/timetolive": self._time_to_live,
+            "lease/leases": self._leases,
+            "kv/lease/leases": self._leases,
             "watch": self._watch,
             "cluster/member/list": self._members,
             "maintenance/status": self._status,
@@ -136,6 +136,7 @@ class Gateway:
         server = self._node._server  # noqa: SLF001
         if why := server.roster.why_blocked(caller.namespace):
             raise blocked(why)
+        await server.housekeeping.make_known(caller.namespace)  # The id of a lease has only a hash of the name.
 
     async def _answer(self, fields: str) -> str:
         """With the revision that this member has reached."""
@@ -202,15 +203,12 @@ class Gateway:
         if (ttl := max(request["TTL"], SHORTEST_TTL)) > LONGEST_TTL:
             raise Refusal(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
         await self._prepare_write(caller)
-        lease = 0
-        while not lease:  # An id in a namespace has so few random bits that it may be in use.
-            try:
-                lease = await self._raw.grant(ttl, request["ID"] or caller.new_lease_id())
-            except Conflict:
-                if request["ID"]:
-                    raise Refusal(Code.FAILED_PRECONDITION, "etcdserver: lease already exists") from None
-            except StoreFull as error:
-                raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: {error}") from None
+        try:
+            lease = await self._raw.grant(ttl, request["ID"], namespace=caller.namespace or None)
+        except Conflict:
+            raise Refusal(Code.FAILED_PRECONDITION, "etcdserver: lease already exists") from None
+        except StoreFull as error:
+            raise Refusal(Code.RESOURCE_EXHAUSTED, f"trio-raft: {error}") from None
         return Reply((await self._answer_holder(number("ID", lease) + number("TTL", ttl))).encode())
 
     async def _keep_alive(self, body: bytes, caller: Caller) -> Reply:
@@ -255,6 +253,13 @@ class Gateway:
                 keys = await Writer().each(base64(key.encode()) for key in info.keys if caller.may_use(Read(key)))
             fields = number("TTL", info.remaining) + number("grantedTTL", info.ttl) + array("keys", keys)
         return Reply((await self._answer(number("ID", request["ID"]) + fields)).encode())
+
+    async def _leases(self, body: bytes, caller: Caller) -> Reply:
+        requests.EMPTY.parse(body)
+        async with self._lines["large", False].place(caller.namespace):
+            leases = await self._raw.leases(namespace=caller.namespace or None)
+            items = await Writer().each(f'{{"ID":"{lease}"}}' for lease in leases)
+        return Reply((await self._answer(array("leases", items))).encode())
 
     # ------------------------------------------------------------------------------------ the cluster
 

@@ -3,8 +3,6 @@
 House rule: a call that is not in ``CHECKED`` is refused.  Add one only if it asks its ``Caller``, or has no data.
 """
 
-import secrets
-
 from trio_raft._etcd.replies import Code, Refusal
 from trio_raft._types.rights import Rights
 from trio_raft.store._format import namespaces
@@ -15,7 +13,7 @@ CHECKED = frozenset(
     [
         *("kv/range", "kv/put", "kv/deleterange", "kv/txn", "watch"),
         *("lease/grant", "lease/keepalive", "lease/revoke", "kv/lease/revoke"),
-        *("lease/timetolive", "kv/lease/timetolive"),
+        *("lease/timetolive", "kv/lease/timetolive", "lease/leases", "kv/lease/leases"),
         *("cluster/member/list", "maintenance/status", "auth/authenticate", "version", "health"),
     ]
 )
@@ -41,9 +39,6 @@ class Caller:
 
     def require_lease(self, lease: int, *, writes: bool) -> None:
         self._require(self._rights is None or namespaces.is_numbered_lease(self._prefix, lease), writes=writes)
-
-    def new_lease_id(self) -> int:
-        return namespaces.lease_id_in(self._prefix, secrets.randbits(63))
 
     def _require(self, is_inside: bool, *, writes: bool) -> None:
         if not is_inside or (writes and self._rights is not None and not self._rights.may_write):

@@ -194,17 +194,25 @@ class RawStore:
 
     # ------------------------------------------------------------------------------------ leases
 
-    async def grant(self, ttl: int, lease: int = 0) -> int:
-        """Begin a numbered lease of ``ttl`` seconds, at least 2, and return its id.  The id 0 stands for a random one.
+    async def grant(self, ttl: int, lease: int = 0, *, namespace: str | None = None) -> int:
+        """Begin a numbered lease of ``ttl`` seconds, at least 2, and return its id.
+
+        The id 0 stands for a random one in the store's namespace, or in this one.  Such a grant overtakes writes that
+        wait, as a renewal does.
 
         Nothing renews it for you.  Raises Conflict if the id is in use, and StoreFull at the limit of such leases.
         """
+        prefix = self._prefix_of(namespace)
+        ttl = typed("the ttl", ttl, int)
         if typed("the lease", lease, int):
-            await self._calls.propose(v2.StoreNumberedLeaseV2(lease, typed("the ttl", ttl, int)))
+            # Not urgent: it must not overtake a cancelled revoke of the same id.
+            await self._calls.propose(v2.StoreNumberedLeaseV2(lease, ttl))
             return lease
         while True:
+            lease = lease_id_in(prefix, secrets.randbits(63))
             with suppress(Conflict):  # An id in a namespace has so few random bits that it may be in use.
-                return await self.grant(ttl, lease_id_in(self._calls.prefix, secrets.randbits(63)))
+                await self._calls.propose(v2.StoreNumberedLeaseV2(lease, ttl), urgent=True)
+                return lease
 
     async def renew(self, lease: int) -> int:
         """Let a lease last for its ttl from now, and return that, in seconds.  Raises LeaseLost."""
@@ -224,13 +232,18 @@ class RawStore:
 
         Raises InvalidArgument if the store has another namespace, or if the member runs 0.5.0 or older.
         """
-        prefix = ""
-        if namespace is not None:
-            v4.check_namespace(typed("the namespace", namespace, str))
-            prefix = f"{namespace}/"
-        if self._calls.prefix and prefix not in ("", self._calls.prefix):
-            raise InvalidArgument(f"this store is not in the namespace {namespace!r}. Use one without a namespace")
+        prefix = self._prefix_of(namespace)
         return list(await self._calls.query(v4.StoreNumberedLeasesV4("" if self._calls.prefix else prefix)))
+
+    def _prefix_of(self, namespace: str | None) -> str:
+        """Raises InvalidArgument if the store has another namespace."""
+        if namespace is None:
+            return self._calls.prefix
+        v4.check_namespace(typed("the namespace", namespace, str))
+        prefix = f"{namespace}/"
+        if self._calls.prefix not in ("", prefix):
+            raise InvalidArgument(f"this store is not in the namespace {namespace!r}. Use one without a namespace")
+        return prefix
 
     # ------------------------------------------------------------------------------------ members
 
