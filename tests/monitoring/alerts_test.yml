@@ -226,3 +226,19 @@ tests:
           - exp_labels: {cluster_id: c, severity: warning}
             exp_annotations:
               summary: "A run of a schedule of c has failed. Read its error with trio-raft schedule list."
+  - interval: 1m
+    input_series:
+      - {series: 'trio_raft_client_usage{cluster_id="c", node_id="n1", resource="connections"}', values: 9x4 12 9x9}
+      - {series: 'trio_raft_client_usage_limit{cluster_id="c", node_id="n1", resource="connections"}', values: 10x15}
+      - {series: 'trio_raft_client_usage{cluster_id="c", node_id="n1", resource="watches"}', values: 5000x15}
+      - {series: 'trio_raft_client_usage{cluster_id="c", node_id="n2", resource="connections"}', values: 0x15}
+      - {series: 'trio_raft_client_usage_limit{cluster_id="c", node_id="n2", resource="connections"}', values: 0x15}
+    alert_rule_test:
+      - {alertname: TrioRaftClientLimitReached, eval_time: 4m}
+      - {alertname: TrioRaftClientLimitReached, eval_time: 9m}
+      - alertname: TrioRaftClientLimitReached
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {cluster_id: c, node_id: n1, resource: connections, severity: warning}
+            exp_annotations:
+              summary: "The connections of n1 have reached their limit. Run trio-raft status for the largest user and the remedy."

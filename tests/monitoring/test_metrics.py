@@ -181,6 +181,7 @@ async def test_manual_and_files_name_the_metrics(raft_cluster):
         leader = await cluster.wait_leader()
         async with use_store(leader) as store:
             await RawStore(store).grant(60)  # Without such a lease, its gauges are absent.
+            await store.block_namespace("shop")  # Likewise.
             async with store.singleton("daily", idle, every="1d"):  # Likewise.
                 await trio.sleep(1)
         text = generate_latest(registry_of(leader)).decode()

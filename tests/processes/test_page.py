@@ -262,6 +262,30 @@ def test_figures_fit_and_stay_text(browser, width):
 
 
 @pytest.mark.parametrize("width", [WIDE, NARROW])
+def test_parts_of_namespaces_fit_and_stay_text(browser, width):
+    markup = '<img src="x" class="injected">'
+    shares = [[markup, 900], ["", 50], *([f"{number:w>63}", 1] for number in range(18))]
+    answer = status(figures=[{"name": "store_leases", "value": 968, "limit": 1000, "shares": shares}])
+    answer["members"][0]["usage"] = [
+        {"name": "watches", "used": 0, "limit": None, "namespaces": {}},
+        {"name": "connections", "used": 11, "limit": 10, "namespaces": {markup: 10, "7": 1}},
+    ]
+    answer["members"][1]["usage"] = [{"name": "connections", "used": 2, "limit": 10, "namespaces": {"": 2}}]
+    tab = MockedTab(browser, width)
+    tab.poll(answer)
+    assert tab["#of-machine .shares small"].all_text_contents()[:2] == [f"{markup} 900", "(none) 50"]
+    assert [" ".join(text.split()) for text in tab["#of-clients > div"].all_text_contents()] == [
+        f"connections of n1 11 of 10 full {markup} 107 1",
+        "connections of n2 2 of 10 20%",
+    ]
+    assert tab[".injected"].count() == 0
+    tab.check(tab.URL)
+    photograph(tab, "namespaces")
+    tab.poll(status())
+    expect(tab["#figures"]).to_be_hidden()
+
+
+@pytest.mark.parametrize("width", [WIDE, NARROW])
 def test_one_to_nine_members_with_long_ids_fit(browser, width):
     tab = MockedTab(browser, width)
     for count in range(1, 10):

@@ -40,6 +40,11 @@ def _round_trips(name: str) -> Callable[[Statistics], Samples]:
     return _of_peers(lambda _, peer: peer.timings.get(name, Histogram()))
 
 
+def _by_namespace(labels: Mapping[str, str], parts: Mapping[str, float]) -> Samples:
+    """Not the label ``namespace``, which Kubernetes gives to every target."""
+    return [({**labels, "store_namespace": namespace}, amount) for namespace, amount in parts.items()]
+
+
 FAMILIES = (
     Family("has_leader", "gauge", "1 if this server knows a leader", _own(lambda s: s.leader is not None)),
     Family("is_leader", "gauge", "1 if this server leads", _own(lambda s: s.role == "leader")),
@@ -61,6 +66,24 @@ FAMILIES = (
         _own(lambda s: s.failed_proposals),
     ),
     Family("clients", "gauge", "Connected clients", _own(lambda s: s.clients)),
+    Family(
+        "client_usage",
+        "gauge",
+        "The connections or watches of this server's clients",
+        lambda s: [({"resource": u.name}, u.used) for u in s.usage],
+    ),
+    Family(
+        "client_usage_limit",
+        "gauge",
+        "Their limit, without the reserve; absent if they share none",
+        lambda s: [({"resource": u.name}, u.limit) for u in s.usage],
+    ),
+    Family(
+        "client_usage_by_namespace",
+        "gauge",
+        "The part of each of their 20 largest users",
+        lambda s: [each for u in s.usage for each in _by_namespace({"resource": u.name}, u.namespaces)],
+    ),
     Family(
         "commit_seconds",
         "histogram",
@@ -106,6 +129,12 @@ FAMILIES = (
         "gauge",
         "1 while a figure has no room below its limit",
         lambda s: [({"figure": f.name}, f.is_full) for f in s.figures if f.limit is not None or f.is_full],
+    ),
+    Family(
+        "figure_by_namespace",
+        "gauge",
+        "The part of each of a figure's 20 largest users",
+        lambda s: [each for f in s.figures for each in _by_namespace({"figure": f.name}, dict(f.shares))],
     ),
     Family("diverged_members", "gauge", "Members whose state differed when compared", _own(lambda s: len(s.diverged))),
     Family(

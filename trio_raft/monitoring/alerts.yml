@@ -83,6 +83,15 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.node_id }} is near the end of its lifetime. Renew it."
 
+      # Clients that come and go are at the limit only at times.
+      - alert: TrioRaftClientLimitReached
+        expr: max_over_time(trio_raft_client_usage[2m]) >= (trio_raft_client_usage_limit > 0)
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The {{ $labels.resource }} of {{ $labels.node_id }} have reached their limit.
+            Run trio-raft status for the largest user and the remedy.
+
       # The range bridges a failover, after which the new leader must compare again.
       - alert: TrioRaftReplicaDiverged
         expr: max by (cluster_id, member) (max_over_time(trio_raft_diverged_index[5m]))

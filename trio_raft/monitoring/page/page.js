@@ -78,8 +78,8 @@ function setTone(element, tone, label) {
 }
 
 /** Gives a list one copy of a template for each item, and lets `show` fill it in. */
-function fill(selector, template, items, show) {
-  const list = find(selector);
+function fill(selector, template, items, show, parent = document) {
+  const list = find(selector, parent);
   while (list.children.length > items.length) list.lastElementChild.remove();
   while (list.children.length < items.length) list.append(find(template).content.firstElementChild.cloneNode(true));
   items.forEach((item, index) => show(list.children[index], item));
@@ -167,24 +167,50 @@ function amount(name, value) {
   return `${(size < 100 ? rounded : whole).format(size)} ${SIZES[power]}`;
 }
 
+function showFigure(item, label, { name, value, meaning = "", limit, is_full: isFull, shares = [] }) {
+  const share = limit == null ? 0 : limit > 0 ? Math.max(value / limit, 0) : 1;
+  // Without a namespace, the only part would repeat the value.
+  const parts = shares.some(([namespace]) => namespace) ? shares : [];
+  item.classList.toggle("limited", limit != null);
+  item.dataset.tone = isFull ? "error" : share >= NEARLY_FULL ? "warning" : "good";
+  item.title = meaning;
+  write("dt", label, item);
+  write(".value", amount(name, value), item);
+  write(".limit", limit == null ? "" : `of ${amount(name, limit)}`, item);
+  write(".used", isFull ? "full" : limit == null ? "" : `${Math.floor(100 * share + 1e-9)}%`, item);
+  find(".bar span", item).style.width = `${100 * Math.min(share, 1)}%`;
+  const showPart = (element, [namespace, part]) => {
+    write("bdi", namespace || "(none)", element);
+    write("b", amount(name, part), element);
+  };
+  fill(".shares", "#share", parts, showPart, item);
+}
+
+/** The connections and watches of one member, in the form of figures. A member of 0.5.0 reports none. */
+function figuresOfClients({ id, usage = [] }) {
+  const inUse = usage.filter(({ used }) => used > 0);
+  return inUse.map(({ name, used, limit, namespaces }) => {
+    // An object would put names that are numbers first.
+    const shares = Object.entries(namespaces).sort(([, a], [, b]) => b - a);
+    return { member: id, name, value: used, limit, is_full: limit != null && used >= limit, shares };
+  });
+}
+
 function showFigures() {
   const figures = status.figures ?? [];
+  const ofClients = status.members.flatMap(figuresOfClients);
   const isStore = figures.every(({ name }) => name.startsWith("store_"));
-  const shareOf = ({ value, limit }) => (limit > 0 ? Math.max(value / limit, 0) : 1);
-  find("#figures").hidden = figures.length === 0;
+  const words = (name) => name.replace(/_(bytes|seconds)$/, "").replaceAll("_", " ");
+  const limitedFirst = (items) => [...items].sort((a, b) => (a.limit == null) - (b.limit == null));
+  find("#figures").hidden = figures.length + ofClients.length === 0;
+  find("#figures-title").hidden = find("#of-machine").hidden = figures.length === 0;
+  find("#clients-title").hidden = find("#of-clients").hidden = ofClients.length === 0;
   write("#figures-title", isStore ? "Store" : "State machine");
-  const inOrder = [...figures].sort((a, b) => (a.limit == null) - (b.limit == null));
-  fill("#figures dl", "#figure", inOrder, (item, figure) => {
-    const { name, value, meaning, limit, is_full: isFull } = figure;
-    const share = limit == null ? 0 : shareOf(figure);
-    item.classList.toggle("limited", limit != null);
-    item.dataset.tone = isFull ? "error" : share >= NEARLY_FULL ? "warning" : "good";
-    item.title = meaning;
-    write("dt", name.slice(isStore ? "store_".length : 0).replace(/_(bytes|seconds)$/, "").replaceAll("_", " "), item);
-    write(".value", amount(name, value), item);
-    write(".limit", limit == null ? "" : `of ${amount(name, limit)}`, item);
-    write(".used", isFull ? "full" : limit == null ? "" : `${Math.floor(100 * share + 1e-9)}%`, item);
-    find(".bar span", item).style.width = `${100 * Math.min(share, 1)}%`;
+  fill("#of-machine", "#figure", limitedFirst(figures), (item, figure) => {
+    showFigure(item, words(figure.name.slice(isStore ? "store_".length : 0)), figure);
+  });
+  fill("#of-clients", "#figure", limitedFirst(ofClients), (item, figure) => {
+    showFigure(item, `${words(figure.name)} of ${figure.member}`, figure);
   });
 }
 
