@@ -51,7 +51,8 @@ class Terminal:
 
 
 class Terminals:
-    def __init__(self, directory, ports, stack, *, tls):
+    def __init__(self, directory, ports, stack, *, tls, flags=""):
+        self._flags = flags
         self.directory, self._stack, self._numbers = directory, stack, itertools.count()
         self._addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
         self.members = {}
@@ -65,7 +66,7 @@ class Terminals:
 
     def serve(self, name):
         members = " ".join(f"--members={each}={address}" for each, address in self._addresses.items())
-        command = f"trio-raft serve --node-id={name} --data-directory={name} {members}"
+        command = f"trio-raft serve --node-id={name} --data-directory={name} {members} {self._flags}"
         self.members[name] = self._start(command, {"TRIO_RAFT_TLS": f"tls/{name}"} if self._tls else {})
 
     def start(self, command, **variables):
@@ -108,9 +109,9 @@ def _kill(process, log):
 
 
 @contextmanager
-def open_terminals(directory, *, members=1, tls=False):
+def open_terminals(directory, *, members=1, tls=False, flags=""):
     with held_ports(members) as ports, ExitStack() as stack:
-        terminals = Terminals(directory, ports, stack, tls=tls)
+        terminals = Terminals(directory, ports, stack, tls=tls, flags=flags)
         for number in range(1, members + 1):
             terminals.serve(f"n{number}")
         until(lambda: any("is now leader" in member.output for member in terminals.members.values()))

@@ -15,7 +15,10 @@ ID = "0000000000000001-0000000000000001"
 
 @pytest.mark.parametrize(
     ("release", "refused"),
-    [("4e4a419", ["locks", f"queue requeue {ID}", "delete --prefix --yes a"]), ("8f1b4dd2", ["usage a"])],
+    [
+        ("4e4a419", ["locks", f"queue requeue {ID}", "delete --prefix --yes a"]),
+        ("8f1b4dd2", ["usage a", "clients", "namespace list", "namespace block shop"]),
+    ],
 )
 def test_commands_work_or_ask_for_an_upgrade(tmp_path, python_of, release, refused):
     def call(words):

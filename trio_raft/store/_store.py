@@ -112,6 +112,7 @@ class Store(Generic[OwnT_co]):
         self._guard = self._until_outage if fail_fast else no_guard
         self._patient: Store[OwnT_co] = Store(holding, source) if fail_fast else self
         """For mirrors and singletons."""
+        self._source = source
         self._holding = holding
         self._calls = guarded(holding.calls, self._guard)
         self._own = OwnCalls(self._calls, source)

@@ -1,6 +1,6 @@
 """What the commands for a running cluster print for people."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 
 from trio_raft._cli.cluster.connection import Plain
@@ -9,6 +9,9 @@ from trio_raft._errors import one_line
 from trio_raft._types.figure import amount_text, percent_text, size_text, words_of
 
 UNKNOWN = "-"
+
+MOST_USERS = 3
+"""Namespaces in one row of ``status``."""
 
 
 def status_lines(status: Plain) -> Iterator[str]:
@@ -22,6 +25,9 @@ def status_lines(status: Plain) -> Iterator[str]:
     yield ""
     if figures := status.get("figures"):  # A node of 0.3.0 sends none.
         yield from _table([("FIGURE", "VALUE", "LIMIT", "USED"), *map(_figure_row, figures)])
+        yield ""
+    if users := [*_user_rows(status)]:
+        yield from _table([("RESOURCE", "MEMBER", "VALUE", "LIMIT", "LARGEST NAMESPACES"), *users])
         yield ""
     if status["health"] != "unavailable":
         count = status["tolerates"]
@@ -51,6 +57,23 @@ def _figure_row(figure: Plain) -> Sequence[str]:
     name, value, limit = figure["name"], figure["value"], figure["limit"]
     used = "full" if figure["is_full"] else "" if limit is None else percent_text(value, limit)
     return words_of(name), amount_text(name, value), "" if limit is None else amount_text(name, limit), used
+
+
+def _user_rows(status: Plain) -> Iterator[Sequence[str]]:
+    """Only for what a namespace uses.  A node of 0.5.0 sends no shares."""
+    for figure in status.get("figures", ()):
+        if any(shares := dict(figure.get("shares", ()))):
+            yield _user_row(figure["name"], "all", figure["value"], figure["limit"], shares)
+    for member in status["members"]:
+        for usage in member.get("usage", ()):
+            if any(usage["namespaces"]):
+                yield _user_row(usage["name"], member["id"], usage["used"], usage["limit"], usage["namespaces"])
+
+
+def _user_row(name: str, member: str, value: float, limit: float | None, shares: Mapping[str, float]) -> Sequence[str]:
+    users = [f"{namespace} {amount_text(name, amount)}" for namespace, amount in shares.items() if namespace]
+    limit_text = UNKNOWN if limit is None else amount_text(name, limit)
+    return words_of(name), member, amount_text(name, value), limit_text, ", ".join(users[:MOST_USERS])
 
 
 def member_lines(listed: Plain) -> Iterator[str]:

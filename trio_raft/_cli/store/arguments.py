@@ -33,6 +33,15 @@ _SCHEDULE_STATUSES = (
     "schedule; 4 a process still holds the schedule, or it was removed meanwhile; 5 the store is unavailable, and "
     "nothing was written; 6 the outcome of the write is unknown; 130 interrupted; 141 closed pipe."
 )
+_NAMESPACE_STATUSES = (
+    "Exit status: 0 success; 1 the store refused, or you declined; 2 wrong arguments, or --yes is missing; 3 the "
+    "namespace is not blocked; 5 the store is unavailable, and nothing was written; 6 the outcome of the write is "
+    "unknown; 130 interrupted; 141 closed pipe."
+)
+_CLIENTS_STATUSES = (
+    "Exit status: 0 success; 1 the certificate is limited, or a member is missing from the list; 2 wrong arguments; 5 "
+    "no member answers; 130 interrupted; 141 closed pipe."
+)
 
 
 def add_key_commands(verbs: Verbs) -> None:
@@ -101,6 +110,9 @@ def add_repair_commands(verbs: Verbs) -> None:
     _add_yes(unlock, "ending a lock without --token")
     _add_queue_commands(verbs)
     _add_schedule_commands(verbs)
+    _add_namespace_commands(verbs)
+    clients = _add_repair_command(verbs, "clients", "clients", "list the clients' connections to all members")
+    clients.epilog = _CLIENTS_STATUSES
     usage = _add_repair_command(verbs, "quota", "usage", "show the store's size and quota, and what fills it")
     usage.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="look inside this prefix")
     quota = _add_repair_command(verbs, "quota", "quota", "show or set the store's quota")
@@ -147,6 +159,23 @@ def _add_schedule_commands(groups: Verbs) -> None:
         parser.add_argument("name", metavar="NAME", help="the name of the schedule")
     _add_yes(remove, "removing")
     listing.epilog = start.epilog = remove.epilog = _SCHEDULE_STATUSES
+
+
+def _add_namespace_commands(groups: Verbs) -> None:
+    verbs = groups.add_parser(
+        "namespace",
+        help="list, block or unblock namespaces",
+        description="List the namespaces with their part of each limit; block one, or lift its block.",
+    ).add_subparsers(required=True, title="commands", metavar="COMMAND")
+    listing = _add_repair_command(verbs, "namespaces", "list", "list what each namespace uses, and which are blocked")
+    block = _add_repair_command(verbs, "namespaces", "block", "refuse a namespace's limited clients on all members")
+    unblock = _add_repair_command(verbs, "namespaces", "unblock", "lift the block of a namespace")
+    for parser in (block, unblock):
+        parser.add_argument("name", type=namespace_name, metavar="NAME", help="the name of the namespace")
+    text = "also end its locks and leases now, and delete the keys that are attached to them"
+    block.add_argument("--end-leases", action="store_true", help=text)
+    _add_yes(block, "ending the leases")
+    listing.epilog = block.epilog = unblock.epilog = _NAMESPACE_STATUSES
 
 
 def _add_repair_command(verbs: Verbs, module: str, verb: str, text: str) -> argparse.ArgumentParser:

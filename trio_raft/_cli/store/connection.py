@@ -4,7 +4,7 @@ import argparse
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import attrs
 import trio
@@ -14,6 +14,7 @@ from trio_raft._cli.console import prepare_signals
 from trio_raft._cli.store.advice import for_the_shell
 from trio_raft._cli.store.arguments import DEFAULT_TIMEOUT
 from trio_raft._cli.store.location import locate_store
+from trio_raft._client.client import Client
 from trio_raft._client.problems import is_no_early_warning
 from trio_raft._errors import ConfigurationError, NoLeader, OutcomeUnknown, RaftError, Rejected
 from trio_raft._settings.config import Timeouts, check_address
@@ -58,6 +59,11 @@ class Connection:
         """For schedules, which have no public calls."""
         return self.store._calls  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
 
+    @property
+    def client(self) -> Client[Any]:
+        """For the list of connections, which is not the store's."""
+        return cast("Client[Any]", self.store._source)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+
     @contextmanager
     def reading(self) -> Iterator[None]:
         with trio.move_on_after(self.timeout):
@@ -98,7 +104,7 @@ async def connect(options: argparse.Namespace, *, limit_writes: bool = False) ->
     arguments, timeout = connection_arguments(options)
     if limit_writes:
         arguments["timeouts"] = attrs.evolve(arguments["timeouts"], outcome_timeout=timeout)
-    async with _connect_quietly(arguments) as store:
+    async with connect_quietly(arguments) as store:
         connection = Connection(store, timeout)
         try:
             # A read first, so that a call that may wait reports an absent store within the timeout too.
@@ -114,7 +120,7 @@ async def connect(options: argparse.Namespace, *, limit_writes: bool = False) ->
 
 
 @asynccontextmanager
-async def _connect_quietly(arguments: dict[str, Any]) -> AsyncIterator[Store]:
+async def connect_quietly(arguments: dict[str, Any]) -> AsyncIterator[Store]:
     """The command's error names the cause, so the client need not."""
     logger = logging.getLogger("trio_raft")
     logger.addFilter(is_no_early_warning)

@@ -6,7 +6,7 @@ House rule: every text from the store goes through ``cell``, so that it can forg
 import argparse
 import json
 import sys
-from collections.abc import AsyncIterable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterable, Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import TypeVar
 
@@ -26,6 +26,11 @@ LONGEST_VALUE = 200
 def cell(text: str) -> str:
     """One word as it is, and any other text as a JSON string."""
     return text if text and " " not in text and '"' not in text and escaped(text) == text else as_json(text)
+
+
+def namespace_cell(namespace: str) -> str:
+    """A dash for what is in no namespace.  No namespace has that name."""
+    return cell(namespace) if namespace else "-"
 
 
 def value_cell(value: object) -> str:
@@ -76,6 +81,12 @@ async def write_table(pages: AsyncIterable[Page[T]], heading: str, rows_of: Call
         write_lines(_aligned(row, widths) for row in rows)
         rows, count = [], count + len(page.items)
     return count
+
+
+def table_lines(heading: str, rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    table = [heading.split(), *rows]
+    widths = [min(max(map(len, column)), WIDEST_COLUMN) for column in zip(*table, strict=True)]
+    return (_aligned(row, widths) for row in table)
 
 
 def _aligned(row: Sequence[str], widths: Sequence[int]) -> str:

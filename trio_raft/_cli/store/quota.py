@@ -3,6 +3,7 @@
 import argparse
 import re
 import sys
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 import attrs
@@ -11,8 +12,9 @@ from trio_raft._cli.console import say
 from trio_raft._cli.store.advice import suggested, too_old
 from trio_raft._cli.store.connection import Connection, run_connected
 from trio_raft._cli.store.destroying import confirm
+from trio_raft._cli.store.namespace_usage import Row, largest_first, read_namespaces, table_of_namespaces
 from trio_raft._cli.store.output import cell, write_result
-from trio_raft._cli.store.shares import read_shares, table_of
+from trio_raft._cli.store.shares import MOST_ROWS, read_shares, table_of
 from trio_raft._errors import PermissionDenied
 from trio_raft._settings.units import as_bytes
 from trio_raft._types.figure import size_text
@@ -33,8 +35,10 @@ async def _usage(connection: Connection, options: argparse.Namespace) -> None:
     fields: dict[str, object] = {}
     lines: list[str] = []
     namespace, total = connection.namespace, None
+    quota = None
     with suppress(PermissionDenied), connection.reading():  # A limited client sees only its own shares.
         usage = await connection.store.usage()
+        quota = usage.quota
         counts = f"keys    {usage.keys:,}", f"jobs    {usage.jobs:,}", f"leases  {usage.leases:,}"
         fields, lines, total = attrs.asdict(usage), [*_sizes(usage), *counts], None if namespace else usage.size
     if namespace:
@@ -54,7 +58,22 @@ async def _usage(connection: Connection, options: argparse.Namespace) -> None:
             under = f" under {cell(options.prefix)}" if options.prefix else ""
             lines.append(f"{'of these, ' if lines else ''}{_exact(total)}{under}{connection.where}")
         lines += table_of(shares, total)
+    if not options.prefix:
+        with suppress(UpgradeNeeded):
+            rows = largest_first(await read_namespaces(connection))
+            fields["namespaces"] = [row._asdict() for row in rows]
+            lines += _namespace_lines(rows, quota)
     write_result(options, fields, *lines)
+
+
+def _namespace_lines(rows: Sequence[Row], quota: int | None) -> Iterator[str]:
+    """Nothing if namespaces have only bytes: the first table shows those, and scripts read it to the end."""
+    if not any(row.namespace and (row.is_blocked or any(row._replace(size=0).amounts)) for row in rows):
+        return
+    yield ""
+    yield from table_of_namespaces(rows[:MOST_ROWS], quota)
+    if len(rows) > MOST_ROWS:
+        yield f"and {len(rows) - MOST_ROWS:,} more: see trio-raft namespace list"
 
 
 async def _quota(connection: Connection, options: argparse.Namespace) -> None:

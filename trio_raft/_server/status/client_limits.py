@@ -10,7 +10,7 @@ from trio_raft._types.figure import NEARLY_FULL, percent_text, words_of
 from trio_raft._types.messages import Problem
 from trio_raft._types.status import MemberStatus
 
-_REMEDY = "Find the program with trio-raft clients, and repair it, or block its namespace"
+_REMEDY = "Find the program with trio-raft clients, and repair it, or stop it with trio-raft namespace block NAME"
 
 _RAISING = {"connections": ". If the use is right, raise max_clients, and the limit of open files"}
 

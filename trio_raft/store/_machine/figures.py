@@ -22,12 +22,18 @@ REFUSAL_SECONDS = 60.0
 
 _MORE_BYTES = (
     "Raise the quota with trio-raft quota SIZE. Or see what fills the store with trio-raft usage, and remove it "
-    "with trio-raft delete --prefix PREFIX or trio-raft queue delete --all QUEUE"
+    "with trio-raft delete --prefix PREFIX or trio-raft queue delete --all QUEUE. To stop a namespace's writes: "
+    "trio-raft namespace block NAME"
 )
+_END_LEASES = "To end those of a namespace now: trio-raft namespace block NAME --end-leases"
 _FEWER_LEASES = (
-    "This limit is fixed. Stop programs that hold or wait for many leases, locks or jobs; theirs then expire"
+    "This limit is fixed. Stop programs that hold or wait for many leases, locks or jobs; theirs then expire. "
+    + _END_LEASES
 )
-_REVOKE = "This limit is fixed. Find the program that takes leases and never revokes them, or give those a shorter ttl"
+_REVOKE = (
+    "This limit is fixed. Find the program that takes leases and never revokes them, or give those a shorter ttl. "
+    + _END_LEASES
+)
 _REMOVE = "This limit is fixed. See them with trio-raft schedule list, and remove some with trio-raft schedule remove"
 _FIND_SCHEDULE = (
     "See which with trio-raft schedule list. Start its program, or end a run that hangs. If it is retired, remove it "

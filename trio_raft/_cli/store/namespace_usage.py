@@ -1,0 +1,101 @@
+"""Each namespace's part of each limit, for ``trio-raft usage`` and ``namespace list``.
+
+House rule: what is not known is None, never 0.
+"""
+
+import sys
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from trio_raft._cli.console import say
+from trio_raft._cli.runner import Failure
+from trio_raft._cli.store.clients import read_clients, warn_of_missing
+from trio_raft._cli.store.connection import Connection, Unavailable
+from trio_raft._cli.store.output import namespace_cell, table_lines
+from trio_raft._errors import PermissionDenied
+from trio_raft._types.clients import ClientList
+from trio_raft.store import NamespaceUsage
+from trio_raft.store._machine.leases import MOST_LEASES
+from trio_raft.store._machine.numbered_leases import MOST_NUMBERED
+from trio_raft.store._machine.schedules import MOST_SCHEDULES
+
+MOST_USERS = 1000
+"""Of each of the store's limits; the store tells no more."""
+
+
+class Row(NamedTuple):
+    namespace: str
+    is_blocked: bool | None
+    size: int | None = None
+    leases: int | None = None
+    numbered_leases: int | None = None
+    schedules: int | None = None
+    connections: int | None = None
+    watches: int | None = None
+
+    @property
+    def amounts(self) -> tuple[int | None, ...]:
+        return self.size, self.leases, self.numbered_leases, self.schedules, self.connections, self.watches
+
+
+async def read_namespaces(connection: Connection) -> list[Row]:
+    """All that use something or are blocked, by name.  In a namespace, only that one.  Raises UpgradeNeeded."""
+    with connection.reading():
+        stored = {each.namespace: each for each in await connection.store.usage_by_namespace(limit=MOST_USERS)}
+    blocked, clients = None, None
+    with suppress(PermissionDenied):  # A limited client sees only what its namespace stores.
+        with connection.reading():
+            blocked = {*await connection.store.blocked_namespaces()}
+        clients = await _clients_if_known(connection)
+    connections, watches = Counter[str](), Counter[str]()
+    for each in clients.connections if clients else ():
+        connections[each.namespace] += 1
+        watches[each.namespace] += each.watches
+
+    def row_of(name: str) -> Row:
+        row = Row(name, None if blocked is None else name in blocked)
+        if name in stored or len(stored) < MOST_USERS:
+            used = stored.get(name, NamespaceUsage(name, 0, 0, 0, 0))
+            row = Row(name, row.is_blocked, used.size, used.leases, used.numbered_leases, used.schedules)
+        return row._replace(connections=connections[name], watches=watches[name]) if clients else row
+
+    names = {connection.namespace} if connection.namespace else {*stored, *connections, *(blocked or ())}
+    return [row_of(name) for name in sorted(names)]
+
+
+async def _clients_if_known(connection: Connection) -> ClientList | None:
+    try:
+        clients = await read_clients(connection)
+    except (Unavailable, Failure) as error:
+        say(f"warning: the connections are not counted: {error}", stream=sys.stderr)
+        return None
+    warn_of_missing(clients, "are not counted")
+    return clients
+
+
+def largest_first(rows: Sequence[Row]) -> list[Row]:
+    """The largest user of each limit, then the second largest of each, and so on."""
+    best_rank = dict.fromkeys(rows, len(rows))
+    for column in zip(*(row.amounts for row in rows), strict=True):
+        amounts = {row: amount for row, amount in zip(rows, column, strict=True) if amount}
+        for rank, (row, _) in enumerate(Counter(amounts).most_common()):
+            best_rank[row] = min(best_rank[row], rank)
+    return sorted(rows, key=lambda row: best_rank[row])
+
+
+def table_of_namespaces(rows: Sequence[Row], quota: int | None) -> Iterator[str]:
+    """The last row has the store's limits.  Those of connections and watches are each member's own."""
+    limits = ["(limit)", *map(_amount_cell, (quota, MOST_LEASES, MOST_NUMBERED, MOST_SCHEDULES)), "-", "-", "-"]
+    heading = "NAMESPACE BYTES LEASES NUMBERED SCHEDULES CONNECTIONS WATCHES BLOCKED"
+    return table_lines(heading, [*map(_cells, rows), limits])
+
+
+def _cells(row: Row) -> list[str]:
+    blocked = {True: "yes", False: "no", None: "?"}[row.is_blocked]
+    return [namespace_cell(row.namespace), *map(_amount_cell, row.amounts), blocked]
+
+
+def _amount_cell(amount: int | None) -> str:
+    return "?" if amount is None else f"{amount:,}"
