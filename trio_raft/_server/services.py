@@ -31,6 +31,7 @@ from trio_raft._server.core.quarantine import save_quarantine
 from trio_raft._server.core.rivals import watch_for_rival
 from trio_raft._server.core.server import Server
 from trio_raft._server.elections.election import campaign, follow
+from trio_raft._server.elections.standing_by import keep_standbys
 from trio_raft._server.elections.transfer import hand_over_before_closing
 from trio_raft._server.leader import lead
 from trio_raft._server.listening import watch_names
@@ -186,6 +187,8 @@ class Services:
                     nursery.start_soon(watch_for_rival, server, name="rivals")
                     nursery.start_soon(save_quarantine, server, self._stores.log, name="quarantine")
                     nursery.start_soon(trio.serve_listeners, service.serve, list(self._listeners), name="peers")
+                    if server.config.max_clients:
+                        nursery.start_soon(keep_standbys, server, name="standbys")
                     if server.features.codec.may_be_exact:
                         notes = Notes(self._stores.log, "features", server.state.incarnation)
                         interval = server.config.timeouts.heartbeat_interval

@@ -4,7 +4,7 @@ Serving what they ask over their connections is in ``peer_service.py``.
 """
 
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
 import attrs
@@ -16,6 +16,7 @@ from trio_raft._runtime.platform import open_file_limit
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.rivals import give_way
 from trio_raft._server.core.server import Server
+from trio_raft._server.core.standbys import Standby
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, dial
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.entry import LogIndex
@@ -35,9 +36,30 @@ async def dial_peer(server: Server, peer: ServerId, purpose: Purpose) -> Channel
     leadership = server.leadership
     replies: list[HelloReply] = []
     channel = await _dial(server, peer, purpose, attrs.evolve(server.handshake, note_reply=replies.append))
+    return await _compared(server, leadership, channel, replies[-1])
+
+
+async def dial_standby(server: Server, voter: ServerId) -> Standby:
+    """A new control connection of a server that does not lead, but may soon.  Raises as ``dial_peer`` does."""
+    replies: list[HelloReply] = []
+    channel = await _dial(server, voter, Purpose.CONTROL, attrs.evolve(server.handshake, note_reply=replies.append))
+    return Standby(channel, replies[-1], opened_at=server.environment.clock.now())
+
+
+async def standby_or_dial(server: Server, peer: ServerId, purpose: Purpose) -> Channel:
+    """``dial_peer`` for heartbeats: a new leader goes on with the connection on which it has just asked for votes."""
+    leadership = server.leadership
+    standby = await server.standbys.take(peer, answered_within=server.config.timeouts.heartbeat_timeout)
+    if standby is None:
+        return await dial_peer(server, peer, purpose)
+    return await _compared(server, leadership, standby.channel, standby.greeting)
+
+
+async def _compared(server: Server, leadership: Leadership | None, channel: Channel, reply: HelloReply) -> Channel:
+    """The channel, after ``_compare_logs`` if this leadership still lasts.  After an error, it is dropped."""
     try:
         if leadership is not None and server.leadership is leadership:
-            await _compare_logs(server, leadership, replies[-1], may_read=purpose is Purpose.REPLICATION)
+            await _compare_logs(server, leadership, reply, may_read=channel.purpose is Purpose.REPLICATION)
     except BaseException:
         await channel.drop()
         raise
@@ -134,14 +156,19 @@ def note_tls(server: Server, channel: Channel, *, dialled: bool) -> None:
 
 @asynccontextmanager
 async def connected(
-    server: Server, peer: ServerId, purpose: Purpose, *, incarnation: Incarnation = Incarnation("")
+    server: Server,
+    peer: ServerId,
+    purpose: Purpose,
+    *,
+    incarnation: Incarnation = Incarnation(""),
+    connect: Callable[[Server, ServerId, Purpose], Awaitable[Channel]] = dial_peer,
 ) -> AsyncIterator[Channel]:
     """``dial_peer`` for the length of a block.  The connection is dropped at the end of the block.
 
     ``incarnation``: raise ChannelBroken if the peer has another data directory than this one.  What a leader knows of a
     follower is of no use for another directory, also if the cluster has admitted that one meanwhile (M6).
     """
-    channel = await dial_peer(server, peer, purpose)
+    channel = await connect(server, peer, purpose)
     try:
         if incarnation not in ("", channel.peer_incarnation):
             raise ChannelBroken(peer, "it has another data directory now")

@@ -60,6 +60,7 @@ from trio_raft._server.core.proposals import Proposals
 from trio_raft._server.core.reply_queue import ReplyQueue
 from trio_raft._server.core.roster import Roster
 from trio_raft._server.core.snapshot_state import ServerSnapshots
+from trio_raft._server.core.standbys import Standbys
 from trio_raft._server.core.standing import Standing
 from trio_raft._server.core.waiters import Waiters
 from trio_raft._settings.config import Config
@@ -156,6 +157,7 @@ class Server:
         self.logs_agree: dict[ServerId, bool] = {}
         """For each follower that this leadership has reached: does its committed log agree with this one (O4)?"""
         self.candidacy = Candidacy()
+        self.standbys = Standbys(environment.clock)
         self.election_timer = ElectionTimer(environment, config.timeouts, restarted=bootstrap.done)
         self._patient_until = -math.inf
         """Until then the silence of another server may come from a slow call (``excused_until``)."""

@@ -18,9 +18,14 @@ A candidate runs two rounds, each in one call of ``campaign``:
 
 If the leader asks this server to take over (``transfer.py``), only the second round takes place.
 
+A server that serves clients asks over connections that are open already (``standing_by.py``).
+
 House rule: after every await, check that this is still the same candidacy.  ``transition`` cancels the role's scope,
 but a task that was already woken continues until its next await.
 """
+
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 import trio
 
@@ -29,12 +34,13 @@ from trio_raft._rules import request_vote
 from trio_raft._rules.request_vote import Tally
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import draw_interval, sleep_until_due
-from trio_raft._server.core.peers import connected
+from trio_raft._server.core.peers import dial_standby
 from trio_raft._server.core.server import Server
+from trio_raft._server.core.standbys import Standby
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import ChannelBroken, cause_of
 from trio_raft._types.entry import Term
-from trio_raft._types.messages import Purpose, RequestVoteReply, ServerId
+from trio_raft._types.messages import RequestVote, RequestVoteReply, ServerId
 from trio_raft.events import NoMajority
 
 PATIENCE = 3
@@ -136,26 +142,68 @@ class _Round:
                 await clock.sleep(timer.draw_delay())
 
     async def _request_vote(self, voter: ServerId) -> None:
-        """Ask one voter until it has answered.  After a refused pre-vote, ask again: the answer may change."""
+        """Ask one voter until it has answered: over the standby connection, and in doubt over a new one, too (E15)."""
+        server = self._server
+        standby = server.standbys.to(voter, server.state.configuration)
+        if standby is None:
+            await self._dial_and_ask(voter)
+            return
+        has_failed = trio.Event()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._dial_in_doubt, standby, has_failed, nursery.cancel_scope, name=f"dial[{voter}]")
+            try:
+                await self._ask(voter, partial(server.standbys.request, standby))
+                nursery.cancel_scope.cancel()
+            except ChannelBroken:
+                has_failed.set()
+
+    async def _dial_in_doubt(self, standby: Standby, has_failed: trio.Event, asking: trio.CancelScope) -> None:
+        """Dial once the standby has failed, or has been silent for a heartbeat interval.  It may still answer first."""
+        clock = self._server.environment.clock
+        began = clock.now()
+        with clock.move_on_after(self._server.config.timeouts.heartbeat_interval):
+            await has_failed.wait()
+        if standby.answered_at >= began:
+            await has_failed.wait()
+        await self._dial_and_ask(standby.channel.peer)
+        asking.cancel()
+
+    async def _dial_and_ask(self, voter: ServerId) -> None:
         server = self._server
         # Short pauses: a voter that has lost its data listens only briefly before it begins a new cluster (O3).
         backoff = Backoff(server.config.timeouts, longest=2 * server.config.timeouts.heartbeat_interval)
         while self._is_current():
             try:
-                async with connected(server, voter, Purpose.CONTROL) as channel:
-                    while self._is_current():
-                        asked_at = server.environment.clock.now_for_leases()
-                        reply = await channel.request(self._request, RequestVoteReply)
-                        server.log_clock.note_date(voter, reply.clock, asked_at=asked_at)
-                        server.log_clock.follow_voter(reply.log_time, reply.log_time_age)
-                        if self._handle_reply(voter, reply) or not self._pre_vote:
-                            return
-                        await server.environment.clock.sleep(self._retry_interval())
+                await self._ask_on_new_connection(voter)
+                return
             except (ChannelBroken, ProtocolError) as error:
                 self._unreachable[voter] = error
                 self._check_all_answered()
             self._report()
             await server.environment.clock.sleep(backoff.next_pause())
+
+    async def _ask_on_new_connection(self, voter: ServerId) -> None:
+        """Afterwards it is the standby for the next round, or for heartbeats."""
+        standby = await dial_standby(self._server, voter)
+        try:
+            await self._ask(voter, partial(standby.channel.request, reply_type=RequestVoteReply))
+        except BaseException:
+            await standby.channel.drop()
+            raise
+        standby.answered_at = self._server.environment.clock.now()
+        await self._server.standbys.keep(standby)
+
+    async def _ask(self, voter: ServerId, request: Callable[[RequestVote], Awaitable[RequestVoteReply]]) -> None:
+        """After a refused pre-vote, ask again: the answer may change."""
+        server = self._server
+        while self._is_current():
+            asked_at = server.environment.clock.now_for_leases()
+            reply = await request(self._request)
+            server.log_clock.note_date(voter, reply.clock, asked_at=asked_at)
+            server.log_clock.follow_voter(reply.log_time, reply.log_time_age)
+            if self._handle_reply(voter, reply) or not self._pre_vote:
+                return
+            await server.environment.clock.sleep(self._retry_interval())
 
     def _retry_interval(self) -> float:
         if self._server.election_timer.in_fast_failover():
