@@ -213,14 +213,14 @@ def read_arguments() -> argparse.Namespace:
         "--rounds",
         type=count,
         metavar="N",
-        help="number of rounds (default: 4, overview, fleet and workers 3, clients 5, failover 10, certificates 21, "
-        "store-size and store-jobs 1)",
+        help="number of rounds (default: 4, overview, fleet and workers 3, clients and crowd 5, failover 10, "
+        "certificates 21, store-size and store-jobs 1)",
     )
     parser.add_argument(
         "--seconds",
         type=positive,
         metavar="S",
-        help="time of each measurement (default: 2, clients, fleet, workers, store-size and store-jobs 1, "
+        help="time of each measurement (default: 2, clients, crowd, fleet, workers, store-size and store-jobs 1, "
         "certificates 0.4)",
     )
     parser.add_argument("--minutes", type=positive, default=60.0, metavar="M", help="store-steady only (default: 60)")

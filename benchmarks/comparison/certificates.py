@@ -7,6 +7,7 @@ import sys
 from collections import deque
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
+from pathlib import Path
 
 import attrs
 
@@ -14,7 +15,7 @@ from . import store
 from .children import output_of, run_child
 from .interleaving import Plan, Results, Turn
 from .outside import Outside, leader_address
-from .systems import BASELINE, BENCHMARKS, START_SECONDS, STORE
+from .systems import BASELINE, BENCHMARKS, START_SECONDS, STORE, System
 from .tables import Row, at_least, by_round, side_by_side
 
 COLUMNS = {name: form for name, form in store.COLUMNS.items() if "cpu" not in name}
@@ -40,17 +41,28 @@ async def measure(plan: Plan, results: Results) -> None:
             clients.rotate()
 
 
-async def _start_all(plan: Plan, results: Results, running: AsyncExitStack) -> list[tuple[str, Outside]]:
-    tls, clients = plan.directory / "tls", list[tuple[str, Outside]]()
+async def create_certificates(plan: Plan) -> Path:
+    """Make those of three members and of ``DIRECTORIES``, and return their directory."""
+    tls = plan.directory / "tls"
     members = [f"n{number}=127.0.0.1:{number}" for number in (1, 2, 3)]  # The ports are not in the certificates.
     create = [sys.executable, "-m", "trio_raft", "certificates", str(tls), *members, "client"]
     await output_of([*create, f"--namespace={NAMESPACE}"], within=START_SECONDS)
+    return tls
+
+
+def with_tls(system: System, tls: Path) -> System:
+    """The store, whose members use these certificates."""
+    return attrs.evolve(system, program=(*system.program, f"--certificates={tls}"))
+
+
+async def _start_all(plan: Plan, results: Results, running: AsyncExitStack) -> list[tuple[str, Outside]]:
+    tls = await create_certificates(plan)
+    clients: list[tuple[str, Outside]] = []
     for system in plan.systems:
-        with_tls = attrs.evolve(system, program=(*system.program, f"--certificates={tls}"))
         for certificate in ["full"] if system.name == BASELINE else DIRECTORIES:
             # Each has its own cluster.  A shared one would hold twice as many keys as the baseline's.
             (directory := plan.directory / f"{system.name}-{certificate}").mkdir()
-            cluster = await running.enter_async_context(with_tls.start(directory, 3))
+            cluster = await running.enter_async_context(with_tls(system, tls).start(directory, 3))
             turn = Turn(system=system, round=0, cluster=cluster, leader=await cluster.leader(), results=results)
             command = [*system.python, str(BENCHMARKS / "store_client.py"), await leader_address(turn)]
             command.append(f"--tls={tls / DIRECTORIES[certificate]}")

@@ -8,6 +8,7 @@ import attrs
 from . import (
     certificates,
     clients,
+    crowd,
     failover,
     fleet,
     gateway,
@@ -96,6 +97,17 @@ MEASURES = {
         loads=fleet.LOADS,
         takes_baseline=True,
         rounds=3,
+        seconds=1.0,
+    ),
+    "crowd": Measure(
+        summary="1,000 clients with TLS, a lease and a mirror: idle, and when the leader is killed, with goals",
+        measure=crowd.measure,
+        summarise=crowd.summarise,
+        columns=crowd.COLUMNS,
+        systems=(SUBJECT,),
+        loads=crowd.LOADS,
+        takes_baseline=True,
+        rounds=5,
         seconds=1.0,
     ),
     "certificates": Measure(

@@ -21,6 +21,7 @@ import throughput
 import trio
 from comparison import (
     clients,
+    crowd,
     fleet,
     gateway,
     gateway_watchers,
@@ -120,7 +121,7 @@ def script(path, commands):
 def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
-        *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates"),
+        *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates", "crowd"),
     }
 
 
@@ -129,6 +130,14 @@ async def test_certificates(table):
     rows = await table("certificates", "--callers=1")
     assert [row["load"] for row in rows] == ["puts/s, 1 caller, limited", "gets/s, 1 caller, limited"]
     assert all(row["figure"] > 0 and row["beside"] == "full" for row in rows)
+
+
+@pytest.mark.soak
+async def test_crowd(table, monkeypatch):
+    monkeypatch.setattr(crowd, "CLIENTS", crowd.PROCESSES)
+    [row] = await table("crowd", "--loads=leader")
+    assert (row["lost_leases"], row["elections"]) == (0, 1)
+    assert row["moved_s"] > 0
 
 
 @pytest.mark.usefixtures("warm_starts")
