@@ -18,6 +18,9 @@ FEW = 50
 PLAIN_SHARE, TLS_SHARE, LONGEST_SPREAD = 0.003, 0.006, 3.0
 """In heartbeat timeouts.  A client's share is about the CPU time that its arrival costs a member."""
 
+SPARE_SHARE = 0.5
+"""Of the spread, for a client that has a spare connection (``spare.py``).  Its arrival needs no handshake."""
+
 ELECTION = 0.4
 """Heartbeat timeouts that a crowd waits first when it has lost the leader.  Candidates dial, too, and would queue
 behind it."""
@@ -34,7 +37,8 @@ class Crowd:
 
     def __init__(self, config: Config, environment: Environment) -> None:
         self._timeouts, self._environment = config.timeouts, environment
-        self._share = PLAIN_SHARE if config.tls is None else TLS_SHARE
+        self._uses_tls = config.tls is not None
+        self._share = TLS_SHARE if self._uses_tls else PLAIN_SHARE
         self._size, self._counted_at = 0, environment.clock.now()
 
     def note(self, clients: int) -> None:
@@ -47,6 +51,15 @@ class Crowd:
     def spread(self) -> float:
         """Seconds that a member needs to receive the crowd."""
         return min(max(self._size - FEW, 0) * self._share, LONGEST_SPREAD) * self._timeouts.heartbeat_timeout
+
+    @property
+    def keeps_spares(self) -> bool:
+        """Without TLS, a handshake is only a small part of an arrival."""
+        return self._uses_tls
+
+    def draw_pause_for_spare(self, *, has_moved: bool) -> float:
+        """Seconds until a client dials its spare.  After a move, those that no member serves yet go first."""
+        return 2 * self.spread + 3 * self.draw_pause() if has_moved else self.draw_pause()
 
     def since_tick(self, ahead: float) -> float:
         """Seconds since the last tick, at so many seconds from now.  Wall clocks that differ cost only more rounds."""

@@ -4,6 +4,7 @@ A client keeps one connection.  Any member can serve it, and the leader does so 
 another member also dials the leader, and moves there if that works.  When its member fails or falls silent, it goes to
 the next one.  While its member has no leader, it asks all others, and moves to the first that has one.  A client
 of a crowd waits for its turn before each of these moves, and goes to the leader only if it is busy (``crowd.py``).
+With TLS, it also keeps a spare connection to another member, which it tries first (``spare.py``).
 
 A client stays with the cluster that served it first.  Another one with the same id has another origin.  Only a client
 that *follows restores* moves on, to a later generation of that cluster, and never back (O5).
@@ -23,11 +24,12 @@ import trio
 
 from trio_raft._calls.command_codec import downgraded
 from trio_raft._calls.machine_types import CallCodecs
-from trio_raft._client.crowd import FEW, Crowd
+from trio_raft._client.crowd import FEW, SPARE_SHARE, Crowd
 from trio_raft._client.link import Link, PendingCall, lineage_behind, why_no_leader
 from trio_raft._client.outage import Outage
 from trio_raft._client.problems import EarlyWarning, WhyNot, in_words, problem_of
 from trio_raft._client.renewal import dial_when_renewed
+from trio_raft._client.spare import Spare
 from trio_raft._errors import HandshakeRefused, NoLeader, ProtocolError
 from trio_raft._runtime.environment import Environment, random_id
 from trio_raft._runtime.event_hub import EventHub
@@ -124,6 +126,13 @@ class Members:
             lineage=self._lineage,
         )
         self._crowd = Crowd(config, environment)
+        self._spare = Spare(
+            self._crowd,
+            environment,
+            config.timeouts,
+            dial=partial(self._shake_hands, attrs.evolve(self._handshake, is_spare=True)),
+            credentials=lambda: transport.credentials.current if isinstance(transport, TLSTransport) else None,
+        )
         self._told: dict[ServerId, str] = {}
         """Where the members are, as one of them said.  The settings may be older, or for another network."""
         self._name = ""
@@ -253,6 +262,7 @@ class Members:
                     nursery.start_soon(self._transport.credentials.keep_current, self._environment, events)
                 await self._stay_connected()
         finally:
+            await self._spare.drop()
             if self._leader is not None:
                 await self._leader.drop()
 
@@ -276,6 +286,8 @@ class Members:
             self._log_stranger()
             head_start, self._has_lost_leader = self._crowd.head_start * self._has_lost_leader, False
             turn = self._crowd.draw_pause(failed_for) * (BLOCKED_TURNS if self._is_blocked else 1)
+            if self._spare.address:
+                turn *= SPARE_SHARE
             await self.clock.sleep(max(backoff.next_pause(), head_start + turn))
 
     async def _try_each(self, places: Sequence[tuple[ServerId, str]]) -> bool:
@@ -304,7 +316,9 @@ class Members:
 
     async def _try(self, member: ServerId, address: str) -> bool:
         """Use this member for as long as it serves, and then any leader that it has led to.  True if one answered."""
-        channel, name, has_served = await self._dial(member, address), member or address, False
+        channel = await self._spare.take(address) or await self._dial(member, address)
+        name = member or address
+        has_served = False
         while channel is not None:
             has_served |= await self._use(channel, name)
             channel, self._leader = self._leader, None
@@ -313,7 +327,7 @@ class Members:
         return has_served
 
     def _places(self) -> Sequence[tuple[ServerId, str]]:
-        """Ids and addresses to try: the program's before those that members told, and the last member last."""
+        """Ids and addresses to try: the spare's, the program's, those that members told, and the last member last."""
         given = [*self._config.members.items()] or [
             (_ANY_MEMBER, each) for address in self._config.join for each in addresses_behind(address)
         ]
@@ -322,21 +336,25 @@ class Members:
             self._environment.random.shuffle(places)
         left = self._left, self._told.get(self._left)
         # A stable sort.  Without an id, the address tells which member it is.
-        return sorted([*given, *told], key=lambda place: place[0] == left[0] if place[0] else place[1] == left[1])
+        known = sorted([*given, *told], key=lambda place: place[0] == left[0] if place[0] else place[1] == left[1])
+        return sorted(known, key=lambda place: place[1] != self._spare.address)
+
+    async def _shake_hands(self, handshake: Handshake, member: ServerId, address: str) -> Channel:
+        return await dial(
+            self._transport,
+            address,
+            handshake,
+            receiver=member,
+            purpose=Purpose.CLIENT,
+            environment=self._environment,
+            timeouts=self.timeouts,
+            is_given=True,
+        )
 
     async def _dial(self, member: ServerId, address: str) -> Channel | None:
         """A connection to this member of this client's cluster.  None if that failed; then ``_problems`` says why."""
         try:
-            channel = await dial(
-                self._transport,
-                address,
-                self._handshake,
-                receiver=member,
-                purpose=Purpose.CLIENT,
-                environment=self._environment,
-                timeouts=self.timeouts,
-                is_given=True,
-            )
+            channel = await self._shake_hands(self._handshake, member, address)
         except (ChannelBroken, ProtocolError) as error:
             self._problems[member or address] = problem_of(error, address)
             if isinstance(error, HandshakeRefused) and error.code == "cluster":
@@ -397,6 +415,8 @@ class Members:
                 nursery.start_soon(self._leave_without_leader, link)
                 if isinstance(self._transport, TLSTransport):
                     nursery.start_soon(self._move_when_renewed, link, channel, self._transport.credentials)
+                if self._crowd.keeps_spares:
+                    nursery.start_soon(self._spare.keep, link, partial(self._places_for_spare, link))
                 reason = await link.run()
                 nursery.cancel_scope.cancel()
         finally:
@@ -493,6 +513,13 @@ class Members:
             places.setdefault(member or ids.get(address, address), []).append((member, address))
         return [each for name, each in places.items() if name != present]
 
+    def _places_for_spare(self, link: Link) -> list[tuple[ServerId, str]]:
+        """Those of the other members, in a random order of the members."""
+        self._told = link.members or self._told
+        others = self._other_places(link.member)
+        self._environment.random.shuffle(others)
+        return [place for places in others for place in places]
+
     async def _ask_other(
         self, link: Link, places: list[tuple[ServerId, str]], began: float, search: trio.CancelScope
     ) -> None:
@@ -500,7 +527,8 @@ class Members:
         if self._crowd.spread:
             await self.clock.sleep(self._crowd.draw_pause())
         for member, address in cycle(places):
-            if (channel := await self._dial(member, address)) is not None:
+            channel = await self._spare.take(address) or await self._dial(member, address)
+            if channel is not None:
                 try:
                     if await self._has_leader(channel, link, member or address, began) and self._leader is None:
                         self._leader = channel

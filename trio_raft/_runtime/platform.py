@@ -101,6 +101,16 @@ def open_file_limit() -> int:
     return sys.maxsize if limit == resource.RLIM_INFINITY else int(limit)
 
 
+def are_files_scarce() -> bool:
+    """Does this process use three quarters of its descriptors?  The system always hands out the lowest free one."""
+    try:
+        lowest_free = os.open(os.devnull, os.O_RDONLY)
+    except OSError:
+        return True
+    os.close(lowest_free)
+    return lowest_free >= open_file_limit() * 3 // 4
+
+
 def raise_open_file_limit() -> None:
     """Raise the soft limit of descriptors to the hard one, or as far as the system permits."""
     if resource is None:

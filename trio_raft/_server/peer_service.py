@@ -8,7 +8,8 @@ Each connection has one purpose, and ``PeerService`` looks up the service for it
 * *join*: see ``admission.py``.
 * *forward*: see ``leader_service.py``.
 * *status*: see ``status/reporting.py``.
-* *client*: see ``client_service.py``.  Clients are no members, and have a limit of their own.
+* *client*: see ``client_service.py``.  Clients are no members, and have a limit of their own.  For their
+  spare connections, see ``spares.py``.
 
 Until a connection has shown that it comes from a member, it is a stranger's: it takes little memory, ends soon, and has
 to go when many others come (``Strangers``).  Whatever opens the port and speaks another protocol, such as a health
@@ -35,6 +36,7 @@ from trio_raft._server.membership.admission import serve_join
 from trio_raft._server.membership.bootstrap import answer_statement
 from trio_raft._server.replication.receiving import QUEUED_REPLIES, serve_replication
 from trio_raft._server.requests.leader_service import serve_calls
+from trio_raft._server.requests.spares import Spares
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._transport.channel import Arriving, Channel, ChannelBroken, accept, name_of
 from trio_raft._transport.frames import Frame
@@ -68,6 +70,7 @@ class PeerService:
         limits = server.config.limits
         self._strangers = Strangers(limits.max_strangers)
         self._arriving = Arriving(max(limits.arriving_bytes, 2 * limits.max_frame_body), self._drop_arriving)
+        self._spares = Spares(server, self._free_for_clients)
         self._members = 0
         """Open connections of members."""
         self._services: Mapping[Purpose, Callable[[Channel], Awaitable[None]]] = {
@@ -92,8 +95,23 @@ class PeerService:
             elif channel is not None:
                 # It may join, or a configuration that this server does not know yet may name it.
                 await self._serve_channel(channel)
-        if known is not None:
-            await (self._serve_client if known.peer == CLIENT else self._serve_member)(known)
+        if known is None:
+            return
+        if known.peer != CLIENT:
+            await self._serve_member(known)
+        elif not known.began_as_spare or await self._hold_spare(known):
+            await self._serve_client(known)
+
+    async def _hold_spare(self, channel: Channel) -> bool:
+        """True once its client has activated it."""
+        connection, _ = self._connections.add(channel)
+        try:
+            return await self._spares.hold(channel, connection.scope)
+        except ProtocolError as error:
+            self._report(channel, BadInput(channel.peer, error.reason))
+            return False
+        finally:
+            self._connections.remove(connection)
 
     def _is_member(self, channel: Channel) -> bool:
         return self._server.state.configuration.names(channel.peer, channel.peer_incarnation)
@@ -110,6 +128,7 @@ class PeerService:
             await channel.drop()
             return
         places.take(namespace)
+        self._spares.give_way()
         try:
             await self._serve_channel(channel)
         finally:

@@ -123,6 +123,8 @@ class Handshake:
     """Of this server's cluster, or of the one that has served this client; None before that is known."""
     follows_restores: bool = False
     """See ``Hello``."""
+    is_spare: bool = False
+    """See ``Hello``."""
     role: Callable[[], str] = lambda: ""
     """The current role, for a peer that lost its connection to the leader and checks whether it still leads."""
     runs_elsewhere: Callable[[ServerId, str], bool] = lambda _peer, _process: False
@@ -188,6 +190,7 @@ class Handshake:
             has_vocabulary=bool(self.vocabulary()),
             follows_restores=self.follows_restores,
             family=lineage.family if lineage else "",
+            is_spare=self.is_spare,
         )
 
     def answer(self, hello: Hello, *, names: Collection[str] | None = None) -> HelloReply:
@@ -395,6 +398,8 @@ class Handshake:
             return "blocked", problem
         if self.has_reserve_for(namespace):
             return None
+        if hello.is_spare:
+            return None  # Without room it is dropped later.  That is no reason to warn the operator.
         if self.clients() >= limit:
             return "clients", f"{own} has {limit} clients. To serve more, raise max_clients in its settings"
         if self.clients() >= (limit := self.most_clients):

@@ -125,6 +125,9 @@ class Feature(enum.IntFlag):
     URGENT_CALLS = 16
     """The field ``urgent`` of ClientCalls."""
 
+    SPARES = 32
+    """The field ``is_spare`` of Hello, and the calls on such a connection."""
+
 
 # ---------------------------------------------------------------------------------------------- handshake
 
@@ -175,6 +178,8 @@ class Hello:
     """The sender is a client that also accepts a cluster which was restored or recovered from its own (O5)."""
     family: str = ""
     """``Lineage.family`` of the cluster that has served such a client; empty if none has."""
+    is_spare: bool = False
+    """The sender is a client that another member serves.  It makes no call here before ``ClientAsks.ACTIVATE``."""
 
 
 @attrs.frozen
@@ -557,6 +562,12 @@ class ClientAsks(enum.Enum):
     FOLLOW = "follow"
     """A question that stays open: after an answer with MORE, the member asks the next one itself.  Only to a member
     that sends beats."""
+
+    KEEP_SPARE = "keep spare"
+    """On a spare connection: the client still lives.  The reply is empty."""
+
+    ACTIVATE = "activate"
+    """On a spare connection: it is a usual one from now on.  There is no reply."""
 
 
 @attrs.frozen

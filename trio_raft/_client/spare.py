@@ -1,0 +1,155 @@
+"""The spare connection of a client in a crowd with TLS: it has shaken hands with another member in advance.
+
+The handshakes of a thousand clients take more CPU time than a lease leaves them after a failover.  A spare takes no
+place from any client (``_server/requests/spares.py``), so its member may end it at any time.
+
+    state     meaning                          next
+    none      the client would have to dial    idle, after a dial in a quiet moment
+    idle      ``take`` hands it over           asking, after each ``replication_stall_timeout``; none when it is taken
+    asking    a keepalive is under way         idle after the answer; otherwise none
+
+House rule: a client works without a spare, so no failure of one is reported.
+"""
+
+from collections.abc import Awaitable, Callable
+
+import attrs
+
+from trio_raft._client.crowd import FEW, Crowd
+from trio_raft._client.link import Link
+from trio_raft._errors import ProtocolError
+from trio_raft._runtime.environment import Environment
+from trio_raft._runtime.platform import are_files_scarce
+from trio_raft._settings.config import Timeouts
+from trio_raft._transport.channel import Channel, ChannelBroken
+from trio_raft._types.messages import ClientAsks, ClientCall, ClientReply, Feature, ServerId
+
+LONGEST_PAUSE = 300.0
+"""Seconds between attempts.  Members that are full would otherwise shake hands with their crowd again and again."""
+
+Place = tuple[ServerId, str]
+
+
+@attrs.frozen
+class _Open:
+    channel: Channel
+    address: str
+    credentials: object
+
+
+class Spare:
+    """Of one client.  It outlasts the link beside which it was dialled."""
+
+    def __init__(
+        self,
+        crowd: Crowd,
+        environment: Environment,
+        timeouts: Timeouts,
+        *,
+        dial: Callable[[ServerId, str], Awaitable[Channel]],
+        credentials: Callable[[], object],
+    ) -> None:
+        """``credentials``: returns another object after the client's certificate was renewed."""
+        self._crowd = crowd
+        self._clock = environment.clock
+        self._random = environment.random
+        self._timeouts = timeouts
+        self._dial = dial
+        self._credentials = credentials
+        self._idle: _Open | None = None
+        self._has_moved = False
+        """Has the client had a link before this one?  Then the rest of its crowd may be moving, too."""
+
+    @property
+    def address(self) -> str:
+        """Where the spare leads; empty if there is none."""
+        return "" if self._idle is None else self._idle.address
+
+    async def take(self, address: str) -> Channel | None:
+        """The spare as a usual connection, if it leads to this address.  Only the first reply shows that it works."""
+        if self._idle is None or self._idle.address != address:
+            return None
+        channel = self._idle.channel
+        self._idle = None
+        try:
+            await channel.send(ClientCall(ClientAsks.ACTIVATE), request_id=0)
+        except ChannelBroken:
+            return None
+        channel.peer_role = ""  # The handshake was long ago.
+        return channel
+
+    async def drop(self) -> None:
+        """Close the spare, if there is one."""
+        if self._idle is not None:
+            channel = self._idle.channel
+            self._idle = None
+            await channel.drop()
+
+    async def keep(self, link: Link, places: Callable[[], list[Place]]) -> None:
+        """Keep a spare while this link lasts.  ``places``: those of the other members.  Runs until cancelled."""
+        has_moved = self._has_moved
+        self._has_moved = True
+        interval = self._timeouts.replication_stall_timeout
+        await self._keep_alive(link)
+        await self._wait_for_crowd(link)
+        await self._clock.sleep(self._crowd.draw_pause_for_spare(has_moved=has_moved))
+        pause = interval
+        while link.knows_spares:  # Otherwise the other members are probably as old.
+            await self._wait_for_crowd(link)
+            await self._open(link, places())
+            opened_at = self._clock.now()
+            await self._keep_alive(link)
+            if self._clock.now() - opened_at > 2 * interval:
+                pause = interval
+            await self._clock.sleep(pause * (0.5 + self._random.random()))
+            pause = min(2 * pause, LONGEST_PAUSE)
+
+    async def _wait_for_crowd(self, link: Link) -> None:
+        """Not during an election: the members need their CPU time."""
+        while link.no_leader or link.clients <= FEW:
+            await link.leader_lot.park()
+        self._crowd.note(link.clients)
+
+    async def _open(self, link: Link, places: list[Place]) -> None:
+        for member, address in places:
+            if link.no_leader or are_files_scarce():
+                return
+            credentials = self._credentials()
+            try:
+                channel = await self._dial(member, address)
+            except (ChannelBroken, ProtocolError):
+                continue
+            spare = _Open(channel, address, credentials)
+            if self._is_of_use(spare, link):
+                self._idle = spare
+                return
+            await channel.drop()
+
+    async def _keep_alive(self, link: Link) -> None:
+        """Returns when there is no spare."""
+        while (spare := self._idle) is not None:
+            self._idle = None
+            is_kept = False
+            try:
+                is_kept = self._is_of_use(spare, link) and await self._answers(spare.channel)
+            finally:
+                if not is_kept:
+                    await spare.channel.drop()
+            if is_kept:
+                self._idle = spare
+                await self._clock.sleep(self._timeouts.replication_stall_timeout)
+
+    def _is_of_use(self, spare: _Open, link: Link) -> bool:
+        channel = spare.channel
+        if not channel.peer_features & Feature.SPARES:
+            return False  # A member of an earlier version counts it as a client.
+        if channel.peer == link.member or channel.peer_origin != link.origin:
+            return False
+        return spare.credentials is self._credentials() and not are_files_scarce()
+
+    async def _answers(self, channel: Channel) -> bool:
+        try:
+            await channel.request(ClientCall(ClientAsks.KEEP_SPARE), ClientReply, within=self._timeouts.request_timeout)
+        except (ChannelBroken, ProtocolError):
+            return False
+        return True
