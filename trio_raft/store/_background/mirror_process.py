@@ -8,6 +8,7 @@ import mmap
 import os
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import repeat
 from operator import itemgetter
 
@@ -16,14 +17,13 @@ _MADV_WIPEONFORK = 18
 
 
 def _page_that_a_fork_wipes() -> memoryview | None:
+    view = None
     if sys.platform == "linux":
-        try:
+        with suppress(OSError):
             page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE)
             page.madvise(_MADV_WIPEONFORK)
-        except OSError:
-            return None
-        return memoryview(page).cast("i")
-    return None
+            view = memoryview(page).cast("i")
+    return view
 
 
 _page = _page_that_a_fork_wipes()
