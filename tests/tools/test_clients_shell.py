@@ -1,5 +1,6 @@
 """An operator finds and stops the namespace that uses up a limit: three members with TLS."""
 
+import os
 import re
 import shlex
 import signal
@@ -13,6 +14,7 @@ from tests.support.manual import section
 from tests.tools.test_store_shell import HOSTILE, is_text, store, tool  # noqa: F401
 from trio_raft._cli.store import clients
 from trio_raft._cli.store.namespace_usage import Row, largest_first
+from trio_raft._runtime import forks
 from trio_raft.store import LeaseLost, Put
 from trio_raft.sync import connect_store
 
@@ -147,3 +149,9 @@ def test_clients_needs_no_quorum_and_names_the_missing_members(terminals, tool):
     finally:
         terminals.members["n3"].process.send_signal(signal.SIGCONT)
         terminals.serve("n2")
+
+
+def test_asking_a_node_leaves_no_descriptor_for_a_child_to_close(tool):
+    """The child of ``lock -d`` would close whatever has that number by then."""
+    assert tool("clients", "-d", "n1").status == 0
+    assert {number for number in forks._descriptors if not os.path.exists(f"/dev/fd/{number}")} == set()

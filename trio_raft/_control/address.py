@@ -71,11 +71,12 @@ class Address:
 
 def read_address(directory: Path) -> Address:
     """The address of the node that has last run in the directory.  Blocks.  Raises OSError."""
-    descriptor = OsFiles().open(directory / SECRET_NAME, write=False)
+    files = OsFiles()
+    descriptor = files.open(directory / SECRET_NAME, write=False)
     try:
         return _address_in(descriptor, directory)
     finally:
-        os.close(descriptor)
+        files.close(descriptor)
 
 
 def renew_address(directory: Path) -> Address:
