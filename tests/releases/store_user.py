@@ -19,7 +19,7 @@ import trio
 
 import trio_raft
 from tests.releases.member import SETTINGS
-from trio_raft.store import Add, Conflict, InvalidArgument, Push, StoreMachine, open_store, use_store
+from trio_raft.store import Add, Conflict, InvalidArgument, Push, StoreFull, StoreMachine, open_store, use_store
 
 TTL = 60
 TOGETHER = 20
@@ -236,6 +236,23 @@ class User:
             except Conflict:
                 assert name in ("requeue_job", "delete_job", "end_lock")  # The store has looked for it.
         return refusals
+
+    async def put_in(self, namespace, most):
+        """How many values of 2,000 bytes the store takes."""
+        for count in range(most):
+            try:
+                await self.store.put(f"{namespace}/{secrets.token_hex(4)}", bytes(2000))
+            except StoreFull:
+                return count
+        return most
+
+    async def call_store(self, method, *arguments):
+        """The text of its refusal, if there is one."""
+        try:
+            await getattr(self.store, method)(*arguments)
+        except InvalidArgument as error:
+            return str(error)
+        return None
 
     async def queues(self):
         return {each.name: each.waiting + each.taken for each in (await self.store.list_queues()).items}

@@ -317,3 +317,28 @@ async def test_format_3_works_throughout_an_upgrade_and_back_and_then_format_4(c
     await cluster.end_applications(tokens)
     for name in list(cluster.processes):
         await cluster.kill(name)
+
+
+@pytest.mark.parametrize("old", ["3f7d2314"])
+async def test_old_clients_get_the_reserve_after_the_last_member_is_upgraded(cluster, old):
+    async with trio.open_nursery() as nursery:
+        for name in (*FOUNDERS, *APPLICATIONS):
+            nursery.start_soon(cluster.start, name, old if name in ("n3", "old client") else NEW)
+    await cluster.call("old client", "call_store", "set_quota", 100_000)
+    assert await cluster.call("old client", "put_in", "web", 100) == 45
+    for leader in "n3", "n1":
+        await cluster.call(leader, "lead")
+        assert await cluster.call("old client", "put_in", "shop", 1) == 0
+        assert "needs format 4" in await cluster.call("new client", "call_store", "block_namespace", "web")
+        assert await cluster.call(leader, "verify") == [list(FOUNDERS), [], []]
+
+    await cluster.kill("n3")
+    await cluster.start("n3", NEW)
+    with trio.fail_after(60):
+        while await cluster.call("n1", "store_format") < 4:  # noqa: ASYNC110
+            await trio.sleep(0.1)
+    assert [await cluster.call("old client", "put_in", name, 1) for name in ("web", "shop")] == [0, 1]
+    assert await cluster.call("n1", "verify") == [list(FOUNDERS), [], []]
+    for name in list(cluster.processes):
+        await cluster.kill(name)
+        assert "StoreNamespacesV4" not in cluster.log_of(name).read_text(), name

@@ -6,6 +6,7 @@ import msgpack
 
 from tests.store.driving import Driver, commit, commit_v2, put, take_v2
 from tests.store.model import Model
+from tests.store.recount import check_usage
 from tests.support import outcomes
 from trio_raft import NotYet, Rejected
 from trio_raft.store import LeaseLost
@@ -46,6 +47,8 @@ class Comparison:
     def restore(self):
         self.driver.restore(self.driver.saved())
         assert self.driver.machine == self.replayed.machine
+        check_usage(self.driver.machine)
+        check_usage(self.replayed.machine)
 
     def elect(self):
         self.driver.term = self.replayed.term = self.driver.term + 1

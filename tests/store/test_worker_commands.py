@@ -12,6 +12,7 @@ import msgpack
 import pytest
 
 from tests.store.driving import Driver, commit_v2, put, take_v2
+from tests.store.recount import check_usage
 from tests.support import outcomes
 from tests.support.extent import seeds
 from trio_raft import NotYet, Rejected
@@ -217,6 +218,7 @@ def test_restored_machine_does_the_same_and_no_job_is_lost(seed, most_leases, fo
         run.step(number)
         if run.draw.random() < 0.1:
             run.restores.restore(run.restores.saved())
+            check_usage(run.applies.machine)
         run.check()
     assert {"ended", "isolation 0", "refused StoreWorkV3"} <= set(+run.counts)
 

@@ -22,6 +22,9 @@ LONGEST_HOST = 255
 _LABEL = r"(?:[A-Za-z0-9_-]|[^\x00-\x7f]){1,63}"
 """Not one set with the range of all other characters, which takes 15 ms to compile."""
 
+_NAMESPACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+"""The store's reserve depends on it, so it is part of store format 4."""
+
 _ADDRESS = "host:port, for example 127.0.0.1:7000"
 
 
@@ -34,7 +37,7 @@ def check_id(key: str, value: str) -> None:
 
 def is_namespace(text: str) -> bool:
     """Without a slash, so that none contains another.  The store keeps keys of its own under ``trio_raft/``."""
-    return re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", text) is not None and text != "trio_raft"
+    return _NAMESPACE.fullmatch(text) is not None and text != "trio_raft"
 
 
 def check_namespace(key: str, value: str) -> None:

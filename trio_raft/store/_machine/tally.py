@@ -75,24 +75,25 @@ class Tally:
     def add(self, namespace: str, amount: int) -> None:
         old = self._used.get(namespace, 0)
         new = old + amount
-        if new:
-            self._used[namespace] = new
-        else:
-            self._used.pop(namespace, None)
         if namespace in self._known:
             self._used_by_known += amount
-        self._used_by_magnitude[old.bit_length()] -= old
-        self._used_by_magnitude[new.bit_length()] += new
-        self._of_magnitude[old.bit_length()].discard(namespace)
+        if old:
+            bits = old.bit_length()
+            del self._used[namespace]
+            self._of_magnitude[bits].remove(namespace)
+            self._used_by_magnitude[bits] -= old
         if new:
-            self._of_magnitude[new.bit_length()].add(namespace)
+            bits = new.bit_length()
+            self._used[namespace] = new
+            self._of_magnitude[bits].add(namespace)
+            self._used_by_magnitude[bits] += new
 
     def know(self, namespace: str) -> None:
-        self._used_by_known += self.used(namespace)
+        self._used_by_known += self._used.get(namespace, 0)
         self._known.add(namespace)
 
     def forget(self, namespace: str) -> None:
-        self._used_by_known -= self.used(namespace)
+        self._used_by_known -= self._used.get(namespace, 0)
         self._known.remove(namespace)
 
     # ------------------------------------------------------------------------------------ the reserve
