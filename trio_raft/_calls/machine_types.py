@@ -61,7 +61,7 @@ class StoreHooks:
 
     @abstractmethod
     def _blocked_namespaces(self) -> frozenset[str]:
-        """The same object, until they change."""
+        """Those whose limited clients the members must refuse."""
 
     @abstractmethod
     def _knows_namespace(self, namespace: str) -> bool:

@@ -77,7 +77,7 @@ class Housekeeping:
             names = list(islice(self._names, NAMES_AT_ONCE))
             try:
                 await propose(store._housekeeping_command(names))  # noqa: SLF001
-            except (RaftError, ValueError, trio.ClosedResourceError):
+            except (RaftError, TypeError, ValueError, trio.ClosedResourceError):
                 self._has_failed = True
                 self._tried_lot.unpark_all()
                 await self._clock.sleep(PAUSE_SECONDS)
