@@ -2,6 +2,7 @@
 
 import resource
 from collections import deque
+from contextlib import ExitStack
 from typing import cast
 
 import attrs
@@ -48,6 +49,7 @@ from trio_raft._types.messages import (
     RequestVoteReply,
     ServerId,
 )
+from trio_raft._types.rights import Rights
 from trio_raft.events import BadInput, Event, MemberContradicts
 from trio_raft.testing._world.network import MemoryNetwork
 
@@ -452,6 +454,32 @@ def test_clients_do_not_interrupt_members() -> None:
     assert dropped == [senders[1], senders[3]]
     arriving.note(cast(Channel, Sender(N3)), 4)
     assert dropped[2:] == [senders[0]]
+
+
+def test_arriving_drops_the_largest_namespace_first() -> None:
+    """Also if another namespace's message is older (A8)."""
+
+    @attrs.frozen(eq=False)
+    class Sender:
+        peer = CLIENT
+        peer_rights: Rights
+
+    dropped: list[object] = []
+    arriving = Arriving(10, dropped.append)
+    senders = [Sender(Rights(namespace, may_write=True)) for namespace in ("shop", "web", "web")]
+    for sender in senders:
+        arriving.note(cast(Channel, sender), 4)
+    assert dropped == [senders[1]]
+
+
+async def test_reserve_takes_its_files_from_strangers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """So the log keeps its own (A8)."""
+    monkeypatch.setattr("resource.getrlimit", lambda _: (64, 64))
+    strangers = Strangers(256)
+    with ExitStack() as stack:
+        for _ in range(20):
+            stack.enter_context(strangers.admit("host", free_for_clients=-4))
+        assert len(strangers._hosts) == 64 // 4 - 4
 
 
 @pytest.mark.parametrize("words", [b"", b"GET /health HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00", b"\n"])
