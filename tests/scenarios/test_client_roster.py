@@ -162,8 +162,11 @@ async def test_operator_lists_the_clients_of_all_members(raft_cluster):
         await cluster.kill("n1")
         with pytest.raises(NoLeader):
             await list_clients(operator)
-        for member in cluster.ids:
-            await cluster.start(member)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(list_clients, operator)  # It waits for a member.
+            await trio.sleep(2)
+            for member in cluster.ids:
+                await cluster.start(member)
 
 
 async def test_earlier_members_list_no_clients(raft_cluster, monkeypatch):

@@ -1,4 +1,5 @@
 """Programs outside the cluster.  Nothing here imports the server.
 
-Reading order: ``client``, ``members`` with ``crowd``, ``link`` with ``probes``, ``outage``, ``problems``, ``sync``.
+Reading order: ``client``, ``members`` with ``crowd``, ``link`` with ``probes``, ``outage``, ``problems``, ``renewal``,
+``listing``, ``sync``.
 """

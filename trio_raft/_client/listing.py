@@ -4,6 +4,8 @@ from contextlib import aclosing, suppress
 from typing import Any
 
 from trio_raft._client.client import Client
+from trio_raft._client.members import Members
+from trio_raft._transport.backoff import Backoff
 from trio_raft._errors import NoLeader, ProtocolError
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._transport.client_list import GATHER_SECONDS, request_list
@@ -11,13 +13,24 @@ from trio_raft._types.clients import ClientList
 
 
 async def list_clients(client: Client[Any]) -> ClientList:
-    """Ask each member in turn, until one has collected the list.
+    """Ask the members in turn, until one has collected the list.
 
     Raises PermissionDenied for a limited certificate, ValueError if only earlier versions answer, and NoLeader if no
-    member does.  Cancelled: no effect.
+    member does for ``replication_stall_timeout``.  Cancelled: no effect.
     """
     members = client._members  # noqa: SLF001
-    began = members.clock.now()
+    timeout = members.timeouts.replication_stall_timeout
+    backoff = Backoff(members.timeouts)
+    with members.clock.move_on_after(timeout):
+        # The list is needed most when the members are too busy for every handshake.
+        while (clients := await _ask_each(members)) is None:
+            await members.clock.sleep(backoff.next_pause())
+        return clients
+    raise NoLeader(timeout, client.why_not_connected or "no member has sent its list of clients")
+
+
+async def _ask_each(members: Members) -> ClientList | None:
+    """None if no member has answered."""
     old_member = ""
     async with aclosing(members.dial_each()) as channels:
         async for channel in channels:
@@ -27,4 +40,4 @@ async def list_clients(client: Client[Any]) -> ClientList:
                 old_member = channel.peer
     if old_member:
         raise ValueError(f"{old_member} runs a version of trio_raft that lists no clients. Upgrade the members")
-    raise NoLeader(members.clock.now() - began, client.why_not_connected or "no member has sent its list of clients")
+    return None

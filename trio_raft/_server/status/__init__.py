@@ -1,6 +1,6 @@
 """What operators want to know: the state of all members, their problems, and whether their states are equal.
 
 Reading order: ``reporting`` (one member about itself), ``figures`` (its state machine), ``gathering`` (asking all),
-``refusals`` (who is at fault), ``judging`` (what follows from the answers), ``verifying`` (digests).  Nothing here
-changes what Raft does.
+``refusals`` (who is at fault), ``judging`` with ``client_limits`` (what follows from the answers), ``listing`` (all
+clients), ``verifying`` (digests).  Nothing here changes what Raft does.
 """
