@@ -5,8 +5,8 @@ from typing import Any
 
 from trio_raft._client.client import Client
 from trio_raft._client.members import Members
-from trio_raft._transport.backoff import Backoff
 from trio_raft._errors import NoLeader, ProtocolError
+from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._transport.client_list import GATHER_SECONDS, request_list
 from trio_raft._types.clients import ClientList
