@@ -90,6 +90,7 @@ def steps_of(seed, *, short):
         "applications": StoreSwarm(f"tests.store.applications {swarm}"),
         "workers": StoreSwarm(f"tests.store.workers {swarm}"),
         "schedules": StoreSwarm(f"tests.store.schedules {swarm}"),
+        "neighbours": StoreSwarm(f"tests.store.neighbours {swarm}"),
         "limited": StoreSwarm(f"tests.store.limited {swarm}"),
         "search": Program(f"tests.search {size('', 'voters=2 learners=1 terms=2 entries=2 changes=1')}"),
         "test": tests(size(f"-m 'not slow' {workers}", "tests/tasks/test_codec.py")),

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
+from unittest import mock
 
 import attrs
 import pytest
@@ -50,6 +51,7 @@ from trio_raft._errors import (
     TransferFailed,
 )
 from trio_raft._server.core.leader_link import MOST_UNANSWERED, RESULTS_KEPT, LeaderLink, LeaderLinks
+from trio_raft._server.core.pace import Pace
 from trio_raft._server.core.server import Server
 from trio_raft._server.requests.forwarding import connect_to_leaders, find_read_index, submit, wait_until_current
 from trio_raft._transport.channel import Channel, ChannelBroken
@@ -75,7 +77,7 @@ COMMAND = EntryKind.COMMAND
 
 
 def make_link(**limits: int) -> LeaderLink:
-    return LeaderLink(N2, Limits(**limits))
+    return LeaderLink(N2, Limits(**limits), mock.Mock(Pace))
 
 
 def submit_to(link: LeaderLink, data: bytes = b"x") -> Ticket[object]:

@@ -37,6 +37,21 @@ class MarkForDigest:
 
 
 @attrs.frozen
+class OutcomeOf:
+    """The outcome that a session keeps for a command.  The result is an ``OutcomePart``; None if there is none."""
+
+    session_index: int
+    session_term: int
+    sequence: int
+    checksum: int
+    """Of the command.  Another one may have used its number."""
+    index: int
+    """Of its entry.  The leader answers when it has applied so far."""
+    start: int
+    """Bytes of the outcome that the caller has."""
+
+
+@attrs.frozen
 class AddMember:
     """See ``Node.add_member``."""
 
@@ -83,6 +98,7 @@ LeaderCall: TypeAlias = (
     ReadIndex
     | TellCommits
     | MarkForDigest
+    | OutcomeOf
     | AddMember
     | RemoveMember
     | ReplaceMember

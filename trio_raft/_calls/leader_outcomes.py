@@ -32,7 +32,18 @@ from trio_raft._errors import (
     text_of,
 )
 
-Result: TypeAlias = int | str | None
+
+@attrs.frozen
+class OutcomePart:
+    """As much of a command's outcome as fits into a reply."""
+
+    data: bytes
+    is_last: bool
+    checksum: int
+    """Of the whole outcome, in the last part."""
+
+
+Result: TypeAlias = int | str | OutcomePart | None
 
 
 @attrs.frozen

@@ -160,6 +160,11 @@ def with_owner(opening: bytes, namespace: str) -> bytes:
     return opening[:4].ljust(4, b"\0") + namespace.encode()
 
 
+def checksum_of(command: bytes) -> int:
+    """It is the same for a copy from before an upgrade."""
+    return zlib.crc32(basic_form(command))
+
+
 class Sessions:
     """The sessions after the last applied entry."""
 
@@ -228,6 +233,15 @@ class Sessions:
         if outcome == NO_RESULT:
             raise SessionExpired(RESULT_LOST)
         return outcome
+
+    def kept_outcome(self, command_id: CommandId, checksum: int) -> bytes | None:
+        """The outcome of the command with this ``checksum_of``, if it is kept.  It changes nothing."""
+        session = self._sessions.get(command_id.session_index)
+        if session is None or session.term != command_id.session_term:
+            return None
+        first, outcome = session.outcomes.get(command_id.sequence, (0, NO_RESULT))
+        is_same = checksum == (zlib.crc32(first) if isinstance(first, bytes) else first)
+        return outcome if is_same and outcome != NO_RESULT else None
 
     def is_new(self, command_id: CommandId) -> bool:
         """Is the session known, and is the outcome of this command not?"""

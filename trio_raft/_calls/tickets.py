@@ -173,6 +173,10 @@ class WaitingCommands:
         """The next command to get room.  The queue must not be empty."""
         return next(iter(self._urgent or self._others))
 
+    def has_before(self, *, urgent: bool) -> bool:
+        """Does any command wait that must get room before a new one?"""
+        return bool(self._urgent) or (not urgent and bool(self._others))
+
     def add(self, command: WaitingCommand) -> None:
         """Queue a command behind all of its kind."""
         (self._urgent if command.is_urgent else self._others)[command] = None

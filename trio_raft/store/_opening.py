@@ -181,7 +181,7 @@ async def _calls_to(
         calls_in = partial(calls_in, is_limited=source._rights is not None)  # noqa: SLF001
         yield partial(calls_in, open_query=source._open_query, renews_early_by=source._renews_early_by)  # noqa: SLF001
         return
-    async with source.session() as session, source.session(urgent=True) as urgent:
+    async with source.session() as session, source._lease_session() as urgent:  # noqa: SLF001
         write = partial(_retry, source, patience, longest)
         yield partial(
             Calls,

@@ -7,7 +7,8 @@ A command takes these steps::
     note_applied           this server has applied the entry with this index and term: its result is the caller's
 
 So the result needs no way back: this server computes it too.  Results may have any type, and ``Rejected`` arrives with
-all its fields.  And a caller never gets a result that this server's own state does not reflect yet.
+all its fields.  And a caller never gets a result that this server's own state does not reflect yet, unless it holds
+a lease, and this server is late (``late_commands.py``).
 
 The entry may overtake the leader's reply, which comes over another connection.  So while a reply is due, the newest
 results are kept.
@@ -34,13 +35,14 @@ from trio_raft._errors import LeadershipLost, NotLeader, OutcomeUnknown, Protoco
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._server.core.features import MemberFeatures
 from trio_raft._server.core.member_limits import too_large_for
+from trio_raft._server.core.pace import Pace
 from trio_raft._settings.config import Limits
 from trio_raft._transport.frames import MAX_FORWARDED_COMMANDS, MAX_HEADER_BYTES, encode_frame
 from trio_raft._types.entry import EntryKind, LogIndex, Term, record_size
 from trio_raft._types.messages import CommandsReply, ForwardedCall, ForwardedCommands, ServerId
 
 MOST_UNANSWERED = 4 * MAX_FORWARDED_COMMANDS
-"""Commands, at most, that the leader has not answered.  The leader keeps those for which it has no room."""
+"""Commands that the leader has not answered, at most; urgent ones may add a frame.  It keeps those without room."""
 
 MOST_CALLS = 32
 """Calls other than commands, at most, that one member has under way at the leader.  Further ones wait."""
@@ -64,6 +66,8 @@ class ForwardedTicket(Ticket[Any]):
     number: int = 0
     """Its place among the commands of its link."""
     is_urgent: bool = False
+    is_watched: bool = False
+    """May its outcome come from the leader (``late_commands.py``)?"""
 
 
 @protected_from_ctrl_c
@@ -74,6 +78,7 @@ class LeaderLink:
         self,
         leader: ServerId,
         limits: Limits,
+        pace: Pace,
         features: MemberFeatures | None = None,
         max_frame_body: int = 0,
         check: Callable[[ServerId, bytes, EntryKind], None] | None = None,
@@ -86,6 +91,7 @@ class LeaderLink:
         """The beginning of an error that is too long for one reply."""
         self.leader = leader
         self._limits = limits
+        self._pace = pace
         self.retired = trio.Event()
         """Set when the leadership has ended, as far as this server knows."""
         self.is_over = False
@@ -135,7 +141,9 @@ class LeaderLink:
 
     def submit_if_possible(self, data: bytes, kind: EntryKind, urgent: bool = False) -> Ticket[Any] | None:
         """Pass on an encoded command.  None if there is no room."""
-        return None if self.waiting or not self._has_room() else self._submit(data, kind, urgent)
+        if self.waiting.has_before(urgent=urgent) or not self._has_room(kind, urgent=urgent):
+            return None
+        return self._submit(data, kind, urgent)
 
     async def wait_for_room(self, data: bytes, kind: EntryKind, *, urgent: bool = False) -> Ticket[Any] | None:
         """As ``Leadership.wait_for_room``."""
@@ -144,19 +152,27 @@ class LeaderLink:
     def admit_waiting(self) -> None:
         """Pass on commands that wait, as many as there is room for, up to ``ADMITTED_AT_ONCE``."""
         for _ in range(min(len(self.waiting), ADMITTED_AT_ONCE)):
-            if not self._has_room():
+            command = self.waiting.first
+            if not self._has_room(command.kind, urgent=command.is_urgent):
                 return
-            self.waiting.discard(command := self.waiting.first)
+            self.waiting.discard(command)
             try:
                 command.admit(self._submit(command.data, command.kind, command.is_urgent))
             except ValueError as error:
                 command.admit(None, error)
 
-    def _has_room(self) -> bool:
+    def _has_room(self, kind: EntryKind, *, urgent: bool) -> bool:
+        if urgent:  # It must not wait for the answers to other commands (X15).
+            return (
+                self.pending_bytes < 2 * self._limits.pending_bytes
+                and self._unanswered_bytes < 2 * self._limits.pipeline_bytes
+                and len(self._unanswered) < MOST_UNANSWERED + MAX_FORWARDED_COMMANDS
+            )
         return (
             self.pending_bytes < self._limits.pending_bytes
             and self._unanswered_bytes < self._limits.pipeline_bytes
             and len(self._unanswered) < MOST_UNANSWERED
+            and (kind is EntryKind.COMMAND or self._pace.has_room(self._unanswered_bytes))
         )
 
     def _submit(self, data: bytes, kind: EntryKind, urgent: bool) -> Ticket[Any]:
@@ -188,6 +204,7 @@ class LeaderLink:
                 error = decode_outcome(bytes(self._error_chunks))
                 self._error_chunks.clear()
         self.is_over |= reply.count > 0 and not reply.index and error is None
+        unanswered_before = self._unanswered_bytes
         for number in range(reply.first, reply.first + reply.count):
             ticket = self._unanswered.pop(number, None)
             if ticket is None:
@@ -202,6 +219,7 @@ class LeaderLink:
                     ticket.fail(error)
                 else:
                     self.returned.append(ticket)
+        self._pace.note_passed(unanswered_before - self._unanswered_bytes)
         if not self._unanswered:
             self._results.clear()
 

@@ -21,6 +21,7 @@ from trio_raft._rules.progress import NEVER
 from trio_raft._rules.reads import ReadRounds
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._server.core.follower_progress import EncodedRequest, Follower, HeartbeatSchedule
+from trio_raft._server.core.pace import Pace
 from trio_raft._types.entry import EntryKind, LogIndex, LogTime, Term, record_size
 from trio_raft._types.messages import Incarnation, ServerId
 
@@ -99,6 +100,8 @@ class Leadership:
     """The time for new entries.  ``Server.knows_log_time`` brings it up to date."""
     most_pending_bytes: int
     """``limits.pending_bytes``; 0 during a transfer, so that new commands wait (T1)."""
+    pace: Pace
+    """Of ``pending_bytes``."""
     time_read_at: float = NEVER
     """This server's date when ``time`` was read."""
     followers: dict[ServerId, Follower] = attrs.field(factory=dict[ServerId, Follower])
@@ -134,7 +137,7 @@ class Leadership:
     read_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where reads wait for a round of heartbeats, and until their index is applied."""
     waiting: WaitingCommands = attrs.field(factory=WaitingCommands)
-    """Commands that wait while ``most_pending_bytes`` is reached, for the log time, or until a refusal is confirmed."""
+    """Commands that wait for room, for the log time, or until a refusal is confirmed."""
     queued_bytes: int = 0
     """Size of those from ``queue_with_ticket``."""
     transfer: Transfer | None = None

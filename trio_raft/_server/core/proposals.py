@@ -4,6 +4,9 @@ A leader appends a command at once, unless too many bytes are pending (backpress
 state machine's ``check`` cannot run yet.  Then the command waits in the queue of the ``Leadership``, and
 ``admit_waiting`` appends it later.  A follower gives the command to its link to the leader.
 
+The commands of sessions, and so all those of clients and of the store, are also paced (``pace.py``).  Other commands
+may fill ``limits.pending_bytes``, as ``Node.submit`` promises.
+
 House rule: every write passes through ``submit_if_possible`` and ``_submit``, so each call that they make costs
 throughput.
 """
@@ -109,7 +112,7 @@ class Proposals:
 
         For a command in a session, ``kind`` is SESSION_COMMAND, and the data comes from ``in_session``.
         ``in_turn``: the command need not wait for those of this server that return from the last leader (T3).
-        ``urgent``: if the command is forwarded, and must wait at the leader, it gets room there before the others.
+        ``urgent``: it overtakes the commands that wait for room, here and at the leader.
 
         Raises only StorageFull, SessionExpired if not all members know sessions, ValueError if one could not take the
         entry, and whatever the machine's ``check`` raises.
@@ -119,7 +122,7 @@ class Proposals:
         if server.links.are_returning and not in_turn:
             return None
         if leadership is not None:
-            if self._has_no_room(leadership) or leadership.waiting:
+            if self._has_no_room(leadership, kind, urgent) or leadership.waiting.has_before(urgent=urgent):
                 return None
         elif link is None:
             return None
@@ -131,10 +134,11 @@ class Proposals:
             return self._submit(leadership, data, kind)
         return link.submit_if_possible(data, kind, urgent) if link is not None else None
 
-    def _has_no_room(self, leadership: Leadership) -> bool:
-        """Must new commands wait?  If they are checked, also until everything is applied that was inherited."""
+    def _has_no_room(self, leadership: Leadership, kind: EntryKind, urgent: bool) -> bool:
+        """Must such a command wait?  If commands are checked, also until everything is applied that was inherited."""
         return (
             leadership.pending_bytes >= leadership.most_pending_bytes
+            or (kind is not _COMMAND and not urgent and not leadership.pace.has_room(leadership.pending_bytes))
             or (self._command_check is not None and self._checks_wait(leadership))
             or not self._server.knows_log_time(leadership)
         )
@@ -223,9 +227,9 @@ class Proposals:
         stopwatch = server.environment.clock.stopwatch
         began, are_timed = server.stalls.begin(), self._command_check is not None and not server.is_alone
         for _ in range(min(len(leadership.waiting), ADMITTED_AT_ONCE)):
-            if self._has_no_room(leadership) or server.journal.full is not None:
-                return
             command, ticket, refusal = leadership.waiting.first, None, None
+            if self._has_no_room(leadership, command.kind, command.is_urgent) or server.journal.full is not None:
+                return
             if command.was_refused and not self._may_refuse(leadership, command):
                 return
             try:

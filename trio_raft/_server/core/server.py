@@ -50,12 +50,14 @@ from trio_raft._server.core.features import MemberFeatures
 from trio_raft._server.core.follower_progress import LONGEST_STALL, Follower, new_follower
 from trio_raft._server.core.housekeeping import Housekeeping
 from trio_raft._server.core.journal import Journal
+from trio_raft._server.core.late_commands import LateCommands
 from trio_raft._server.core.leader_link import LeaderLinks
 from trio_raft._server.core.leadership import Jobs, LeaderJob, Leadership, Transfer
 from trio_raft._server.core.log_time import RESOLUTION, LogClock
 from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.member_limits import MemberLimits
 from trio_raft._server.core.member_vocabularies import MemberVocabularies
+from trio_raft._server.core.pace import Pace
 from trio_raft._server.core.proposals import Proposals
 from trio_raft._server.core.reply_queue import ReplyQueue
 from trio_raft._server.core.roster import Roster
@@ -167,6 +169,7 @@ class Server:
         """Present exactly while this server leads."""
         self.jobs, self.ended_calls = Jobs(), EndedCalls()
         self.links = LeaderLinks(self.ended_calls)
+        self.late_commands = LateCommands(environment.clock, config.timeouts)
         self.sessions, self.features = Sessions(), MemberFeatures(config.node_id)
         self.member_limits, self.digests, self.counts = MemberLimits(), Digests(), Counts()
         self.stalls = Stalls(environment.clock, config.timeouts.loop_blocked_threshold)
@@ -266,7 +269,8 @@ class Server:
                 self.election_timer.let_others_go_first()
 
     def _begin_leadership(self, term: Term) -> None:
-        self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes)
+        pace = Pace(self.environment.clock, self.config)
+        self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
         self.logs_agree = {}
         self.counts.leader_changes += 1
         self.knows_log_time(leadership)

@@ -398,7 +398,10 @@ class Applier(Generic[CommandT, ResultT]):
         server.counts.apply.observe(seconds)
         if server.digests.captured:
             server.digests.lot.unpark_all()
-        server.snapshots.note_applied(len(applied), sum(map(len, applied)), seconds)
+        size = sum(map(len, applied))
+        server.snapshots.note_applied(len(applied), size, seconds)
+        if server.leadership is not None:
+            server.leadership.pace.note_passed(size)
         server.note_applied(LogIndex(server.state.last_applied + len(applied)))
 
     def _settle(

@@ -44,6 +44,7 @@ from trio_raft._errors import (
 from trio_raft._log_text import log_text
 from trio_raft._rules.state import Role
 from trio_raft._server.core.leader_link import ForwardedTicket, LeaderLink
+from trio_raft._server.core.pace import Pace
 from trio_raft._server.core.peers import dial_peer
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import why_no_leader
@@ -299,7 +300,9 @@ async def connect_to_leaders(server: Server) -> None:
                 await channel.drop()
                 continue
             check = server.proposals.check_leader_decodes if server.vocabularies.is_used else None
-            link = links.add(LeaderLink(leader, server.config.limits, server.features, channel.max_frame_body, check))
+            pace = Pace(server.environment.clock, server.config)
+            link = LeaderLink(leader, server.config.limits, pace, server.features, channel.max_frame_body, check)
+            links.add(link)
             nursery.start_soon(_Tasks(server, link, channel).run, name=f"calls[{leader}]")
             server.change_lot.unpark_all()
 
@@ -352,6 +355,8 @@ async def _submit_one_again(server: Server, ticket: ForwardedTicket, nursery: tr
         again = await _offer(server, ticket.data, ticket.kind, urgent=ticket.is_urgent)
         if again is None or server.closed:
             return
+        if ticket.is_watched:
+            server.late_commands.watch(again, ticket.data)
         nursery.start_soon(_pass_on, again, ticket)
     except Exception as error:
         # If this server leads now, perhaps one of the state machine's ``check``.

@@ -9,6 +9,7 @@ the other one finds the next leader.
 """
 
 import math
+import zlib
 from collections import deque
 from collections.abc import Callable
 from itertools import count
@@ -23,6 +24,7 @@ from trio_raft._calls.leader_calls import (
     ChangeMembers,
     LeaderCall,
     MarkForDigest,
+    OutcomeOf,
     ReadIndex,
     RemoveMember,
     ReplaceMember,
@@ -30,7 +32,7 @@ from trio_raft._calls.leader_calls import (
     TransferLeadership,
     decode_call,
 )
-from trio_raft._calls.leader_outcomes import TRANSFERABLE, Result, encode_error, encode_result
+from trio_raft._calls.leader_outcomes import TRANSFERABLE, OutcomePart, Result, encode_error, encode_result
 from trio_raft._calls.tickets import Ticket, WaitingCommand
 from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError, Rejected, StorageFull
 from trio_raft._server.core.digests import MARK
@@ -43,7 +45,7 @@ from trio_raft._server.reads.read_index import confirm_own_entry, confirm_read_i
 from trio_raft._server.requests.bounds import Bounds, Share
 from trio_raft._transport.channel import Channel
 from trio_raft._transport.frames import MAX_FORWARDED_COMMANDS, MAX_HEADER_BYTES, encode_frame
-from trio_raft._types.entry import COMMAND_ID_BYTES, EntryKind
+from trio_raft._types.entry import COMMAND_ID_BYTES, CommandId, EntryKind
 from trio_raft._types.messages import (
     CommandsReply,
     Feature,
@@ -56,7 +58,7 @@ from trio_raft._types.messages import (
 )
 
 LONGEST_ERROR = MAX_HEADER_BYTES - 1024
-"""Bytes of an encoded error, which must fit into the header of a reply."""
+"""Bytes of an encoded error, or of a part of an outcome, which must fit into the header of a reply."""
 
 _KINDS = {int(kind): kind for kind in EntryKind}
 """Looking up a member of an enum is slow."""
@@ -74,6 +76,8 @@ async def carry_out(server: Server, call: LeaderCall, caller: ServerId | None = 
             await _tell_commits(server, caller)
         case MarkForDigest():
             return await _mark_for_digest(server)
+        case OutcomeOf():
+            return await _outcome_part(server, call)
         case AddMember():
             expected, member = _index(call.expected), ServerId(call.member)
             await add_member(server, member, call.address, voter=call.voter, expected=expected)
@@ -109,6 +113,21 @@ async def _mark_for_digest(server: Server) -> LogIndex:
     index = server.append_no_op(leadership, MARK)
     await confirm_own_entry(server, index)
     return index
+
+
+async def _outcome_part(server: Server, call: OutcomeOf) -> OutcomePart | None:
+    """Waits only for entries that are in the log.  Raises NotLeader when the leadership ends."""
+    while server.state.last_applied < min(call.index, server.state.log.last_index):
+        server.require_leadership()
+        await server.change_lot.park()
+        server.check_open()
+    command_id = CommandId(call.session_index, call.session_term, call.sequence)
+    outcome = server.sessions.kept_outcome(command_id, call.checksum)
+    if outcome is None:
+        return None
+    end = call.start + LONGEST_ERROR
+    is_last = end >= len(outcome)
+    return OutcomePart(outcome[call.start : end], is_last, zlib.crc32(outcome) if is_last else 0)
 
 
 def _index(expected: int | None) -> LogIndex | None:
@@ -249,7 +268,7 @@ class _Service:
                 data = data[:start] + self._server.features.codec.fit(data[start:], limit)
             if (size := len(data) - start) > limit:
                 raise ValueError(f"the command has {size} bytes, but {self._server.node_id} accepts only {limit}")
-            ticket = self._server.proposals.submit_if_possible(data, kind, in_turn=True)
+            ticket = self._server.proposals.submit_if_possible(data, kind, in_turn=True, urgent=urgent)
         except Exception as error:
             # Perhaps one of the state machine's ``check``.
             self._note(number, None, error)

@@ -1,0 +1,53 @@
+"""A connected holder keeps its lease while a quorum commits promptly (X15), and the check notices if it does not.
+
+More seeds: ``python -m tests.store.neighbours --seeds 0:500 --processes 2``.
+"""
+
+import pytest
+
+from tests.store.neighbours import run_seed
+from tests.store.promises import BrokenPromise
+from tests.support.extent import seeds
+from trio_raft._client.crowd import FEW
+from trio_raft._server.core.late_commands import LateCommands
+from trio_raft._server.core.pace import Pace
+
+SMALL = {"sizes": (3,), "crowds": (0,), "ttls": (5.0,), "megabits": (50,), "handovers": (False,)}
+SLOW_DISK = SMALL | {"troubles": ("slow disk",), "disk_seconds": (1.9,), "writers": ("none",)}
+SCENES = {
+    "slow disk": SLOW_DISK,
+    "slow disk in a crowd": SLOW_DISK | {"crowds": (FEW + 2,)},
+    "slow disk and a handover": SLOW_DISK | {"handovers": (True,)},
+    "backlog": SMALL | {"troubles": ("slow link",), "writers": ("leader",)},
+    "import": SMALL | {"troubles": ("none",), "writers": ("leader",)},
+}
+
+
+@pytest.mark.parametrize("seed", seeds(1, 4))
+def test_seed_loses_no_lease(seed):
+    """With one slow follower and bulk writers (X15)."""
+    assert run_seed(seed)
+
+
+@pytest.mark.parametrize("scene", SCENES)
+def test_no_lease_is_lost_in_each_scene(scene):
+    assert run_seed(0, **SCENES[scene])
+
+
+def wait_for_own_disk(patch):
+    patch.setattr(LateCommands, "watch", lambda *_: None)
+
+
+def admit_everything(patch):
+    patch.setattr(Pace, "has_room", lambda *_: True)
+
+
+@pytest.mark.parametrize(
+    ("plant", "scene"),
+    [(wait_for_own_disk, "slow disk"), (wait_for_own_disk, "backlog"), (admit_everything, "import")],
+)
+def test_deliberate_fault_is_caught(plant, scene, monkeypatch):
+    plant(monkeypatch)
+    with pytest.raises(BrokenPromise) as broken:
+        run_seed(0, **SCENES[scene])
+    assert "kept" in broken.value.promises

@@ -1,0 +1,46 @@
+"""How many bytes of commands may be under way, so that an urgent command behind them does not wait long (X15).
+
+Nothing overtakes a command once it is in the log, or on a connection.  So only as many bytes get there as have lately
+passed in a *period*, half a ``heartbeat_timeout``.  The other commands wait where an urgent one can overtake them.
+
+While the way has spare capacity, more bytes pass in a period than are under way at once, so the window grows.  One
+batch always fits.
+"""
+
+import math
+
+from trio_raft._runtime.environment import Clock
+from trio_raft._settings.config import Config
+
+
+class Pace:
+    """The window of a leader's log, or of a connection to the leader."""
+
+    def __init__(self, clock: Clock, config: Config) -> None:
+        self._now = clock.now
+        self._period = config.timeouts.heartbeat_timeout / 2
+        self._least = config.limits.max_batch_bytes
+        self._period_ends = -math.inf
+        self._in_this_period = 0
+        self._in_last_period = 0
+
+    def has_room(self, under_way: int) -> bool:
+        """May another command join so many bytes?"""
+        if under_way < self._least:
+            return True
+        self._advance()
+        return under_way < max(self._in_this_period, self._in_last_period)
+
+    def note_passed(self, size: int) -> None:
+        """So many bytes are no longer under way."""
+        self._advance()
+        self._in_this_period += size
+
+    def _advance(self) -> None:
+        now = self._now()
+        if now < self._period_ends:
+            return
+        is_recent = now < self._period_ends + self._period
+        self._in_last_period = self._in_this_period if is_recent else 0
+        self._in_this_period = 0
+        self._period_ends = now + self._period
