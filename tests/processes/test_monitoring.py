@@ -170,7 +170,10 @@ def test_prometheus_answers_the_dashboard(start, addresses, web, tmp_path):
     dashboard = json.loads((PACKAGE / "dashboard.json").read_text())
     queries = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
     assert len(queries) > 20
-    with sync.connect_store(members, tls=TLS.from_directory(tmp_path / "tls" / "client")) as store:
+    tls = TLS.from_directory(tmp_path / "tls" / "client")
+    with sync.connect_store(members, tls=tls, namespace="shop") as shop:
+        shop.put("key", 1)
+    with sync.connect_store(members, tls=tls) as store:
         with store.singleton("daily", lambda _: None, every="1d"):
             until(lambda: store.get("trio_raft/started/daily"))
         for query in queries:

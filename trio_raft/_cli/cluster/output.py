@@ -62,7 +62,8 @@ def _figure_row(figure: Plain) -> Sequence[str]:
 def _user_rows(status: Plain) -> Iterator[Sequence[str]]:
     """Only for what a namespace uses.  A node of 0.5.0 sends no shares."""
     for figure in status.get("figures", ()):
-        if any(shares := dict(figure.get("shares", ()))):
+        shares: dict[str, float] = dict(figure.get("shares", ()))
+        if any(shares):
             yield _user_row(figure["name"], "all", figure["value"], figure["limit"], shares)
     for member in status["members"]:
         for usage in member.get("usage", ()):
