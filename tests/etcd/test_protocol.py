@@ -8,7 +8,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.etcd.calling import EVERYTHING, URL, gateway, keys_of
+from tests.etcd.calling import EVERYTHING, URL, Caller, gateway, keys_of
 from tests.store.driving import MEDIUM, SETTINGS
 from tests.support.extent import seeds
 from trio_raft._etcd import pages
@@ -19,6 +19,7 @@ from trio_raft._server.core.member_vocabularies import MemberVocabularies
 from trio_raft.store import Delete, Put, StoreMachine, use_store
 from trio_raft.store._machine import history, transactions
 from trio_raft.store.raw import RawStore
+from trio_raft.testing import Latency
 
 
 def put(key, **fields):
@@ -228,6 +229,23 @@ async def test_a_holder_is_answered_while_the_member_cannot_read_its_own_state(r
             lease = (await etcd.ok("lease/grant", {"TTL": 30}))["ID"]
             answer = await etcd.ok("lease/keepalive", {"ID": lease})
         assert answer["result"] == {"header": before["header"], "ID": lease, "TTL": "30"}
+
+
+async def test_the_first_grant_and_keepalive_at_a_follower_do_not_wait_for_its_disk(raft_cluster):
+    async with raft_cluster(StoreMachine, SETTINGS, size=3) as cluster:
+        await cluster.wait_leader()
+        name = next(name for name, node in cluster.nodes.items() if node is not cluster.leader())
+        async with use_store(cluster.nodes[name]) as store, trio.open_nursery() as nursery:
+            etcd = Caller(cluster, store, nursery).limited("shop")
+            nursery.start_soon(etcd.gateway.run)
+            await trio.sleep(3)
+            healthy, cluster.workers[name].latency = cluster.workers[name].latency, Latency(15)
+            with trio.fail_after(3):
+                lease = (await etcd.ok("lease/grant", {"TTL": 30}))["ID"]
+                assert (await etcd.ok("lease/keepalive", {"ID": lease}))["result"]["TTL"] == "30"
+            cluster.workers[name].latency = healthy
+            await trio.sleep(20)
+            nursery.cancel_scope.cancel()
 
 
 # ---------------------------------------------------------------------------------------------- outages

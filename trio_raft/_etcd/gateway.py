@@ -7,6 +7,7 @@ neither for others nor for this member's state.
 
 import json
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from functools import partial
@@ -35,6 +36,8 @@ VERSION, CLUSTER_VERSION = "3.4.23", "3.4.0"
 HEALTH_SECONDS = 2.0
 ANNOUNCE_SECONDS = 2.0
 """Between two looks at this member's URL in the store."""
+REPEAT_SECONDS = 1200.0
+"""Between two announcements.  They keep the session of keepalives open, whose opening waits for this member's disk."""
 SHORTEST_TTL, LONGEST_TTL = 2, 10**9
 REVISION_SECONDS = 0.1
 """How long the answer to a grant or a keepalive waits for the revision in its header."""
@@ -109,12 +112,14 @@ class Gateway:
 
     async def run(self) -> None:
         """Keep this member's URL in the store, until cancelled.  The first write changes the store to format 2."""
-        member, is_announced, reported = self._node.node_id, False, set[type]()
+        member = self._node.node_id
+        repeat_at = -math.inf
+        reported = set[type]()
         while True:
             try:
-                if not is_announced or (await self._raw.urls()).get(member) != self._url:
+                if trio.current_time() >= repeat_at or (await self._raw.urls()).get(member) != self._url:
                     await self._raw.announce(member, self._url)
-                    is_announced = True
+                    repeat_at = trio.current_time() + REPEAT_SECONDS
                     reported.clear()
             except FAILURES as error:
                 if type(error) not in reported and not isinstance(error, trio.ClosedResourceError):
@@ -133,10 +138,14 @@ class Gateway:
         if not self._has_been_current:
             await self._node.barrier()  # A member that has just started could forward a write before it knows a block.
             self._has_been_current = True
-        server = self._node._server  # noqa: SLF001
-        if why := server.roster.why_blocked(caller.namespace):
+        if why := self._node._server.roster.why_blocked(caller.namespace):  # noqa: SLF001
             raise blocked(why)
-        await server.housekeeping.make_known(caller.namespace)  # The id of a lease has only a hash of the name.
+        await self._make_known(caller)
+
+    async def _make_known(self, caller: Caller) -> None:
+        """The status names only namespaces that the store knows, and the id of a lease has only a hash of the name."""
+        if caller.namespace:
+            await self._node._server.housekeeping.make_known(caller.namespace)  # noqa: SLF001
 
     async def _answer(self, fields: str) -> str:
         """With the revision that this member has reached."""
@@ -202,7 +211,7 @@ class Gateway:
         caller.require_lease(request["ID"], writes=True)
         if (ttl := max(request["TTL"], SHORTEST_TTL)) > LONGEST_TTL:
             raise Refusal(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
-        await self._prepare_write(caller)
+        await self._make_known(caller)
         try:
             lease = await self._raw.grant(ttl, request["ID"], namespace=caller.namespace or None)
         except Conflict:

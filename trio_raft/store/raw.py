@@ -249,7 +249,8 @@ class RawStore:
 
     async def announce(self, member: str, url: str) -> None:
         """Tell all members where this one serves its clients.  An empty URL withdraws that."""
-        await self._calls.propose(v2.StoreAnnounceV2(typed("the member", member, str), typed("the URL", url, str)))
+        command = v2.StoreAnnounceV2(typed("the member", member, str), typed("the URL", url, str))
+        await self._calls.propose(command, urgent=True)  # So it keeps the session of renewals open.
 
     async def urls(self) -> dict[str, str]:
         """Return the URLs that were announced, also by former members.  This is a stale read, as in ``run``."""
