@@ -18,11 +18,15 @@ import time
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
 from tests.etcd.programs import missing
 from tests.processes.programs import POLL_SECONDS, TIMEOUT_SECONDS, environment
 from tests.support.disk import SMALL_LOG
 from tests.support.patience import PATIENT
 from tests.support.ports import held_ports
+from tests.support.tls import Authority
 
 TOOL = (sys.executable, "-m", "trio_raft")
 
@@ -151,6 +155,13 @@ class Cluster:
         run_tool("certificates", tls, f"--namespace={namespace}", *["--read-only"] * read_only)
         files = tls / f"{'reader' if read_only else 'client'}@{namespace}"
         return Cluster([each.with_context(client_context(files)) for each in self.members], files)
+
+    def authority(self, directory):
+        """Issues any certificate with this cluster's CA."""
+        tls, authority = self.client_files.parent, Authority(directory)
+        authority.name = x509.load_pem_x509_certificate((tls / "authority.pem").read_bytes()).subject
+        authority.key = load_pem_private_key((tls / "authority.key").read_bytes(), None)
+        return authority
 
     def follower(self):
         leader = self.leader()

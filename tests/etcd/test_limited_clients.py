@@ -6,14 +6,11 @@ import ssl
 from contextlib import closing
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from tests.etcd.calling import body_of, keys_of
 from tests.etcd.programs import eventually, need_modules
-from tests.etcd.servers import our_cluster, wait_for
+from tests.etcd.servers import our_cluster, run_tool, wait_for
 from tests.etcd.test_tooz_outage import tooz_user
-from tests.support.tls import Authority
 from trio_raft.sync import connect_store
 
 pytestmark = pytest.mark.xdist_group("etcd_limited_clients")
@@ -49,9 +46,7 @@ def cluster(tmp_path_factory):
 @pytest.fixture
 def client_named(cluster, tmp_path):
     """Reaches the member with a certificate of its CA that has these names, and the common name ``client``."""
-    tls, authority = cluster.client_files.parent, Authority(tmp_path)
-    authority.name = x509.load_pem_x509_certificate((tls / "authority.pem").read_bytes()).subject
-    authority.key = load_pem_private_key((tls / "authority.key").read_bytes(), None)
+    tls, authority = cluster.client_files.parent, cluster.authority(tmp_path)
 
     def client(*names, **options):
         issued = authority.issue("client", *names, **options)
@@ -144,6 +139,9 @@ def test_block_ends_the_connections_of_one_namespace_until_it_is_lifted(cluster)
         watch.request("POST", "/v3/watch", b'{"create_request": %s}' % key)
         with watch.getresponse() as response:
             assert json.loads(response.readline())["result"]["created"]
+            listed = json.loads(run_tool("clients", "-d", cluster.members[0].data_directory, "--json").stdout)
+            rows = {(each["namespace"], each["protocol"], each["watches"]) for each in listed["items"]}
+            assert {("leak", "etcd", 1), ("shop", "etcd", 0)} <= rows
             operator.block_namespace("leak")
             assert "'leak' is blocked" in json.loads(response.read())["error"]["message"]
         status, answer = leak.post("/v3/kv/put", key)

@@ -11,6 +11,7 @@ import pytest
 from tests.etcd.programs import eventually, keep_checking, lift_time_limit, need_modules
 from tests.etcd.servers import our_cluster, real_etcd, wait_for
 from tests.support.manual import blocks, section
+from trio_raft.sync import connect_store
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
@@ -157,6 +158,35 @@ def test_failsafe_primary_stays_while_all_members_are_down_and_one_starts_empty(
         store.wait_until_ready()
         is_undisturbed()
         assert node.sql(ROWS) == orders.rows
+
+
+@pytest.mark.soak
+def test_patroni_notices_no_expiry_of_a_renewed_certificate_and_goes_on_after_a_block(tmp_path):
+    need_modules("patroni", "etcd", "psycopg")
+    from tests.etcd.patroni_nodes import SHORTEST_TIMING, patroni_node
+
+    lift_time_limit()
+    seconds, rights = 90, "trio-raft://namespace/service?access=write"
+    with our_cluster(tmp_path / "store", tls=True) as store:
+        authority = store.authority(tmp_path / "issued")
+        files = authority.issue("patroni", rights, days=(-1, seconds / 86_400))
+        expires = time.monotonic() + seconds
+        etcd3 = etcd3_section(store) | {"cert": str(files.certificate), "key": str(files.key)}
+        with patroni_node(tmp_path / "only", etcd3, SHORTEST_TIMING) as node:
+            node.start()
+            wait_for_log(node, HAS_LOCK, times=2)
+            authority.issue("patroni", rights)
+            assert time.monotonic() < expires - 15
+            before, orders = node.log(), Orders(node)
+            keep_checking(expires + 10 - time.monotonic(), lambda: orders.write(node))
+            assert [line for line in node.log().removeprefix(before).splitlines() if HAS_LOCK not in line] == []
+
+            with connect_store([store.members[0].address], tls=store.client_files) as operator:
+                operator.block_namespace("service", end_leases=True)
+                eventually("a demotion", lambda: node.try_sql("select pg_is_in_recovery()") == [True])
+                assert "'service' is blocked" in node.log()
+                operator.unblock_namespace("service")
+            eventually("a primary", node.is_primary)
 
 
 def test_patroni_moves_from_etcd_and_outlives_its_store(tmp_path):
