@@ -56,6 +56,10 @@ def most_streams(connections: int) -> int:
     return connections * 3 // 4
 
 
+def _unlisted(*_: object) -> AbstractContextManager[object]:
+    return nullcontext()
+
+
 @attrs.frozen
 class Admitted:
     """Who is at a connection, and what the member does for it."""
@@ -66,7 +70,7 @@ class Admitted:
     expires: float = math.inf
     """The end of its certificate, in seconds since 1970."""
     why_blocked: Callable[[], str] = str
-    listed: Callable[[Connection, Callable[[], None]], AbstractContextManager[object]] = lambda *_: nullcontext()
+    listed: Callable[[Connection, Callable[[], None]], AbstractContextManager[object]] = _unlisted
     """The connection is served in this block.  The member calls the function at a block, or at the expiry."""
 
 
