@@ -200,7 +200,7 @@ class Calls:
         for scope in self._finishing:
             scope.cancel()
 
-    async def _until_restore(self, send: Send, command: v3.Command) -> Any:
+    async def _until_restore(self, send: Send, command: v4.Command) -> Any:
         """Send a command that may finish a job.  Raises OutcomeUnknown if the cluster is restored meanwhile."""
         scope = trio.CancelScope()
         self._finishing.add(scope)
