@@ -388,7 +388,7 @@ class PlainStore(StateMachine[Command, Result]):
         state = self._state
         if owner_id(command.lease) in state.keys.ended_leases:
             raise Conflict(f"the lease {command.lease} has just ended, and its keys are still being deleted")
-        state.numbered.grant(command.lease, command.ttl, time, state.leases.term, has_reserve=state.format >= 4)
+        state.numbered.grant(command.lease, command.ttl, time, state.leases.term)
 
     def _renew_numbered(self, command: v2.StoreKeepAliveV2, time: float) -> Result:
         lease = self._state.numbered.get(command.lease)

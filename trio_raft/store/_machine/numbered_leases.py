@@ -68,6 +68,8 @@ class NumberedLeases:
 
     def __init__(self) -> None:
         self.by_id: dict[bytes, NumberedLease] = {}
+        self.format = 1
+        """The store's."""
         self._ticked = 0.0
         """Log time of the last tick."""
         self._term = 0
@@ -92,11 +94,11 @@ class NumberedLeases:
             raise LeaseLost(f"there is no lease {number}: it has expired or was revoked")
         return lease
 
-    def grant(self, number: int, ttl: int, time: float, term: int, *, has_reserve: bool) -> None:
+    def grant(self, number: int, ttl: int, time: float, term: int) -> None:
         """Raises Conflict and StoreFull."""
         if owner_id(number) in self.by_id:
             raise Conflict(f"the lease {number} exists")
-        if len(self.by_id) >= MOST_NUMBERED and not (has_reserve and self._fits_reserve(owner_id(number))):
+        if len(self.by_id) >= MOST_NUMBERED and not self._fits_reserve(owner_id(number)):
             raise StoreFull(f"the store has {MOST_NUMBERED} numbered leases. Revoke those that you no longer use")
         if not self.by_id:  # There were no ticks, so uptime begins anew.
             self._ticked = time
@@ -160,6 +162,8 @@ class NumberedLeases:
             _discard(self._known, hashed, namespace)
 
     def _fits_reserve(self, lease_id: bytes) -> bool:
+        if self.format < 4:
+            return False
         hashed = _hash_in(lease_id)
         user = self._user_of(hashed, self._count(hashed) + 1)
         return self.tally.admits(user, 1, total=len(self.by_id), limit=MOST_NUMBERED)

@@ -132,6 +132,7 @@ class State:
     def _set_format(self, number: int) -> None:
         self.format = number
         self.leases.format = number
+        self.numbered.format = number
 
     def announce(self, member: str, url: str) -> None:
         self.urls.pop(member, None)
