@@ -291,6 +291,7 @@ def with_jobs(stage):
 @with_jobs
 async def transfer_with_jobs(_, leader, successor, __):
     await leader.transfer_leadership(successor)
+    await trio.sleep(0.5)  # The successor's job begins only when the last leader's lease has ended (Q5).
 
 
 @with_jobs
