@@ -154,7 +154,7 @@ def test_without_a_schedule_the_key_keeps_the_period(store, tool, runs, monkeypa
     async def refuse(_send, _call):
         raise refusal("no")
 
-    monkeypatch.setattr(calls, "_send_format_3", refuse)
+    monkeypatch.setattr(calls, "_send_as_is", refuse)
     with store.lock(name := refusal.__name__, ttl=60):
         assert tool("lock", "--every", "1d", "--no-wait", name, "--", "true").status == 124
     until(lambda: not store.holders(name))
@@ -180,7 +180,7 @@ def test_a_claim_in_doubt_is_given_back(tool, runs, monkeypatch, is_given_back):
 
     name = f"doubt/{is_given_back}"
     with monkeypatch.context() as patch:
-        patch.setattr(calls, "_send_format_3", lose_answer)
+        patch.setattr(calls, "_send_as_is", lose_answer)
         result = tool("lock", "--every", "1d", name, "--", "true")
     assert (result.status, "may count as used" in result.err) == (125, not is_given_back)
     assert runs(name) == is_given_back

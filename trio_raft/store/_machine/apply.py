@@ -147,16 +147,12 @@ class PlainStore(StateMachine[Command, Result]):
                 self._end_lock(command)
             case v1.StoreQuotaV1():
                 state.quota = command.quota
-            # Namespaces
             case v4.StoreNamespacesV4():
-                self._upgrade(4)
-                for namespace in command.namespaces:
-                    state.namespaces.know(namespace)
+                self._know(command.namespaces)
             case v4.StoreBlockV4():
                 result = self._block(command)
             case v4.StoreUnblockV4():
-                self._upgrade(4)
-                result = [int(state.namespaces.unblock(command.namespace))]
+                result = self._unblock(command.namespace)
             # Formats
             case v3.StoreRestoredV3():
                 self._upgrade(3)
@@ -498,6 +494,16 @@ class PlainStore(StateMachine[Command, Result]):
         return list(lines)
 
     # ------------------------------------------------------------------------------------ namespaces
+
+    def _know(self, namespaces: list[str]) -> None:
+        self._upgrade(4)
+        for namespace in namespaces:
+            self._state.namespaces.know(namespace)
+
+    def _unblock(self, namespace: str) -> Result:
+        self._upgrade(4)
+        was_blocked = self._state.namespaces.unblock(namespace)
+        return [int(was_blocked)]
 
     def _block(self, command: v4.StoreBlockV4) -> Result:
         state = self._state
