@@ -1,6 +1,6 @@
 """One namespace fills a limit of three real members.  A real Patroni and a third namespace go on.
 
-The gate fills three limits at once, and ``make soak`` fills each limit in turn.
+The gate fills those that are cheap to fill, at once, and ``make soak`` fills each limit in turn.
 """
 
 import json
@@ -128,7 +128,7 @@ EACH = [
     fill_connections,
     fill_schedules,
 ]
-ROUNDS = extent([[fill_bytes, fill_numbered_leases, fill_gateway_connections]], [[fill] for fill in EACH])
+ROUNDS = extent([[fill_bytes, fill_gateway_connections]], [[fill] for fill in EACH])
 
 
 # ---------------------------------------------------------------------------------------------- the others
