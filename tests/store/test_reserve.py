@@ -87,6 +87,23 @@ def test_each_namespace_leaves_half_of_the_reserve(kind):
 
 
 @each_limit
+@pytest.mark.parametrize(("earlier", "filling"), [("shop/", "web/"), ("", "web/"), ("shop/", "")])
+def test_a_namespace_that_is_larger_than_the_reserve_goes_on_when_another_fills_the_store(kind, earlier, filling):
+    """(A9)"""
+    filler = Filler(kind, "web", "shop", "blog")
+    assert [filler.take(earlier, most=100), filler.take(filling)] == [100, MOST - 100]
+    filler.restore()
+    assert [filler.take(prefix) for prefix in (earlier, filling)] == [20, 0]
+    assert filler.take("blog/") >= 10
+
+
+@pytest.mark.parametrize("kind", ["keys", "leases", "schedules"])
+def test_two_large_prefixes_of_a_program_without_a_namespace_get_no_more_than_the_limit(kind):
+    filler = Filler(kind)
+    assert [filler.take("carts/", most=100), filler.take("users/"), filler.take("carts/")] == [100, MOST - 100, 0]
+
+
+@each_limit
 def test_format_3_has_no_reserve(kind):
     filler = Filler(kind, switch=False)
     assert [filler.take(prefix) for prefix in ("web/", "shop/", "")] == [MOST, 0, 0]

@@ -12,6 +12,9 @@ three sizes::
     a known namespace (``namespaces.py``)     4/32
     names without a namespace: the operator   5/32
 
+A namespace may have been larger than that before another one filled the store.  So all but the largest may also grow
+while the store is less than 2/32 beyond its limit.  Between two prefixes that are not known, this does not apply.
+
 House rule: a tally follows from the rest of the state, so no snapshot has it.  ``admits`` depends on no order.
 """
 
@@ -26,6 +29,7 @@ from trio_raft.store._format.commands_v3 import STARTED
 from trio_raft.store._format.namespaces import OUTSIDE, namespace_of
 
 RESERVE_PARTS = 32
+PARTS_FOR_LARGE = 2
 PARTS_FOR_PREFIX = 3
 PARTS_FOR_KNOWN = 4
 PARTS_FOR_OUTSIDE = 5
@@ -105,7 +109,19 @@ class Tally:
         # Failures and a lower quota can put a large namespace beyond the limit.  That takes nothing from the reserve.
         by_small = sum(used for bits, used in self._used_by_magnitude.items() if bits <= reserve.bit_length())
         taken = max(min(total - limit, by_small), 0)
-        return wanted <= reserve - taken
+        if wanted <= reserve - taken:
+            return True
+        excess = max(total - limit, 0) + amount
+        return excess <= limit * PARTS_FOR_LARGE // RESERVE_PARTS and self._has_larger_neighbour(namespace)
+
+    def _has_larger_neighbour(self, namespace: str) -> bool:
+        """``admits`` asks only for one with over 1/32 of the limit, so few are compared."""
+        used = self.used(namespace)
+        groups = (group for bits, group in self._of_magnitude.items() if bits >= used.bit_length())
+        larger = {other for group in groups for other in group if self._used[other] > used}
+        if namespace in self._known:
+            return bool(larger)
+        return bool(larger & self._known)
 
     def _parts_for(self, namespace: str) -> int:
         if namespace == OUTSIDE:
