@@ -163,6 +163,28 @@ async def test_copy_of_an_applied_command(autojump_clock):
                 assert await client.propose(Reset(), key=key) == 1
 
 
+async def test_refusal_in_a_session_among_urgent_commands(autojump_clock):
+    """They overtake it, so the log is never applied to its end.  But all other commands wait behind it."""
+    async with running_scenario(machine=New) as cluster:
+        await cluster.converged()
+        await restart_as(cluster, Old, "n3")
+        leader = await lead(cluster, "n1")
+        for worker in cluster.workers.values():
+            worker.latency = testing.Latency(0.02)
+
+        async def renew():
+            while True:
+                nursery.start_soon(urgent.propose, Add(1))
+                await trio.sleep(0.007)
+
+        async with leader.session() as session, leader.session(urgent=True) as urgent, trio.open_nursery() as nursery:
+            nursery.start_soon(renew)
+            await trio.sleep(0.2)
+            with trio.fail_after(1), pytest.raises(ValueError, match="so n3 cannot"):
+                await session.propose(Reset())
+            nursery.cancel_scope.cancel()
+
+
 async def test_refusal_in_a_session_among_other_writes(autojump_clock):
     """It waits until the log is applied, and that happens although others keep writing."""
     async with running_scenario(machine=New) as cluster:

@@ -145,8 +145,8 @@ class WaitingCommand:
     read_round: int = 0
     """The first round of heartbeats that the leader sends after the command arrived."""
     is_urgent: bool = False
-    was_refused: bool = False
-    """Has ``check`` refused it, in a state that may be stale?"""
+    refused_at: LogIndex | None = None
+    """The end of the log when it was first refused, in a state that may be stale.  Its later copies wait behind it."""
 
     def admit(self, ticket: Ticket[Any] | None, refusal: Exception | None = None) -> None:
         """The command is in the log, or never will be.  Its task goes on."""

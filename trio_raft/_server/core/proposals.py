@@ -178,7 +178,7 @@ class Proposals:
             server.member_limits.check(leadership.followers, data)
         if refusal := server.vocabularies.refusal(server.state.configuration, data, kind):
             # In a session, an earlier copy may be in the log.  If it is, no member decodes this one (C1).
-            is_settled = server.state.last_applied == server.state.log.last_index
+            is_settled = self._has_applied_all_copies(waited)
             if kind is _COMMAND:
                 raise refusal
             if not is_settled or server.sessions.is_new(split_session_command(data)[0]):
@@ -202,9 +202,16 @@ class Proposals:
         leadership.tickets[entry.index] = ticket
         return ticket
 
+    def _has_applied_all_copies(self, waited: WaitingCommand | None) -> bool:
+        """Urgent commands overtake the one that waits, so the whole log may never be applied."""
+        state = self._server.state
+        if waited is None or waited.refused_at is None:
+            return state.last_applied == state.log.last_index
+        return state.last_applied >= waited.refused_at
+
     def _refuse_later(self, leadership: Leadership, waited: WaitingCommand | None) -> None:
-        if waited is not None:
-            waited.was_refused = True
+        if waited is not None and waited.refused_at is None:
+            waited.refused_at = self._server.state.log.last_index
         leadership.begin_round()
 
     def _may_refuse(self, leadership: Leadership, waited: WaitingCommand | None) -> bool:
@@ -230,7 +237,7 @@ class Proposals:
             command, ticket, refusal = leadership.waiting.first, None, None
             if self._has_no_room(leadership, command.kind, command.is_urgent) or server.journal.full is not None:
                 return
-            if command.was_refused and not self._may_refuse(leadership, command):
+            if command.refused_at is not None and not self._may_refuse(leadership, command):
                 return
             try:
                 ticket = self._submit(leadership, command.data, command.kind, command)
