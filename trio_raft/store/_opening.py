@@ -192,6 +192,7 @@ async def _calls_to(
             patience,
             longest,
             True,
+            catch_up=source._catch_up,  # noqa: SLF001
         )
 
 

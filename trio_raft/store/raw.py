@@ -251,6 +251,7 @@ class RawStore:
         """Tell all members where this one serves its clients.  An empty URL withdraws that."""
         command = v2.StoreAnnounceV2(typed("the member", member, str), typed("the URL", url, str))
         await self._calls.propose(command, urgent=True)  # So it keeps the session of renewals open.
+        await self._calls.catch_up()  # For ``urls``.
 
     async def urls(self) -> dict[str, str]:
         """Return the URLs that were announced, also by former members.  This is a stale read, as in ``run``."""

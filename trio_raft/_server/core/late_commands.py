@@ -13,7 +13,7 @@ from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Clock
 from trio_raft._server.core.leader_link import ForwardedTicket
 from trio_raft._settings.config import Timeouts
-from trio_raft._types.entry import sequence_of
+from trio_raft._types.entry import LogIndex, sequence_of
 
 LATE = 0.25
 """In heartbeat timeouts.  A healthy follower has applied a command long before, so it asks for nothing."""
@@ -40,6 +40,8 @@ class LateCommands:
         self._watched = deque[Watched]()
         """Oldest first."""
         self._lot = trio.lowlevel.ParkingLot()
+        self.newest_fetched = LogIndex(0)
+        """Of the entries whose outcomes have come from the leader."""
 
     def watch(self, ticket: Ticket[Any] | None, data: bytes) -> None:
         """For a command of a session.  What opens a session is left out: a client's guard looks it up here."""

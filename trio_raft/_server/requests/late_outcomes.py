@@ -66,6 +66,7 @@ async def _fetch(server: Server, results: OutcomeCodec[Any], late: Watched) -> N
         return
     if outcome is None or not late.is_awaited:
         return
+    server.late_commands.newest_fetched = max(server.late_commands.newest_fetched, late.ticket.index)
     try:
         late.ticket.resolve(results.decode(outcome))
     except Exception as error:  # Rejected, or a result that has not the declared type.

@@ -14,13 +14,13 @@ is abandoned.
 
 import math
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import attrs
 import trio
 
-from trio_raft import lease_clock
+from trio_raft import RaftError, lease_clock
 from trio_raft.store._background.attempt import UNUSED, Attempt
 from trio_raft.store._background.call import FEWEST_ABANDONED, Caller
 from trio_raft.store._background.function import UserFunction
@@ -134,7 +134,7 @@ class Worker:
 
     @trio.lowlevel.enable_ki_protection
     async def _work_on(self, attempt: Attempt, is_wanted: bool) -> None:
-        report = await attempt.run() if is_wanted else UNUSED
+        report = await attempt.run() if is_wanted and await self._catch_up() else UNUSED
         attempt.job.lost.set()
         await self._session.report(attempt.delivery, report.outcome, error_bytes(report.error))
         if attempt.is_running:
@@ -149,6 +149,13 @@ class Worker:
         await attempt.wait_for_end()
         if was_abandoned:
             self._note_end_of_abandoned()
+
+    async def _catch_up(self) -> bool:
+        """A job may read the member's own state.  False if that stays behind so long that another should have it."""
+        with trio.move_on_after(self.request.ttl), suppress(RaftError, trio.ClosedResourceError):
+            await self.holding.calls.catch_up()
+            return True
+        return False
 
     def _free_place(self, attempt: Attempt) -> None:
         del self._attempts[attempt]

@@ -59,6 +59,10 @@ Send = Callable[[Any], Awaitable[Any]]
 CallT = TypeVar("CallT", bound=v4.Command | v4.Query)
 
 
+async def _has_no_state() -> None:
+    """A client has nothing to catch up on."""
+
+
 class OpenQuery(Protocol):
     """A client's query that goes on waiting after each answer: see ``trio_raft/_client/link.py``."""
 
@@ -90,6 +94,8 @@ class Calls:
     open_query: Callable[[Any], AbstractContextManager[OpenQuery | None]] = lambda _: nullcontext()
     """Gives None if a query cannot stay open now."""
     _renews_early_by: Callable[[float], float] = lambda _: 0.0
+    catch_up: Callable[[], Awaitable[None]] = _has_no_state
+    """Waits until a member's own state reflects the results of its urgent commands, which may come earlier (X15)."""
     prefix: str = ""
     """Of the namespace.  Callers pass and get names without it, except inside packed parts of answers."""
     _is_limited: bool = False

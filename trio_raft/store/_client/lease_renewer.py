@@ -95,7 +95,7 @@ class LeaseRenewer:
         except OutcomeUnknown:
             return None  # The release undoes it.
         except trio.Cancelled as cancelled:
-            self._may_exist = self.confirmed_at > -math.inf or is_in_doubt(cancelled)
+            self._may_exist = self._is_granted or self.confirmed_at > -math.inf or is_in_doubt(cancelled)
             raise
         self._calls.nursery.start_soon(self._renew)
         if grant is None and isinstance(self._request, v2.StoreTakeV2) and not self._request.wait:
@@ -149,6 +149,7 @@ class LeaseRenewer:
         if result:  # The request was served at once.
             was_granted = True
             self._is_granted = True
+            await self._calls.catch_up()  # The block may read what the last holder wrote from the member's own state.
         # A later grant may shorten a lease that waits.
         certain_ttl = lease.ttl if was_granted else v1.SHORTEST_LEASE
         lease._safe_until = max(lease._safe_until, sent_for_lease + safe_seconds(certain_ttl))  # noqa: SLF001
