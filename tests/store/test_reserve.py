@@ -288,6 +288,21 @@ async def test_a_full_store_switches_without_a_client_that_asks(raft_cluster):
         assert [each.namespace for each in await store.usage_by_namespace()] == ["secret", "shop"]
 
 
+@pytest.mark.parametrize("namespace", [None, "shop"])
+async def test_a_subclass_that_refuses_the_switch_goes_on(raft_cluster, namespace):
+    class Strict(StoreMachine):
+        def check(self, command):
+            if isinstance(command, v4.NewCommand):
+                raise PermissionError("this command is not on the list")
+
+    async with raft_cluster(Strict, SETTINGS, size=1) as cluster:
+        async with use_store(await cluster.wait_leader(), namespace=namespace) as store:
+            await store.set_quota(40_000)
+            await fill_quota(store)
+            await trio.sleep(2 * PAUSE_SECONDS)
+            assert await store.delete("0")
+
+
 async def test_a_member_tries_again_while_another_refuses_the_switch(raft_cluster, monkeypatch, caplog):
     asked = []
 

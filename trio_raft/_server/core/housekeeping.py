@@ -16,7 +16,6 @@ from typing import Any
 import trio
 
 from trio_raft._calls.machine_types import StoreHooks
-from trio_raft._errors import RaftError
 from trio_raft._runtime.environment import Clock
 
 PAUSE_SECONDS = 2.0
@@ -77,7 +76,7 @@ class Housekeeping:
             names = list(islice(self._names, NAMES_AT_ONCE))
             try:
                 await propose(store._housekeeping_command(names))  # noqa: SLF001
-            except (RaftError, TypeError, ValueError, trio.ClosedResourceError):
+            except Exception:  # The ``check`` of a subclass may raise anything.
                 self._has_failed = True
                 self._tried_lot.unpark_all()
                 await self._clock.sleep(PAUSE_SECONDS)

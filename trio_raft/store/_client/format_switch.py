@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from trio_raft import NoLeader, OutcomeUnknown, RaftError
+from trio_raft import NoLeader, OutcomeUnknown
 from trio_raft.store._format import commands_v4 as v4
 
 REFUSED_SECONDS = 60.0
@@ -45,5 +45,5 @@ class FormatSwitch:
             await self._propose(self._command)
         except (NoLeader, OutcomeUnknown):
             self._not_before = -math.inf
-        except (RaftError, ValueError, trio.ClosedResourceError):  # Above all, a member runs an earlier version.
+        except Exception:  # Above all, a member runs an earlier version.  A ``check`` may raise anything.
             self._not_before = trio.current_time() + REFUSED_SECONDS
