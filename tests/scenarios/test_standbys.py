@@ -33,7 +33,7 @@ async def next_leader(cluster, names, *, within):
     return next(cluster.nodes[name] for name in names if cluster.nodes[name].role == "leader")
 
 
-@pytest.mark.parametrize("late_by", [1, 5])
+@pytest.mark.parametrize("late_by", [1, 25])
 async def test_crowd_does_not_delay_a_late_election(autojump_clock, monkeypatch, late_by):
     """The members accept five connections a second, so each dial times out behind those of the clients (E15).
 

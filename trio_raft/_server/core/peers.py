@@ -43,7 +43,7 @@ async def dial_standby(server: Server, voter: ServerId) -> Standby:
     """A new control connection of a server that does not lead, but may soon.  Raises as ``dial_peer`` does."""
     replies: list[HelloReply] = []
     channel = await _dial(server, voter, Purpose.CONTROL, attrs.evolve(server.handshake, note_reply=replies.append))
-    return Standby(channel, replies[-1], opened_at=server.environment.clock.now())
+    return Standby(channel, replies[-1])
 
 
 async def standby_or_dial(server: Server, peer: ServerId, purpose: Purpose) -> Channel:

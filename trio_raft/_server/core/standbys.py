@@ -12,6 +12,7 @@ House rule: a standby may be half open, so nothing waits for it alone.
 """
 
 import math
+from collections.abc import Collection
 
 import attrs
 import trio
@@ -30,7 +31,6 @@ class Standby:
     channel: Channel
     greeting: HelloReply
     """The voter's side of the handshake."""
-    opened_at: float
     answered_at: float = -math.inf
     """When the voter was last known to read this connection."""
     reply: RequestVoteReply | None = None
@@ -109,6 +109,8 @@ class Standbys:
         if standby := self._open.pop(voter, None):
             await standby.channel.drop()
 
-    def opened_before(self, time: float) -> list[ServerId]:
-        """The voters whose connections are as old as that."""
-        return [voter for voter, standby in self._open.items() if standby.opened_at < time]
+    async def drop_all(self, *, but: Collection[ServerId] = ()) -> None:
+        """Close the connections to all other voters than these."""
+        for voter in [*self._open]:
+            if voter not in but:
+                await self.drop(voter)
