@@ -341,7 +341,8 @@ async def client_without_a_majority(cluster, *_):
 async def slow_new_voter(cluster, leader, follower, _):
     new = await cluster.start_new()
     await trio.sleep(0.3)
-    slow_down(cluster, new, follower)
+    slow_down(cluster, follower)
+    cluster.workers[new].latency = Latency(0.1)  # With equal disks, chance would decide which has the entry first.
     await leader.add_member(new, f"{new}:1")
 
 
