@@ -705,7 +705,3 @@ class Transport(abc.ABC):
         receive.
         """
         return None
-
-    def _certificate_ends(self, stream: trio.abc.Stream) -> float:  # noqa: ARG002  # for the built-in transport
-        """When the first certificate in the dialling side's chain expires, in seconds since 1970."""
-        return math.inf

@@ -5,6 +5,7 @@ import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from trio_raft._server import listening
 from trio_raft._storage.files import OsFiles
 from trio_raft._transport.names import host_name
 from trio_raft._transport.tcp import TCPTransport
+from trio_raft.store import StoreMachine, use_store
 
 MISSING = "2001:db8::1"
 """An address that no machine has: it is reserved for documentation."""
@@ -267,3 +269,20 @@ async def test_addresses_are_known_before_they_are_needed(hosts: Hosts, tmp_path
             while not name.found:  # noqa: ASYNC110  # the name is looked up by polling
                 await trio.sleep(0.01)
     assert name.found == ("127.0.0.2",)
+
+
+async def test_transport_needs_no_base_class(tmp_path: Path) -> None:
+    """Its public members are enough, on both sides of a connection."""
+    tcp = trio_raft.TCPTransport()
+    transport = SimpleNamespace(dial=tcp.dial, listen=tcp.listen, proven_names=tcp.proven_names, fallback=None)
+    with held_ports() as [port], trio.fail_after(60):
+        members = {"n1": f"127.0.0.1:{port}"}
+        config = trio_raft.Config(
+            node_id="n1", cluster_id="hosts", members=members, data_directory=tmp_path / "n1", max_clients=1
+        )
+        async with (
+            trio_raft.open_node(config, StoreMachine(), transport=transport),
+            trio_raft.open_client(members, "hosts", StoreMachine, transport=transport) as client,
+            use_store(client) as store,
+        ):
+            assert await store.get("key") is None
