@@ -134,7 +134,7 @@ def test_limited_certificate_proves_only_a_client(namespace: str, may_write: boo
         *([f"trio-raft://namespace/{name}"] for name in ("shop", "client", "n2")),
         ["trio-raft://namespace/shop", "client"],
         ["trio-raft://ns/shop?access=read", "client"],
-        *([name, "client"] for name in MISSPELT),
+        *([name, "client"] for name in (*MISSPELT, "namespace://shop", "namespace/shop")),
         *([name.replace("shop", "client")] for name in MISSPELT if "namespace" in name.lower()),
         *([f"trio-raft://{word}/client"] for word in ("ns", "namspace", "name-space", "namepsace")),
     ],
@@ -150,6 +150,11 @@ def test_unreadable_rights_prove_nothing(names: list[str]) -> None:
 @pytest.mark.parametrize("name", ["trio-raft://production/n2", "spiffe://trio-raft/ns/shop/sa/n2"])
 def test_uri_that_names_a_member_is_no_limit(name: str) -> None:
     assert accepted_as([name], required=True) == ["n2"]
+
+
+@pytest.mark.parametrize("name", ["urn:k8s:namespace:production", "kubernetes://namespaces/production"])
+def test_member_may_name_a_namespace_of_another_system(name: str) -> None:
+    assert accepted_as(["n2", name], required=True) == ["n2"]
 
 
 @pytest.mark.parametrize(

@@ -79,10 +79,11 @@ def _resembles_rights(name: str, *, names_client: bool) -> bool:
     text = re.sub(r"^\W*(ur[iln]:)*", "", unquote(name).lower())
     scheme, *rest = re.split(r":?/+" if "//" in text else r"[:/]+", text, maxsplit=1)
     first_word = re.split(r"[:/?#=]", "".join(rest))[0]
-    if first_word in ("namespace", "namespaces") or re.search(r"\bacces+[=:]\W*(read|write)", text):
+    if re.search(r"\bacces+[=:]\W*(read|write)", text):
         return True
     if not _is_like(scheme, "trioraft"):
-        return False
+        # Other systems have namespaces, too, and may name them in a member's certificate.
+        return names_client and not {scheme, first_word}.isdisjoint({"namespace", "namespaces"})
     if "?" in text or first_word == "ns" or first_word.startswith("namespace") or _is_like(first_word, "namespace"):
         return True
     # Any other URI of this scheme may name an id.  If it does not name the client, it can only be meant as rights.
