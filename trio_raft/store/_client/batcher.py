@@ -78,7 +78,15 @@ class Batcher:
             is_alone = self._callers == 1  # Then a batch would only lose time.
             if not is_alone and len(packed := self._pack(call)) <= _LARGEST_CALL:
                 await trio.lowlevel.checkpoint_if_cancelled()
-                outcome = await self._outcome_in_batch(packed)
+                outcome = None
+                task = trio.lowlevel.current_task()
+                if (batch := self._join(task, packed)) is not None:
+                    try:
+                        await trio.lowlevel.wait_task_rescheduled(partial(self._leave, batch, task))
+                    except trio.Cancelled as cancelled:
+                        self._note_if_in_doubt(batch, cancelled)
+                        raise
+                    outcome = batch.outcomes.get(task)
                 if isinstance(outcome, Exception):
                     raise twin_of(outcome)
                 if outcome is not None:
@@ -92,24 +100,17 @@ class Batcher:
         self._is_closed = True
         return list(self._ends)
 
-    async def _outcome_in_batch(self, packed: bytes) -> Any:
-        """The call's result or error.  None if it had no effect, and must go alone."""
+    def _note_if_in_doubt(self, batch: _Batch, cancelled: trio.Cancelled) -> None:
+        may_be_repeated = self._if_interrupted is None
+        if batch.sending is not None and not may_be_repeated:
+            note_in_doubt(cancelled)
+
+    def _join(self, task: trio.lowlevel.Task, packed: bytes) -> _Batch | None:
+        """None if the call must go alone."""
         if self._is_closed:
             return None
         if self._gathering is None and self._nursery.cancel_scope.cancel_called:
             return None
-        task = trio.lowlevel.current_task()
-        batch = self._join(task, packed)
-        try:
-            await trio.lowlevel.wait_task_rescheduled(partial(self._leave, batch, task))
-        except trio.Cancelled as cancelled:
-            may_be_repeated = self._if_interrupted is None
-            if batch.sending is not None and not may_be_repeated:
-                note_in_doubt(cancelled)
-            raise
-        return batch.outcomes.get(task)
-
-    def _join(self, task: trio.lowlevel.Task, packed: bytes) -> _Batch:
         batch = self._gathering
         if batch is None or len(batch.calls) == MOST_BATCHED or batch.size + len(packed) > BATCH_BYTES:
             batch = _Batch()

@@ -40,14 +40,15 @@ def _by_rule(prefix: str, call: Any) -> Any:
 
 def _commit(prefix: str, commit: v2.StoreCommitV2) -> v2.StoreCommitV2:
     changes = [with_prefix(prefix, change) for change in commit.changes]
-    expect = {prefix + key: revision for key, revision in commit.expect.items()}
-    holding = _name_or_empty(prefix, commit.holding)
-    finish = _name_or_empty(prefix, commit.finish)
+    expect = {prefix + key: revision for key, revision in commit.expect.items()} if commit.expect else {}
+    holding = prefix + commit.holding if commit.holding else ""
+    finish = prefix + commit.finish if commit.finish else ""
     return v2.StoreCommitV2(changes, expect, holding, finish)
 
 
 def _put(prefix: str, put: v1.PutV1) -> v1.PutV1:
-    return v1.PutV1(prefix + put.key, put.value, put.ttl, _name_or_empty(prefix, put.lease))
+    lease = prefix + put.lease if put.lease else ""
+    return v1.PutV1(prefix + put.key, put.value, put.ttl, lease)
 
 
 def _name_or_empty(prefix: str, name: str) -> str:
