@@ -94,6 +94,17 @@ async def test_namespace_cannot_lock_others_out(raft_cluster):
         assert "(6 of 4); the largest user is the namespace 'web', with 4" in problem.text
 
 
+async def test_only_the_log_names_the_largest_user(raft_cluster, caplog):
+    async with raft_cluster(Open, ALONE) as cluster, AsyncExitStack() as stack:
+        cluster.nodes["n1"]._server.roster.places.take("web", 100)
+        with pytest.raises(NoLeader, match="n1 has 4 clients") as refusal:
+            await connect(stack, cluster, "shop")
+        assert "web" not in str(refusal.value)
+        [line] = [each.getMessage() for each in caplog.records if "web" in each.getMessage()]
+        assert line.startswith("n1: ")
+        assert "the namespace 'web' has the most connections" in line
+
+
 # ---------------------------------------------------------------------------------------------- usage
 
 

@@ -1,6 +1,7 @@
 """What a block does to the clients of a namespace, and of the others (A8)."""
 
 import logging
+import re
 from contextlib import AsyncExitStack
 
 import pytest
@@ -80,3 +81,29 @@ async def test_calls_are_refused_before_the_connection_ends(raft_cluster, monkey
         with pytest.raises(NoLeader, match=BLOCKED):
             await reader.get("key")
         assert (await operator.get("web/key")).value == 1
+
+
+async def test_each_member_logs_a_block_and_its_lifting_once(raft_cluster, caplog):
+    caplog.set_level(logging.INFO, "trio_raft.node")
+    async with raft_cluster(StoreMachine, SETTINGS) as cluster, use_store(cluster.nodes["n1"]) as operator:
+        await caught_up(cluster)
+        for call in operator.block_namespace, operator.block_namespace, operator.unblock_namespace:
+            await call("web")
+            await trio.sleep(1)
+        for member in cluster.ids:
+            verbs = re.findall(rf"{member}: (.*) the namespace 'web', as of entry \d+", caplog.text)
+            assert verbs == ["blocks", "no longer blocks"]
+
+
+async def test_worker_names_ended_leases_as_a_cause(raft_cluster, caplog):
+    async def work(job):
+        await trio.sleep(10)
+
+    async with raft_cluster(StoreMachine, SETTINGS) as cluster, use_store(cluster.nodes["n1"], namespace="web") as web:
+        await caught_up(cluster)
+        await web.push("jobs", 1)
+        async with web.worker("jobs", work, ttl=6):
+            await trio.sleep(1)
+            await web.block_namespace("web", end_leases=True)
+            await trio.sleep(20)
+    assert "an operator has ended its namespace's leases" in caplog.text

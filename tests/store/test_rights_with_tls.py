@@ -9,7 +9,7 @@ from tests.support.scenario import limits_with
 from tests.support.tls import Authority
 from trio_raft import TLS, Config, Timeouts, open_client
 from trio_raft._types.rights import Rights
-from trio_raft.store import ConfigurationError, PermissionDenied, StoreMachine, connect_store, open_store
+from trio_raft.store import ConfigurationError, PermissionDenied, StoreFull, StoreMachine, connect_store, open_store
 from trio_raft.store._format.commands_v1 import StoreGetV1
 
 SHOP = Rights("shop", may_write=True).uri
@@ -37,6 +37,11 @@ async def test_certificate_names_the_namespace(tmp_path, monkeypatch, required):
                     await store.add("visits")
                     with pytest.raises(PermissionDenied, match="limited to the namespace 'shop'"):
                         await store.usage()
+            await operator.set_quota(1000)
+            async with connect_store(members, tls=shop, timeouts=timeouts) as store:
+                for each, advice in (store, "or ask the store's operator"), (operator, "or call set_quota"):
+                    with pytest.raises(StoreFull, match=advice):
+                        await each.put("large", bytes(2000))
             async with connect_store(members, tls=reader, timeouts=timeouts) as store:
                 with pytest.raises(PermissionDenied, match="limited to reading"):
                     await store.add("visits")

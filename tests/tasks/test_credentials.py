@@ -67,6 +67,14 @@ def test_certificate_that_others_would_refuse(tmp_path: Path, case: str) -> None
     assert caught.value.key == key
 
 
+def test_messages_also_fit_a_client(tmp_path: Path) -> None:
+    settings = Authority(tmp_path).issue("client", days=(-2, -1))
+    with pytest.raises(ConfigurationError, match="the members would refuse"):
+        load_credentials(config_of(settings), settings)
+    for expired in False, True:
+        assert not {"member", "node"} & set(str(CertificateExpires("today", expired)).split())
+
+
 def test_intermediate_authority(tmp_path: Path) -> None:
     """As with step-ca: members trust the root, or only the authority that signs their certificates."""
     root = Authority(tmp_path, "root")

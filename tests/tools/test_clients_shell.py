@@ -85,6 +85,7 @@ def test_runbook_stops_a_namespace_that_has_all_connections(terminals, tool, sto
         assert [row_of(tool, "web")[field] for field in ("is_blocked", "leases", "connections")] == [True, 1, 0]
         refused = tool("get", "page", "--tls=tls/client@web", "--timeout=2")
         assert (refused.status != 0, "'web' is blocked" in refused.err) == (True, True)
+        assert "Check that" not in refused.err
         assert tool("put", "cart", "full", "--tls=tls/client@shop").status == 0
         assert tool("status", "-d", "n1").status == 0
 
@@ -97,7 +98,7 @@ def test_runbook_stops_a_namespace_that_has_all_connections(terminals, tool, sto
         assert web.get("page").value == "kept"
 
 
-def test_limited_certificate_cannot_list_block_or_unblock(tool, store):
+def test_limited_certificate_cannot_list_block_or_unblock(tool, store, monkeypatch):
     store.put("web/page", "kept")
     store.block_namespace("other")
     commands = "clients", "clients -d n1", "namespace block web", "namespace block shop --end-leases --yes"
@@ -108,7 +109,15 @@ def test_limited_certificate_cannot_list_block_or_unblock(tool, store):
     assert (own["namespace"], own["is_blocked"], own["connections"]) == ("shop", None, None)
     assert store.blocked_namespaces() == ["other"]
     # An operator's shell may be in any namespace.
-    assert tool("namespace", "unblock", "other", "--namespace=shop").status == 0
+    monkeypatch.setenv("TRIO_RAFT_NAMESPACE", "shop")
+    assert tool("namespace", "unblock", "other").status == 0
+
+
+@pytest.mark.parametrize("verb", ["block", "unblock"])
+def test_two_different_namespaces_are_refused(tool, store, verb):
+    result = tool("namespace", verb, "web", "--namespace=shop")
+    assert (result.status, "Leave out --namespace" in result.err) == (2, True)
+    assert store.blocked_namespaces() == []
 
 
 def test_usage_shows_the_largest_user_of_each_limit(terminals, tool, store):

@@ -218,7 +218,10 @@ class PeerService:
             return channel
         except HandshakeRefused as error:
             server.addresses.may_lack_host |= error.code == "certificate"
-            server.events.publish_refusal(PeerRefused(error.peer, error.code, error.reason), host=host)
+            reason = error.reason
+            if error.code == "clients" and (largest := server.roster.largest_user()):
+                reason += f". But {largest}"
+            server.events.publish_refusal(PeerRefused(error.peer, error.code, reason), host=host)
         except (ChannelBroken, OtherProtocol):
             # A health check, for example.
             pass

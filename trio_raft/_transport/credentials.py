@@ -159,7 +159,7 @@ def load_credentials(config: Config, settings: TLS) -> Credentials:
     if problem := why_not_proven(certificate_names(certificate), config.node_id, addresses):
         if config.node_id == CLIENT_ID:
             problem += ". Use a client's certificate, as from: trio-raft certificates DIR client"
-        raise ConfigurationError("tls.certificate", f"the other members would refuse {settings.certificate}: {problem}")
+        raise ConfigurationError("tls.certificate", f"the members would refuse {settings.certificate}: {problem}")
     sources = [(settings.authority, accepting), (settings.certificate, intermediates)]
     chain = chain_of(certificate, sources, partial(_is_trusted_by, presenting, settings))
     return Credentials(dialling, accepting, certificate, files, chain)
@@ -255,7 +255,7 @@ def _context(protocol: int, settings: TLS, only_authority: bytes | None = None) 
 
 def _refuse_password() -> str:
     """Without this, OpenSSL would ask on the terminal."""
-    raise ConfigurationError("tls.key", "has a password, which the node cannot know; remove it from the file")
+    raise ConfigurationError("tls.key", "has a password, which trio_raft cannot know; remove it from the file")
 
 
 def _try_out(dialling: ssl.SSLContext, accepting: ssl.SSLContext, settings: TLS, usages: str) -> Mapping[str, Any]:
@@ -265,7 +265,7 @@ def _try_out(dialling: ssl.SSLContext, accepting: ssl.SSLContext, settings: TLS,
     except (OSError, ValueError) as error:
         raise ConfigurationError(
             "tls.certificate",
-            f"the other members would refuse {settings.certificate}: {reason(error)}. It must be signed by a CA in "
+            f"the members would refuse {settings.certificate}: {reason(error)}. It must be signed by a CA in "
             f"{settings.authority}, and be valid now, {usages}",
         ) from error
 

@@ -7,6 +7,9 @@ from collections.abc import Mapping
 
 import attrs
 
+ASK_TO_LIFT = "Ask the store's operator to lift the block"
+"""The advice to a client whose namespace is blocked."""
+
 LISTED_NAMESPACES = 20
 """A status report must fit into the header of a frame, and each namespace is a series in the metrics."""
 

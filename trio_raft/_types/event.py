@@ -44,8 +44,8 @@ class CertificateExpires(Event, subsystem="transport", level=logging.WARNING):
     def __str__(self) -> str:
         which = f"the certificate of its CA {self.authority}" if self.authority else "its certificate"
         if self.expired:
-            return f"{which} has expired ({self.expires}): no member can connect until the file is renewed"
-        return f"{which} expires at {self.expires}: renew the file before then. The node loads it without a restart"
+            return f"{which} has expired ({self.expires}): new connections fail until the file is renewed"
+        return f"{which} expires at {self.expires}: renew the file before then. It is loaded without a restart"
 
 
 @attrs.frozen

@@ -27,6 +27,7 @@ from trio_raft._settings.variables import (
     store_security,
     variable_of,
 )
+from trio_raft._types.clients import ASK_TO_LIFT
 from trio_raft.store import Page, Store, connect_store
 from trio_raft.store._client.calls import Calls
 
@@ -37,10 +38,10 @@ class Unavailable(RaftError):
     """No member served in time.  Nothing was written."""
 
     def __init__(self, seconds: float, why: str) -> None:
-        super().__init__(
-            f"no answer from the store within {seconds:.3g} s: {why or 'it has no leader, or is slow'}. Check that "
-            f"trio-raft serve is running, and that --address, --cluster-id and --tls are correct"
-        )
+        text = f"no answer from the store within {seconds:.3g} s: {why or 'it has no leader, or is slow'}"
+        if ASK_TO_LIFT not in why:
+            text += ". Check that trio-raft serve is running, and that --address, --cluster-id and --tls are correct"
+        super().__init__(text)
 
 
 class Connection:

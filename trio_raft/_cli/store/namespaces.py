@@ -15,7 +15,7 @@ from trio_raft._cli.store.connection import Connection, Unavailable, run_connect
 from trio_raft._cli.store.destroying import confirm
 from trio_raft._cli.store.namespace_usage import read_namespaces, table_of_namespaces
 from trio_raft._cli.store.output import counted, write_result
-from trio_raft._errors import PermissionDenied
+from trio_raft._errors import ConfigurationError, PermissionDenied
 from trio_raft._types.clients import ClientList
 from trio_raft.store._errors import UpgradeNeeded
 
@@ -26,6 +26,9 @@ LOOK_SECONDS = 0.25
 
 
 def run(options: argparse.Namespace) -> int:
+    if options.verb != "list" and options.namespace not in (None, options.name):
+        problem = f"the flag names {options.namespace}, but the command names {options.name}. Leave out --namespace"
+        raise ConfigurationError("namespace", problem)
     return run_connected({"list": _list, "block": _block, "unblock": _unblock}[options.verb], options)
 
 

@@ -3,13 +3,25 @@
 The machine does not know who has sent a command.  So the member enforces a block (``roster.py``).
 """
 
+import logging
+from collections.abc import Callable, Set
+from contextlib import suppress
+
 from trio_raft._calls.machine_types import StoreHooks
+from trio_raft._errors import one_line
+
+LOGGED_NAMES = 10
+"""In one line.  A snapshot may bring thousands."""
+
+logger = logging.getLogger("trio_raft.node")
 
 
 class Blocks:
     """Empty for any other machine."""
 
-    def __init__(self) -> None:
+    def __init__(self, node_id: str, last_applied: Callable[[], int]) -> None:
+        self._node_id = node_id
+        self._last_applied = last_applied
         self._store: StoreHooks | None = None
         self._blocked = frozenset[str]()
         """After the last applied entry.  The machine's own may be half restored."""
@@ -22,5 +34,22 @@ class Blocks:
         return namespace in self._blocked
 
     def note_applied(self) -> None:
-        if self._store is not None:
-            self._blocked = self._store._blocked_namespaces()  # noqa: SLF001
+        if self._store is None:
+            return
+        before = self._blocked
+        self._blocked = self._store._blocked_namespaces()  # noqa: SLF001
+        if self._blocked is not before:
+            self._log("blocks", self._blocked - before)
+            self._log("no longer blocks", before - self._blocked)
+
+    def _log(self, verb: str, namespaces: Set[str]) -> None:
+        """With the entry, because a member that starts applies old ones again."""
+        if not namespaces:
+            return
+        names = ", ".join(repr(each) for each in sorted(namespaces)[:LOGGED_NAMES])
+        if len(namespaces) > LOGGED_NAMES:
+            names += f" and {len(namespaces) - LOGGED_NAMES:,} more"
+        noun = "namespace" if len(namespaces) == 1 else "namespaces"
+        line = f"{self._node_id}: {verb} the {noun} {names}, as of entry {self._last_applied()}"
+        with suppress(Exception):  # A handler may raise anything.
+            logger.info("%s", one_line(line), extra={"node_id": self._node_id})

@@ -17,7 +17,7 @@ import trio
 from trio_raft._runtime.environment import Clock
 from trio_raft._runtime.platform import open_file_limit
 from trio_raft._server.core.blocks import Blocks
-from trio_raft._types.clients import LISTED_NAMESPACES, ClientConnection, ClientUsage
+from trio_raft._types.clients import ASK_TO_LIFT, LISTED_NAMESPACES, ClientConnection, ClientUsage
 from trio_raft._types.places import Places
 
 NATIVE = "native"
@@ -86,8 +86,18 @@ class Roster:
     def why_blocked(self, namespace: str) -> str:
         """For the client; empty unless the namespace is blocked."""
         if self.is_blocked(namespace):
-            return f"the namespace {namespace!r} is blocked. Ask the store's operator to lift the block"
+            return f"the namespace {namespace!r} is blocked. {ASK_TO_LIFT}"
         return ""
+
+    def largest_user(self) -> str:
+        """For this member's log, never for a client.  Empty unless a limited client is connected."""
+        held = self._places.held
+        if not any(namespace for namespace in held):
+            return ""
+        [(namespace, _)] = held.most_common(1)
+        who = f"the namespace {namespace!r} has" if namespace else "clients with all rights have"
+        # Without the number: repeated refusals are recognised by equal texts.
+        return f"{who} the most connections; see trio-raft clients"
 
     @contextmanager
     def listed(

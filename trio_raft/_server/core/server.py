@@ -125,7 +125,7 @@ class Server:
         self.journal = journal
         self.transport = transport
         self.vocabularies = MemberVocabularies(config.node_id)
-        self.blocks = Blocks()
+        self.blocks = Blocks(config.node_id, lambda: self.state.last_applied)
         self.roster = Roster(config.node_id, environment.clock, self.blocks, lambda: handshake.most_clients)
         self.handshake = self._completed(handshake)
         self.events = events

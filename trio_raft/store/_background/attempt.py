@@ -67,7 +67,7 @@ class Stop(Enum):
     SHUTDOWN = auto()
     TIME_LIMIT = auto()
     TAKEN_AWAY = auto()
-    """An operator has deleted or requeued the job."""
+    """An operator has deleted or requeued the job, or ended its namespace's leases."""
     EXPIRED = auto()
     """The lease was not renewed in time, or the store was restored."""
     PAUSED = auto()
@@ -288,7 +288,8 @@ class Attempt:
                 logger.error("%s: attempt %d at the job %s %s%s", self._name, job.attempt, job.id, why, hint)
                 return Report(JobOutcome.FAILED, f"the job {why}")
             case Stop.TAKEN_AWAY:
-                self._worker.note_trouble(LeaseLost(f"the job {job.id} is stopped: it was deleted or requeued"))
+                why = "it was deleted or requeued, or an operator has ended its namespace's leases"
+                self._worker.note_trouble(LeaseLost(f"the job {job.id} is stopped: {why}"))
                 return Report(JobOutcome.FAILED, "the worker lost its lease")
             case Stop.EXPIRED:
                 why = "its lease was not renewed in time, or was lost in a restore"

@@ -30,7 +30,7 @@ from trio_raft.store._client.format_switch import FormatSwitch
 from trio_raft.store._client.namespace import with_prefix, without_prefix
 from trio_raft.store._client.refusals import is_unknown_class, needs_format_2
 from trio_raft.store._client.writes import Writes
-from trio_raft.store._errors import LeaseLost, UpgradeNeeded
+from trio_raft.store._errors import LeaseLost, StoreFull, UpgradeNeeded
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
@@ -142,7 +142,9 @@ class Calls:
             send = partial(self._until_restore, send)
         if self.prefix:
             command = self.inside(command)
-            if not self._is_limited:
+            if self._is_limited:
+                send = partial(_send_limited, send)
+            else:
                 self._naming.ask()
         if urgent:
             return send(command)
@@ -345,6 +347,14 @@ class Calls:
         with trio.move_on_at(began + self._outcome_timeout):
             return await send(command)
         raise OutcomeUnknown(f"timeouts.outcome_timeout, {self._outcome_timeout:g} s, has passed")
+
+
+async def _send_limited(send: Send, command: v4.Command) -> Any:
+    """A limited client may not call ``set_quota``.  The machine's text cannot change: sessions store it."""
+    try:
+        return await send(command)
+    except StoreFull as error:
+        raise StoreFull(str(error).replace("call set_quota", "ask the store's operator to raise the quota")) from None
 
 
 async def _send_as_is(send: Send, call: v4.Command | v4.Query) -> Any:
