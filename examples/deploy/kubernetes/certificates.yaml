@@ -61,8 +61,8 @@ spec:
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
   issuerRef: {name: store}
 ---
-# For your programs: mount this Secret in their pods. The name `client` keeps it from acting as a member. It needs
-# `server auth`, too, because a client checks its certificate in a handshake with itself.
+# For your programs: mount this Secret in their pods. The name `client` keeps it from acting as a member. Only
+# clients of 0.5.0 and older need `server auth`.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata: {name: store-client}
