@@ -334,8 +334,9 @@ async def test_old_clients_get_the_reserve_after_the_last_member_is_upgraded(clu
 
     await cluster.kill("n3")
     await cluster.start("n3", NEW)
+    # These clients tell no namespace, so the store must learn one from a new client.
     with trio.fail_after(60):
-        while await cluster.call("n1", "store_format") < 4:  # noqa: ASYNC110
+        while await cluster.call("new client", "call_store", "block_namespace", "gone"):  # noqa: ASYNC110
             await trio.sleep(0.1)
     assert [await cluster.call("old client", "put_in", name, 1) for name in ("web", "shop")] == [0, 1]
     assert await cluster.call("n1", "verify") == [list(FOUNDERS), [], []]

@@ -104,6 +104,12 @@ def test_two_large_prefixes_of_a_program_without_a_namespace_get_no_more_than_th
 
 
 @each_limit
+def test_a_store_that_knows_no_namespace_has_no_reserve(kind):
+    filler = Filler(kind)
+    assert [filler.take(prefix) for prefix in ("carts/", "users/", "")] == [MOST, 0, 0]
+
+
+@each_limit
 def test_format_3_has_no_reserve(kind):
     filler = Filler(kind, switch=False)
     assert [filler.take(prefix) for prefix in ("web/", "shop/", "")] == [MOST, 0, 0]
@@ -150,7 +156,7 @@ def test_a_quota_of_zero_refuses_everybody():
 
 
 def test_a_small_key_carries_no_large_namespace_into_the_reserve():
-    filler = Filler("keys")
+    filler = Filler("keys", "web", "shop")
     filler.take("web/")
     with pytest.raises(StoreFull):
         filler.driver.apply(commit_v2(put("shop/key"), put("web/key")))
@@ -275,15 +281,17 @@ async def fill_quota(store, prefix=""):
             await store.put(f"{prefix}{number}", bytes(2000))
 
 
-async def test_a_full_store_switches_without_a_client_that_asks(raft_cluster):
-    """As with clients of 0.5.0, or through the gateway.  The prefix may be a secret, so the status lacks it."""
+async def test_a_store_without_namespaces_keeps_its_format_and_its_quota(raft_cluster):
+    """The prefix may be a secret, so the status lacks it."""
     async with raft_cluster(StoreMachine, SETTINGS) as cluster, client_store(cluster) as store:
         await store.set_quota(40_000)
-        await store.put("secret/first", 1)
+        await fill_quota(store, "secret/")
         await trio.sleep(5)
         assert formats(cluster) == {2}
-        await fill_quota(store, "secret/")
-        await store.put("shop/key", bytes(2000))
+        with pytest.raises(StoreFull):
+            await store.put("shop/key", bytes(2000))
+        async with cluster.open_client() as client, use_store(client, namespace="shop") as shop:
+            await shop.put("key", bytes(2000))
         assert "secret" not in repr(await cluster.leader().status())
         assert [each.namespace for each in await store.usage_by_namespace()] == ["secret", "shop"]
 
@@ -313,6 +321,7 @@ async def test_a_member_tries_again_while_another_refuses_the_switch(raft_cluste
     async with raft_cluster(StoreMachine, SETTINGS, size=1) as cluster, client_store(cluster) as store:
         with monkeypatch.context() as patch:
             patch.setattr(StoreMachine, "_housekeeping_command", refuse)
+            (await cluster.wait_leader())._server.housekeeping.note_writer("web")  # As for a limited client of 0.5.0.
             await store.set_quota(40_000)
             await fill_quota(store, "web/")
             with pytest.raises(StoreFull):

@@ -57,7 +57,7 @@ class StoreHooks:
     def _question_after(self, question: Any, answer: Any) -> object:
         """For a query that stays open: what its client would ask next, or None."""
 
-    # The next four run on the event loop, also while the machine's thread applies or restores.
+    # The next three run on the event loop, also while the machine's thread applies or restores.
 
     @abstractmethod
     def _blocked_namespaces(self) -> frozenset[str]:
@@ -66,10 +66,6 @@ class StoreHooks:
     @abstractmethod
     def _knows_namespace(self, namespace: str) -> bool:
         """Has the store been told that clients write in it?"""
-
-    @abstractmethod
-    def _needs_reserve(self) -> bool:
-        """Is a limit nearly reached, in a format without a reserve?"""
 
     @abstractmethod
     def _housekeeping_command(self, namespaces: list[str]) -> object:

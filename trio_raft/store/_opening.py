@@ -192,6 +192,7 @@ async def _calls_to(
             patience,
             longest,
             True,
+            is_behind=source._is_behind,  # noqa: SLF001
             catch_up=source._catch_up,  # noqa: SLF001
         )
 

@@ -1,12 +1,6 @@
-"""The commands that a member of a store proposes by itself, because no client can be relied on to do so.
+"""Telling a store the namespaces in which limited clients write.  A client of an earlier version would not.
 
-::
-
-    when                                            the command
-    a limited client writes in a new namespace      tells the store that name
-    a limit is nearly reached in an older format    changes to the format that has a reserve
-
-The leader refuses both while a member runs an earlier version.  Nobody is told of that, and this server tries again.
+The leader refuses the command while a member runs such a version.  Nobody is told of that, and this server tries again.
 """
 
 from collections.abc import Awaitable, Callable
@@ -64,14 +58,10 @@ class Housekeeping:
             while namespace in self._names and not self._has_failed:
                 await self._tried_lot.park()
 
-    def note_applied(self) -> None:
-        if self._store is not None and self._store._needs_reserve():  # noqa: SLF001
-            self._idle_lot.unpark_all()
-
     async def run(self, store: StoreHooks, propose: Callable[[Any], Awaitable[object]]) -> None:
         """Until cancelled."""
         while True:
-            while not self._names and not store._needs_reserve():  # noqa: SLF001
+            while not self._names:
                 await self._idle_lot.park()
             names = list(islice(self._names, NAMES_AT_ONCE))
             try:

@@ -767,7 +767,6 @@ class Server:
         self.change_lot.unpark_all()
         self.waiters.note_applied()
         self.blocks.note_applied()
-        self.housekeeping.note_applied()
 
     def not_leader(self) -> NotLeader:
         """The error for a call that only the leader can serve.  It names the leader, if one is known."""

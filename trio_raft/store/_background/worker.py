@@ -134,7 +134,10 @@ class Worker:
 
     @trio.lowlevel.enable_ki_protection
     async def _work_on(self, attempt: Attempt, is_wanted: bool) -> None:
-        report = await attempt.run() if is_wanted and await self._catch_up() else UNUSED
+        may_run = is_wanted
+        if is_wanted and self.holding.calls.is_behind():
+            may_run = await self._catch_up()
+        report = await attempt.run() if may_run else UNUSED
         attempt.job.lost.set()
         await self._session.report(attempt.delivery, report.outcome, error_bytes(report.error))
         if attempt.is_running:

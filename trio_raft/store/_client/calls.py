@@ -17,7 +17,7 @@ call of format 3 or 4 always leaves as it is.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar, get_args
 
@@ -94,6 +94,8 @@ class Calls:
     open_query: Callable[[Any], AbstractContextManager[OpenQuery | None]] = lambda _: nullcontext()
     """Gives None if a query cannot stay open now."""
     _renews_early_by: Callable[[float], float] = lambda _: 0.0
+    is_behind: Callable[[], bool] = lambda: False
+    """Would ``catch_up`` wait?"""
     catch_up: Callable[[], Awaitable[None]] = _has_no_state
     """Waits until a member's own state reflects the results of its urgent commands, which may come earlier (X15)."""
     prefix: str = ""
@@ -146,6 +148,8 @@ class Calls:
                 send = partial(_send_limited, send)
             else:
                 self._naming.ask()
+                if self._naming.under_way is not None:
+                    send = partial(_send_again_if_full, self._naming.under_way, send)
         if urgent:
             return send(command)
         return self.writes.run(send, command)
@@ -347,6 +351,14 @@ class Calls:
         with trio.move_on_at(began + self._outcome_timeout):
             return await send(command)
         raise OutcomeUnknown(f"timeouts.outcome_timeout, {self._outcome_timeout:g} s, has passed")
+
+
+async def _send_again_if_full(named: trio.Event, send: Send, command: v4.Command) -> Any:
+    """The command may overtake the name of its namespace, without which it cannot use the reserve."""
+    with suppress(StoreFull):
+        return await send(command)
+    await named.wait()
+    return await send(command)
 
 
 async def _send_limited(send: Send, command: v4.Command) -> Any:

@@ -1,7 +1,7 @@
 """Asking the cluster for store format 4, or telling it the store's namespace, in the background.
 
-Neither changes a call, so nobody waits for it, and a failure is not reported.  There is no timer: the next job or write
-asks again.
+Only a call that a full store refuses waits for it, and a failure is not reported.  There is no timer: the next job or
+write asks again.
 """
 
 import math
@@ -26,6 +26,8 @@ class FormatSwitch:
         self._command = command
         self._not_before = -math.inf
         """When to ask again.  Never, while a request is under way, and once one has succeeded."""
+        self.under_way: trio.Event | None = None
+        """The end of the present request."""
 
     def ask(self) -> None:
         """Call this before each call that the command is for."""
@@ -34,16 +36,20 @@ class FormatSwitch:
         if trio.current_time() < self._not_before or self._nursery.cancel_scope.cancel_called:
             return
         self._not_before = math.inf
-        self._nursery.start_soon(self._switch)
+        self.under_way = trio.Event()
+        self._nursery.start_soon(self._switch, self.under_way)
 
     def forget(self) -> None:
         """The cluster was restored, perhaps from a backup in an earlier format."""
         self._not_before = -math.inf
 
-    async def _switch(self) -> None:
+    async def _switch(self, ended: trio.Event) -> None:
         try:
             await self._propose(self._command)
         except (NoLeader, OutcomeUnknown):
             self._not_before = -math.inf
         except Exception:  # Above all, a member runs an earlier version.  A ``check`` may raise anything.
             self._not_before = trio.current_time() + REFUSED_SECONDS
+        finally:
+            self.under_way = None
+            ended.set()

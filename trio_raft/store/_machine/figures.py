@@ -7,7 +7,7 @@ and so no prefix unless it is a known namespace.
 from collections.abc import Iterator
 
 from trio_raft import Figure
-from trio_raft._types.figure import MOST_SHARES, NEARLY_FULL
+from trio_raft._types.figure import MOST_SHARES
 from trio_raft.store._machine.keys import size_of
 from trio_raft.store._machine.leases import MOST_LEASES
 from trio_raft.store._machine.numbered_leases import MOST_NUMBERED
@@ -77,16 +77,6 @@ def figures_of(state: State, time: float) -> Iterator[Figure]:
         yield Figure("store_failed_schedules", schedules.failed, "Schedules whose last run failed, or was cut off")
     if blocked := len(state.namespaces.blocked):
         yield Figure("store_blocked_namespaces", blocked, "Namespaces whose limited clients the members refuse")
-
-
-def is_nearly_full(state: State) -> bool:
-    """Is any limit nearly reached?"""
-    return (
-        state.size >= NEARLY_FULL * state.quota
-        or len(state.leases.by_id) >= NEARLY_FULL * MOST_LEASES
-        or len(state.numbered.by_id) >= NEARLY_FULL * MOST_NUMBERED
-        or len(state.schedules.by_name) >= NEARLY_FULL * MOST_SCHEDULES
-    )
 
 
 def _shares(tally: Tally) -> tuple[tuple[str, float], ...]:

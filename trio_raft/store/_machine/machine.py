@@ -9,7 +9,6 @@ from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.commands_v1 import Answer, StoreWatchV1
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.apply import PlainStore
-from trio_raft.store._machine.figures import is_nearly_full
 from trio_raft.store._machine.snapshot_timing import replay_seconds
 from trio_raft.store._machine.with_own import StoreWithOwn
 
@@ -63,9 +62,6 @@ class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
 
     def _knows_namespace(self, namespace: str) -> bool:
         return namespace in self._state.namespaces.known
-
-    def _needs_reserve(self) -> bool:
-        return self._state.format < 4 and is_nearly_full(self._state)
 
     def _housekeeping_command(self, namespaces: list[str]) -> object:
         return v4.StoreNamespacesV4(namespaces)

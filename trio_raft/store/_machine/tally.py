@@ -1,8 +1,8 @@
 """How much of one limit each namespace uses, and who may go beyond the limit.
 
-A limit is for all together, and one namespace may take all of it.  In format 4 there is a *reserve* beyond it.  A
-namespace gets more only if it then uses no more than is left of the reserve.  So one that has filled the store gets
-nothing, a second one takes at most half of the reserve, and a third at most half of the rest.
+A limit is for all together, and one namespace may take all of it.  Once the store knows a namespace, there is a
+*reserve* beyond it.  A namespace gets more only if it then uses no more than is left of the reserve.  So one that has
+filled the store gets nothing, a second one takes at most half of the reserve, and a third at most half of the rest.
 
 Any first part of a name counts as a namespace, and a program without one may use thousands of them.  So the reserve has
 three sizes::
@@ -104,6 +104,8 @@ class Tally:
 
     def admits(self, namespace: str, amount: int, *, total: int, limit: int) -> bool:
         """May this namespace take so much more, with which ``total`` exceeds the limit?"""
+        if not self._known:
+            return False
         reserve = limit * self._parts_for(namespace) // RESERVE_PARTS
         wanted = self.used(namespace) + amount
         # Failures and a lower quota can put a large namespace beyond the limit.  That takes nothing from the reserve.
