@@ -18,7 +18,7 @@ from trio_raft.store import connect_store
 CROWD, MODULE = Path(__file__).parent / "crowd.py", Path("-m")
 PROCESSES, CLIENTS, LEASE_SECONDS = 4, 250, 10
 TLS_CLIENTS = CLIENTS if (os.cpu_count() or 1) >= PROCESSES + 2 else 100
-"""Both sides of a thousand handshakes together need more CPU time than two cores have in a lease."""
+"""On two cores, ``benchmarks/compare.py crowd`` runs a thousand."""
 
 
 @pytest.mark.soak
