@@ -10,6 +10,7 @@ import trio
 from tests.store.limited import SETTINGS, caught_up, limited_client
 from trio_raft import NoLeader
 from trio_raft._server.core import roster
+from trio_raft._types.rights import Rights
 from trio_raft.store import StoreMachine, use_store
 
 BLOCKED = "the namespace 'web' is blocked"
@@ -107,3 +108,23 @@ async def test_worker_names_ended_leases_as_a_cause(raft_cluster, caplog):
             await web.block_namespace("web", end_leases=True)
             await trio.sleep(20)
     assert "an operator has ended its namespace's leases" in caplog.text
+
+
+async def test_member_that_misses_the_lift_keeps_nobody_out(raft_cluster):
+    """Although it is the only one whose address the program has."""
+    async with raft_cluster(StoreMachine, SETTINGS) as cluster, AsyncExitStack() as stack:
+        await caught_up(cluster)
+        leader = await cluster.wait_leader()
+        stale, other = (name for name in cluster.ids if name != leader.node_id)
+        operator = await stack.enter_async_context(use_store(leader))
+        client = await stack.enter_async_context(cluster.open_client("web", members=[stale]))
+        cluster.network.certificates["web"] = Rights("web", may_write=True).uri
+        web = await stack.enter_async_context(use_store(client, namespace="web"))
+        await web.put("key", 1)
+        await trio.sleep(5)
+        await operator.block_namespace("web")
+        await trio.sleep(5)
+        cluster.partition([stale], [leader.node_id, other])
+        await operator.unblock_namespace("web")
+        await web.put("key", 2)
+        cluster.heal()

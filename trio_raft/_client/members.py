@@ -270,6 +270,9 @@ class Members:
         backoff = Backoff(self.timeouts)
         while True:
             places, began = self._places(), self.clock.now()
+            if self._is_blocked:
+                # Only the first is asked, and a member that is cut off does not learn of the lift.
+                places = self._environment.random.sample(places, len(places))
             names = {member or address for member, address in places}
             self._problems = {name: problem for name, problem in self._problems.items() if name in names}
             if await self._try_each(places):
