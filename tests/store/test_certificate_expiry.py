@@ -80,3 +80,20 @@ async def test_renewed_client_notices_nothing(tmp_path, monkeypatch):
         [new] = connections_of(operator)
         assert new.expires > old.expires + DAY
         lock.check()
+
+
+async def test_certificate_with_other_rights_is_no_renewal(tmp_path, monkeypatch):
+    """The program keeps its connection, and so its rights, until it is restarted."""
+    monkeypatch.setattr(credentials, "LOOK_SECONDS", 0.05)
+    monkeypatch.setattr(renewal, "LONGEST_PAUSE", 0.0)
+    authority = Authority(tmp_path / "tls")
+    tls = authority.issue("shop", SHOP, days=(-1, 1))
+    async with member(tmp_path, authority) as (operator, connect), connect(tls) as store:
+        await store.put("key", 1)
+        [old] = connections_of(operator)
+        loaded = store._source._members._transport.credentials
+        authority.issue("shop", Rights("web", may_write=True).uri, days=(-1, 30))
+        await until(lambda: loaded.current.ends > old.expires + DAY)
+        for count in range(50):
+            await store.put("key", count)
+        assert connections_of(operator) == [old]

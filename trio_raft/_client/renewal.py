@@ -8,7 +8,9 @@ from collections.abc import Awaitable, Callable
 
 from trio_raft._runtime.environment import Environment
 from trio_raft._transport.channel import Channel
-from trio_raft._transport.credentials import CurrentCredentials
+from trio_raft._transport.credentials import Credentials, CurrentCredentials
+from trio_raft._transport.identity import certificate_names, rights_in
+from trio_raft._types.rights import Rights
 
 LONGEST_PAUSE = 30.0
 """Seconds over which the clients spread that share a certificate."""
@@ -22,10 +24,14 @@ async def dial_when_renewed(
     environment: Environment,
     dial: Callable[[], Awaitable[Channel | None]],
 ) -> Channel:
-    """A connection with a certificate that lasts longer than that of ``old``.  ``dial`` returns None if it fails."""
+    """A connection with a certificate that lasts longer than that of ``old``.  ``dial`` returns None if it fails.
+
+    One with other rights is meant for the program's next start, since an open store keeps its namespace.
+    """
     clock = environment.clock
+    rights = _rights_of(credentials.current)
     while True:
-        while credentials.current.ends <= old.certificate_ends:
+        while credentials.current.ends <= old.certificate_ends or _rights_of(credentials.current) != rights:
             await credentials.renewed_lot.park()
         left = old.certificate_ends - clock.wall_time()
         # A member of an earlier version does not end the connection, so there is no hurry after the expiry.
@@ -34,3 +40,7 @@ async def dial_when_renewed(
         if (channel := await dial()) is not None:
             return channel
         await clock.sleep(RETRY_SECONDS)
+
+
+def _rights_of(credentials: Credentials) -> Rights | None:
+    return rights_in(certificate_names(credentials.certificate))
