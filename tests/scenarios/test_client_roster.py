@@ -186,3 +186,9 @@ async def test_earlier_members_list_no_clients(raft_cluster, monkeypatch):
     async with raft_cluster(Open, ALONE) as cluster, AsyncExitStack() as stack:
         with pytest.raises(ValueError, match=r"n1 runs a version .* Upgrade"):
             await list_clients(await connect(stack, cluster, ""))
+
+
+async def test_list_says_that_it_needs_a_free_place(raft_cluster):
+    async with raft_cluster(Open, attrs.evolve(ALONE, max_clients=1)) as cluster, AsyncExitStack() as stack:
+        with pytest.raises(NoLeader, match="raise max_clients"):
+            await list_clients(await connect(stack, cluster, ""))

@@ -26,7 +26,12 @@ async def list_clients(client: Client[Any]) -> ClientList:
         while (clients := await _ask_each(members)) is None:
             await members.clock.sleep(backoff.next_pause())
         return clients
-    raise NoLeader(timeout, client.why_not_connected or "no member has sent its list of clients")
+    raise NoLeader(timeout, why_not_listed(client) or "no member has sent its list of clients")
+
+
+def why_not_listed(client: Client[Any]) -> str:
+    """Why the last dials have failed.  The client itself may be served, in the last free place."""
+    return client._members.why_not()  # noqa: SLF001
 
 
 async def _ask_each(members: Members) -> ClientList | None:

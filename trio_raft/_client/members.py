@@ -204,7 +204,7 @@ class Members:
             with clock.move_on_at(began + timeout) as scope:
                 await self._lot.park()
             if scope.cancelled_caught:
-                raise NoLeader(timeout, self._why())
+                raise NoLeader(timeout, self.why_not())
         raise trio.ClosedResourceError("the client is closed")
 
     def give_up_if_late(self, asks: int, began: float, error: Exception) -> None:
@@ -214,7 +214,7 @@ class Members:
         """
         waited = self.clock.now() - max(began, self._served_at[asks])
         if waited >= self.timeouts.replication_stall_timeout:
-            raise NoLeader(waited, self._why()) from error
+            raise NoLeader(waited, self.why_not()) from error
 
     def renews_early_by(self, due_in: float) -> float:
         """For a lease that is due for renewal in so many seconds."""
@@ -229,9 +229,10 @@ class Members:
         """Why no member serves this client now.  Empty if one does."""
         link = self.link
         is_served = link is not None and not link.problem and not link.no_leader
-        return "" if is_served or self._leader is not None else self._why()
+        return "" if is_served or self._leader is not None else self.why_not()
 
-    def _why(self) -> str:
+    def why_not(self) -> str:
+        """The last problem with each member, also while one serves this client."""
         link, problems = self.link, self._problems
         if link is not None and (link.problem or link.no_leader):
             problems = {**problems, self._name: _problem_of_link(link, link.problem or link.no_leader)}

@@ -16,7 +16,7 @@ from trio_raft._cli.store.advice import too_old
 from trio_raft._cli.store.connection import Connection, Unavailable, connect_quietly, connection_arguments
 from trio_raft._cli.store.location import PATIENCE
 from trio_raft._cli.store.output import cell, namespace_cell, table_lines, write_json
-from trio_raft._client.listing import list_clients
+from trio_raft._client.listing import list_clients, why_not_listed
 from trio_raft._errors import NoLeader
 from trio_raft._recovery.directories import absolute
 from trio_raft._settings.variables import store_namespace
@@ -56,7 +56,7 @@ async def read_clients(connection: Connection) -> ClientList:
             raise Unavailable(error.waited, error.why) from None
         except ValueError:
             raise too_old("0.5") from None
-    raise Unavailable(seconds, connection.store.why_not_connected)
+    raise Unavailable(seconds, why_not_listed(connection.client))
 
 
 def warn_of_missing(clients: ClientList, consequence: str) -> None:
