@@ -139,3 +139,15 @@ async def test_no_standbys_without_clients_or_room(autojump_clock, settings):
         await cluster.elected()
         await trio.sleep(25)
         assert cluster.network.open_connections == 2 * 2
+
+
+async def test_candidates_keep_no_standbys_without_room(autojump_clock):
+    """Those that lose would take the places that the winner needs for its followers' calls."""
+    async with running_stores(5, limits=limits_with(max_connections=4)) as cluster:
+        leader = await cluster.elected()
+        others = cluster.others(leader)
+        cluster.partition(others[:2], [leader.node_id, *others[2:]])
+        await trio.sleep(4)
+        cluster.heal()
+        await trio.sleep(8)
+        assert cluster.network.open_connections == 4 * 2
