@@ -9,6 +9,7 @@ from tests.scenarios.test_clients import running_stores
 from tests.scenarios.test_crowds import CLIENTS, all_served, crowd_of, dials, most_at_once
 from trio_raft._client import crowd, spare
 from trio_raft._server import peer_service
+from trio_raft._server.requests import spares
 from trio_raft._transport import handshake
 from trio_raft._types.messages import ClientAsks, ClientCall, Feature
 from trio_raft.events import BadInput, PeerRefused
@@ -29,7 +30,7 @@ def count_spares(monkeypatch):
     members = []
     make = peer_service.Spares
     monkeypatch.setattr(peer_service, "Spares", lambda *arguments: members.append(make(*arguments)) or members[-1])
-    return lambda: sum(len(spares._held) for spares in members)
+    return lambda: sum(len(each._held) for each in members)
 
 
 @asynccontextmanager
@@ -135,3 +136,15 @@ async def test_no_spare_where_it_would_do_harm(autojump_clock, dials, monkeypatc
     async with crowd_at_leader():
         await trio.sleep(30)
         assert len(dials) == CLIENTS
+
+
+async def test_member_with_few_files_holds_no_spares(autojump_clock, count_spares, monkeypatch):
+    """The program that embeds it may need its descriptors, and so does the log."""
+    async with crowd_at_leader() as (_, _, clients):
+        assert count_spares() == CLIENTS
+        monkeypatch.setattr(spares, "are_files_scarce", lambda: True)
+        await trio.sleep(11)
+        for _ in range(30):
+            assert count_spares() == 0
+            await trio.sleep(1)
+        await all_served(clients)

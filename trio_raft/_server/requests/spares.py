@@ -3,7 +3,8 @@
 A spare is no client.  It can make no call, and counts in no limit or list of clients until it is activated.  Then it is
 admitted like a client that has just dialled.
 
-House rule: a spare only borrows a free place of ``max_clients``, and gives it up to any client.
+House rule: a spare only borrows a free place of ``max_clients``, and gives it up to any client.  It also goes
+when the process is short of descriptors.
 """
 
 from collections.abc import Callable
@@ -11,6 +12,7 @@ from collections.abc import Callable
 import trio
 
 from trio_raft._errors import ProtocolError
+from trio_raft._runtime.platform import are_files_scarce
 from trio_raft._server.core.server import Server
 from trio_raft._transport.channel import Channel, ChannelBroken, expect
 from trio_raft._types.messages import ClientAsks, ClientCall, ClientReply
@@ -34,7 +36,7 @@ class Spares:
         """
         is_active = False
         try:
-            if len(self._held) < self._free_places():
+            if len(self._held) < self._free_places() and not are_files_scarce():
                 self._held[scope] = None
                 with scope:
                     is_active = await self._wait_for_activation(channel)
@@ -64,6 +66,8 @@ class Spares:
                     return True
                 if call.asks is not ClientAsks.KEEP_SPARE:
                     raise ProtocolError(channel.peer, "it made a call on a spare connection")
+                if are_files_scarce():
+                    return False
                 if not self._server.roster.admits(namespace_of(channel.peer_rights), channel.certificate_ends):
                     return False
                 await channel.send(ClientReply(), request_id=frame.request_id)
