@@ -118,6 +118,30 @@ async def test_a_job_that_waits_for_its_earlier_call_goes_to_another_process(raf
     assert sum("waits for an earlier call" in line for line in lines(caplog, "worker")) == 1
 
 
+async def test_a_retry_keeps_its_place_when_the_first_attempt_reports_its_success_late(raft_cluster, caplog):
+    async def succeed(job):
+        if job.attempt == 1 and job.id == job_id:
+            cluster.partition(["app"])
+        else:
+            await trio.sleep_forever()
+
+    async with two_stores(raft_cluster) as (cluster, store, other):
+        job_id = await other.push("exports", ["first", 40])
+        export = Deaf()
+        async with store.worker("exports", succeed, ttl=5, backoff=0, grace=0):
+            await trio.sleep(1)
+            async with other.worker("exports", export, ttl=5):
+                await trio.sleep(8)
+                cluster.heal()
+                await trio.sleep(10)
+                assert (len(export.starts), await other.get_job(job_id)) == (1, None)
+                await other.commit([Push("exports", ["second", 0])] * 2)
+                await trio.sleep(40)
+    assert len(export.starts) == 2
+    assert export.most == 1
+    assert "an earlier attempt has succeeded after all" in caplog.text
+
+
 @pytest.mark.parametrize("attempts", [1, 2])
 async def test_a_failed_job_runs_beside_its_abandoned_call_if_it_is_requeued(raft_cluster, attempts):
     async with one_store(raft_cluster) as store:

@@ -17,7 +17,7 @@ A call that must stop is interrupted.  Its attempt is then over, and its place f
     SHUTDOWN           when the attempt is over                 a thread at once, a task after its time limit
     TIME_LIMIT         when the attempt is over                 after a second
     TAKEN_AWAY         when the attempt is over                 after a second
-    EXPIRED, PAUSED    when it has ended, or after a second     after its time limit
+    any other          when it has ended, or after a second     after its time limit
 
 House rule: a process runs no job twice at once, unless an operator has requeued it (X14).  A failed job keeps its id,
 but in its new queue it counts as another job.
@@ -68,6 +68,8 @@ class Stop(Enum):
     TIME_LIMIT = auto()
     TAKEN_AWAY = auto()
     """An operator has deleted or requeued the job, or ended its namespace's leases."""
+    OBSOLETE = auto()
+    """The same for a retry.  But an earlier attempt may as well have reported its success late, after an outage."""
     EXPIRED = auto()
     """The lease was not renewed in time, or the store was restored."""
     PAUSED = auto()
@@ -270,7 +272,7 @@ class Attempt:
         if late > BLOCKED_SECONDS:
             return Stop.PAUSED
         if self.delivery.was_taken_away:
-            return Stop.TAKEN_AWAY
+            return Stop.TAKEN_AWAY if self.job.attempt == 1 else Stop.OBSOLETE
         if late >= 0 or self.job.lost.is_set() or self.delivery.scope.cancel_called:
             return Stop.EXPIRED
         return Stop.TIME_LIMIT
@@ -289,6 +291,10 @@ class Attempt:
                 return Report(JobOutcome.FAILED, f"the job {why}")
             case Stop.TAKEN_AWAY:
                 why = "it was deleted or requeued, or an operator has ended its namespace's leases"
+                self._worker.note_trouble(LeaseLost(f"the job {job.id} is stopped: {why}"))
+                return Report(JobOutcome.FAILED, "the worker lost its lease")
+            case Stop.OBSOLETE:
+                why = "an earlier attempt has succeeded after all, or an operator has ended this one"
                 self._worker.note_trouble(LeaseLost(f"the job {job.id} is stopped: {why}"))
                 return Report(JobOutcome.FAILED, "the worker lost its lease")
             case Stop.EXPIRED:
@@ -311,7 +317,7 @@ class Attempt:
         call.interrupt()
         if stop is Stop.TAKEN_AWAY:
             call.abandon_after(ABANDON_SECONDS)
-        if stop in (Stop.EXPIRED, Stop.PAUSED):
+        if stop in (Stop.OBSOLETE, Stop.EXPIRED, Stop.PAUSED):
             with trio.move_on_after(ABANDON_SECONDS):
                 await call.released.wait()
         else:
