@@ -89,6 +89,12 @@ def holder(machine: Leases) -> str | None:
     return None if lease is None else lease.worker
 
 
+async def wait_for_all(nodes: list[trio_raft.Node[Leases]], worker: str | None) -> None:
+    """Otherwise a node might apply the next entry in the same step, and show that one."""
+    for node in nodes:
+        await node.wait_for(lambda node: holder(node.machine) == worker)
+
+
 async def main(port: int, directory: str) -> None:
     """Run the three nodes until the second worker has the lease."""
     members = {f"n{number}": f"127.0.0.1:{port - 1 + number}" for number in range(1, 4)}
@@ -110,12 +116,13 @@ async def main(port: int, directory: str) -> None:
             for node in nodes:
                 nursery.start_soon(show, node)
             await any_node.propose(Take("printer", "worker 1", seconds=2))
+            await wait_for_all(nodes, "worker 1")
             while True:
                 try:
                     await any_node.propose(Take("printer", "worker 2", seconds=2))
                     break
                 except Held:
-                    await any_node.wait_for(lambda node: holder(node.machine) is None)
+                    await wait_for_all(nodes, None)
             await trio.sleep(0.5)
             nursery.cancel_scope.cancel()
 
