@@ -4,7 +4,7 @@ Serving what they ask over their connections is in ``peer_service.py``.
 """
 
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
 import attrs
@@ -46,7 +46,7 @@ async def dial_standby(server: Server, voter: ServerId) -> Standby:
     return Standby(channel, replies[-1])
 
 
-async def standby_or_dial(server: Server, peer: ServerId, purpose: Purpose) -> Channel:
+async def _standby_or_dial(server: Server, peer: ServerId, purpose: Purpose) -> Channel:
     """``dial_peer`` for heartbeats: a new leader goes on with the connection on which it has just asked for votes."""
     leadership = server.leadership
     standby = await server.standbys.take(peer, answered_within=server.config.timeouts.heartbeat_timeout)
@@ -161,13 +161,14 @@ async def connected(
     purpose: Purpose,
     *,
     incarnation: Incarnation = Incarnation(""),
-    connect: Callable[[Server, ServerId, Purpose], Awaitable[Channel]] = dial_peer,
+    may_take_standby: bool = False,
 ) -> AsyncIterator[Channel]:
     """``dial_peer`` for the length of a block.  The connection is dropped at the end of the block.
 
     ``incarnation``: raise ChannelBroken if the peer has another data directory than this one.  What a leader knows of a
     follower is of no use for another directory, also if the cluster has admitted that one meanwhile (M6).
     """
+    connect = _standby_or_dial if may_take_standby else dial_peer
     channel = await connect(server, peer, purpose)
     try:
         if incarnation not in ("", channel.peer_incarnation):

@@ -11,7 +11,7 @@ from trio_raft._runtime.environment import draw_interval, sleep_until_due
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.member_vocabularies import Shared
-from trio_raft._server.core.peers import connected, standby_or_dial
+from trio_raft._server.core.peers import connected
 from trio_raft._server.core.server import Server
 from trio_raft._server.reads.lease import note_promise
 from trio_raft._transport.backoff import Backoff
@@ -65,7 +65,7 @@ class HeartbeatTask:
                     self._follower.id,
                     Purpose.CONTROL,
                     incarnation=self._follower.incarnation,
-                    connect=standby_or_dial,
+                    may_take_standby=True,
                 ) as channel:
                     self._follower.note_process(channel.peer_boot_id)
                     self._shared = {}
