@@ -31,7 +31,9 @@ The simulator's segments stay as large as they are, so much slower links would d
 """
 
 SCALED = ("max_batch_bytes", "pipeline_bytes", "pending_bytes", "log_memory_bytes", "journal_batch_bytes")
-LIMITS = Limits(**{name: getattr(Limits(), name) // SCALE for name in SCALED})
+SMALL_FILES = {"max_command_bytes": 64 << 10, "max_frame_body": 128 << 10, "segment_bytes": 256 << 10}
+"""A simulated disk keeps its files in memory."""
+LIMITS = Limits(**{name: getattr(Limits(), name) // SCALE for name in SCALED}, **SMALL_FILES)
 VALUE = bytes((1 << 20) // SCALE)
 TIMEOUTS = Timeouts(verify_interval=60)
 
