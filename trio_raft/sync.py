@@ -17,10 +17,9 @@ import os
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from datetime import timedelta
+from datetime import timedelta, tzinfo
 from functools import partial
 from typing import Any, Generic, Self, TypeVar, cast
-from zoneinfo import ZoneInfo
 
 import trio
 
@@ -353,7 +352,7 @@ class Store(Generic[OwnT_co]):
         *,
         every: Duration | None = None,
         cron: str | None = None,
-        zone: str | ZoneInfo | None = None,
+        zone: str | tzinfo | None = None,
         ttl: Duration = 10,
         grace: Duration = 5,
         time_limit: Duration | None = None,

@@ -2,7 +2,7 @@
 
 import bisect
 import sys
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, timezone
 from importlib.resources import files
 from zoneinfo import ZoneInfo
 
@@ -140,7 +140,7 @@ def test_rare_and_distant_instants():
 def test_text_is_the_same_for_each_spelling():
     assert Cron(" 0\t3 * *  mon\n", ZoneInfo(BERLIN)).text == Cron("0 3 * * MON", BERLIN).text
     assert Cron("0 3 * * MON", BERLIN).text == "0 3 * * MON Europe/Berlin"
-    assert {Cron("@daily", zone).text for zone in (None, "UTC", ZoneInfo("UTC"))} == {"0 0 * * * UTC"}
+    assert {Cron("@daily", zone).text for zone in (None, "UTC", "utc", UTC, ZoneInfo("UTC"))} == {"0 0 * * * UTC"}
     assert len(Cron("0," * 155 + "10 * * * *", "America/Argentina/ComodRivadavia").text) <= 400
 
 
@@ -197,7 +197,7 @@ def test_wrong_types():
             Cron(expression, None)
     with files("tzdata").joinpath("zoneinfo/UTC").open("rb") as file:
         nameless = ZoneInfo.from_file(file)
-    for zone in 1, b"UTC", UTC, nameless:
+    for zone in 1, b"UTC", timezone(timedelta(hours=2)), timezone(timedelta(0), "GMT"), nameless:
         with pytest.raises(TypeError, match=r"^zone must be a name"):
             Cron("@daily", zone)
 

@@ -4,9 +4,9 @@ import contextvars
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from datetime import tzinfo
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
-from zoneinfo import ZoneInfo
 
 from trio_raft import store as on_trio
 from trio_raft._bridge.from_asyncio import Portal, current_task, in_own_thread
@@ -224,7 +224,7 @@ class Store(Generic[OwnT_co]):
         *,
         every: Duration | None = None,
         cron: str | None = None,
-        zone: str | ZoneInfo | None = None,
+        zone: str | tzinfo | None = None,
         ttl: Duration = 10,
         grace: Duration = 5,
         time_limit: Duration | None = None,

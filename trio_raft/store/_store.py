@@ -7,11 +7,11 @@ change go through ``Packed``, ``take_changes`` or ``take_expect``.
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from datetime import tzinfo
 from functools import partial
 from itertools import islice
 from types import EllipsisType
 from typing import Any, Generic, cast
-from zoneinfo import ZoneInfo
 
 import trio
 
@@ -430,7 +430,7 @@ class Store(Generic[OwnT_co]):
         *,
         every: Duration | None = None,
         cron: str | None = None,
-        zone: str | ZoneInfo | None = None,
+        zone: str | tzinfo | None = None,
         ttl: Duration = 10,
         grace: Duration = 5,
         time_limit: Duration | None = None,
@@ -439,7 +439,8 @@ class Store(Generic[OwnT_co]):
 
         The block begins at once, and lasts through outages of any length.  The function is cancelled if the lock is
         lost, or after ``time_limit``.  An exception in it is logged, and does not end the block.  After any of these,
-        the lock goes to the next process.
+        the lock goes to the next process.  A second block of the same name in this store waits like another process,
+        and logs a warning.
 
         With ``every``, a run starts when so much time has passed since the last start in any process.  With ``cron``,
         such as ``"0 3 * * *"``, one starts at each of its instants in ``zone``, or in UTC; ``lock.due`` says which.
@@ -477,7 +478,8 @@ class Store(Generic[OwnT_co]):
             )
             with self._process.block(user_function.owner) as shutdown:
                 async with background.run(singleton.run, grace=grace, shutdown=shutdown):
-                    yield
+                    with self._process.singleton_warnings.block(name, rule, background.name):
+                        yield
 
         return must_be_entered(AsyncBlocks(run, trio.lowlevel.current_task), "singleton")
 

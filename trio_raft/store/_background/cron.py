@@ -11,32 +11,12 @@ matches fires by the rules of Debian's cron::
 """
 
 import bisect
-import contextlib
 import math
-import re
-import reprlib
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import NamedTuple
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from trio_raft.store._errors import InvalidArgument
-
-ALIASES = {
-    "@HOURLY": "0 * * * *",
-    "@DAILY": "0 0 * * *",
-    "@MIDNIGHT": "0 0 * * *",
-    "@WEEKLY": "0 0 * * 0",
-    "@MONTHLY": "0 0 1 * *",
-    "@YEARLY": "0 0 1 1 *",
-    "@ANNUALLY": "0 0 1 1 *",
-}
-LONGEST_EXPRESSION = 320
-LONGEST_ZONE = 64
-ADVICE = "Give minute, hour, day of month, month and day of week, such as '0 3 * * *'"
-
-ZONE_NAME = re.compile(r"[A-Z][\w+-]*(/[A-Z][\w+-]*)*", re.ASCII)
-"""The capitals exclude the files that differ by host or count leap seconds: localtime, posixrules and right/."""
+from trio_raft.store._background import cron_text
 
 FIRST_YEAR = 1969
 """In some zones, Unix time begins in it."""
@@ -46,9 +26,6 @@ SETTLED_YEAR = 2100
 
 CYCLE_YEARS = 40
 """Every arrangement of dates and weekdays recurs within so many years."""
-
-_REPR = reprlib.Repr()
-_REPR.maxstring = 60
 
 
 class Around(NamedTuple):
@@ -62,10 +39,13 @@ class Around(NamedTuple):
 class Cron:
     """A checked expression and its zone.  It reads no clock."""
 
-    def __init__(self, expression: str, zone: str | ZoneInfo | None) -> None:
-        self._expression = _normalized(expression)
-        self.zone = _zone(zone)
-        self.text = f"{self._expression} {self.zone}"
+    def __init__(self, expression: str, zone: str | tzinfo | None) -> None:
+        fields = cron_text.normalized(expression)
+        self._expression = cron_text.with_sunday_last(fields)
+        self.zone = cron_text.zone_of(zone)
+        self.text = f"{fields} {self.zone}"
+        self.warning = cron_text.step_warning(fields)
+        """For the log, if the expression does not mean what it seems to."""
         try:
             import cronsim  # noqa: PLC0415
         except ModuleNotFoundError:
@@ -76,11 +56,11 @@ class Cron:
         try:
             fires = any(self._search(datetime(SETTLED_YEAR, 1, 1), reverse=False))
         except cronsim.CronSimError as error:
-            raise InvalidArgument(f"cron {_REPR.repr(expression)} is invalid: {str(error).lower()}. {ADVICE}") from None
+            advice = cron_text.advice_for(self._expression)
+            raise cron_text.refusal(expression, f"is invalid: {str(error).lower()}. {advice}") from None
         if not fires:
-            raise InvalidArgument(
-                f"cron {_REPR.repr(expression)} never fires in {self.zone}: choose a day and a time that exist there"
-            )
+            problem = f"never fires in {self.zone}: choose a day and a time that exist there"
+            raise cron_text.refusal(expression, problem)
 
     def around(self, time: float) -> Around:
         """``time``: Unix seconds."""
@@ -141,39 +121,3 @@ class Cron:
 
 def _local_time(seconds: float, zone: tzinfo) -> datetime:
     return datetime.fromtimestamp(seconds, zone).replace(tzinfo=None)
-
-
-def _normalized(expression: object) -> str:
-    if not isinstance(expression, str):
-        raise TypeError(f"cron must be a str, not {type(expression).__name__}. {ADVICE}")
-    text = " ".join(expression.upper().split())
-    text = ALIASES.get(text, text)
-    if len(text) > LONGEST_EXPRESSION:
-        problem = f"is longer than {LONGEST_EXPRESSION} characters. Use ranges and steps, such as 0-30/5"
-    elif not expression.isascii():
-        problem = f"has a character that is not ASCII. {ADVICE}"
-    elif len(text.split()) == 6:
-        problem = f"has six fields. For a period in seconds, use every. {ADVICE}"
-    elif len(text.split()) != 5:
-        problem = f"has neither five fields nor a known name like '@daily'. {ADVICE}"
-    else:
-        return text
-    raise InvalidArgument(f"cron {_REPR.repr(expression)} {problem}")
-
-
-def _zone(zone: object) -> tzinfo:
-    if zone is None:
-        return UTC
-    # Other processes know the zone only by its name.
-    name = zone.key if isinstance(zone, ZoneInfo) else zone
-    if not isinstance(name, str):
-        raise TypeError(f"zone must be a name such as 'Europe/Berlin' or a ZoneInfo with a key, not {_REPR.repr(zone)}")
-    if name == "UTC":
-        return UTC
-    if len(name) <= LONGEST_ZONE and ZONE_NAME.fullmatch(name):
-        with contextlib.suppress(ZoneInfoNotFoundError, ValueError, OSError):
-            return ZoneInfo(name)
-    raise InvalidArgument(
-        f"zone {_REPR.repr(name)} is unknown. Give an IANA name such as 'Europe/Berlin'; "
-        "a host without the time zone database needs pip install 'trio-raft[cron]'"
-    )

@@ -12,6 +12,7 @@ import trio
 from trio_raft.store._background.call import FunctionCall
 from trio_raft.store._background.isolation import Isolator
 from trio_raft.store._background.shutdown import Shutdown
+from trio_raft.store._background.singleton_warnings import SingletonWarnings
 
 
 class Neighbour(Protocol):
@@ -38,6 +39,7 @@ class Process:
         self.isolator = Isolator(nursery, self._wake_workers)
         self.shutdowns: dict[object, Shutdown] = {}
         """By the task or thread that has made the blocks."""
+        self.singleton_warnings = SingletonWarnings()
         self._changed = trio.lowlevel.ParkingLot()
 
     @property

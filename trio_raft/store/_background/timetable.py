@@ -13,9 +13,8 @@ House rule: each claim that may have got a run is reported, however long an outa
 
 import math
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
 from functools import partial
-from zoneinfo import ZoneInfo
 
 import trio
 
@@ -47,7 +46,7 @@ Rule = float | Cron
 """A period in seconds, or instants."""
 
 
-def rule_of(period: float | None, cron: str | None, zone: str | ZoneInfo | None) -> Rule | None:
+def rule_of(period: float | None, cron: str | None, zone: str | tzinfo | None) -> Rule | None:
     """Raises TypeError and InvalidArgument."""
     if cron is None:
         if zone is not None:

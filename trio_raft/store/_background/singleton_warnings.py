@@ -1,0 +1,48 @@
+"""Warnings about singletons that are valid, but will not run when their author expects."""
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from trio_raft.store._background.cron import Cron
+from trio_raft.store._log import logger
+
+MOST_REMEMBERED = 20_000
+"""As many as a store has schedules.  After so many different warnings, each may come again."""
+
+SECOND_BLOCK = (
+    "it is already open in this store. Blocks of one name share one lock, so one of them does not run while the other "
+    "has it. Give each its own name"
+)
+
+
+class SingletonWarnings:
+    """Of one store.  Each is logged once, however often its block is opened."""
+
+    def __init__(self) -> None:
+        self._open: Counter[str] = Counter()
+        """The number of blocks, by name."""
+        self._logged: set[str] = set()
+
+    @contextmanager
+    def block(self, name: str, rule: float | Cron | None, title: str) -> Iterator[None]:
+        """Around the body of a block, without its end: one that is stopping may have a successor."""
+        if isinstance(rule, Cron) and rule.warning is not None:
+            self._warn_once(f"{title}: {rule.warning}")
+        if name in self._open:
+            self._warn_once(f"{title}: {SECOND_BLOCK}")
+        self._open[name] += 1
+        try:
+            yield
+        finally:
+            self._open[name] -= 1
+            if not self._open[name]:
+                del self._open[name]
+
+    def _warn_once(self, line: str) -> None:
+        if line in self._logged:
+            return
+        if len(self._logged) >= MOST_REMEMBERED:
+            self._logged.clear()
+        self._logged.add(line)
+        logger.warning("%s", line)
