@@ -1,7 +1,7 @@
 """How many bytes of commands may be under way, so that an urgent command behind them does not wait long (X15).
 
 Nothing overtakes a command once it is in the log, or on a connection.  So only as many bytes get there as have lately
-passed in a *period*, half a ``heartbeat_timeout``.  The other commands wait where an urgent one can overtake them.
+passed in a *period*, a part of ``heartbeat_timeout``.  The other commands wait where an urgent one can overtake them.
 
 While the way has spare capacity, more bytes pass in a period than are under way at once, so the window grows.  One
 batch always fits.
@@ -12,13 +12,19 @@ import math
 from trio_raft._runtime.environment import Clock
 from trio_raft._settings.config import Config
 
+PERIOD_OF_LOG = 0.5
+"""In heartbeat timeouts.  It must exceed the time of a commit, with its syncs, or the window stays at one batch."""
+
+PERIOD_OF_LINK = 1 / 3
+"""The leader answers without waiting for a disk."""
+
 
 class Pace:
     """The window of a leader's log, or of a connection to the leader."""
 
-    def __init__(self, clock: Clock, config: Config) -> None:
+    def __init__(self, clock: Clock, config: Config, period: float) -> None:
         self._now = clock.now
-        self._period = config.timeouts.heartbeat_timeout / 2
+        self._period = period * config.timeouts.heartbeat_timeout
         self._least = config.limits.max_batch_bytes
         self._period_ends = -math.inf
         self._in_this_period = 0

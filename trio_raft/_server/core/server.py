@@ -57,7 +57,7 @@ from trio_raft._server.core.log_time import RESOLUTION, LogClock
 from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.member_limits import MemberLimits
 from trio_raft._server.core.member_vocabularies import MemberVocabularies
-from trio_raft._server.core.pace import Pace
+from trio_raft._server.core.pace import PERIOD_OF_LOG, Pace
 from trio_raft._server.core.proposals import Proposals
 from trio_raft._server.core.reply_queue import ReplyQueue
 from trio_raft._server.core.roster import Roster
@@ -269,7 +269,7 @@ class Server:
                 self.election_timer.let_others_go_first()
 
     def _begin_leadership(self, term: Term) -> None:
-        pace = Pace(self.environment.clock, self.config)
+        pace = Pace(self.environment.clock, self.config, PERIOD_OF_LOG)
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
         self.logs_agree = {}
         self.counts.leader_changes += 1

@@ -44,7 +44,7 @@ from trio_raft._errors import (
 from trio_raft._log_text import log_text
 from trio_raft._rules.state import Role
 from trio_raft._server.core.leader_link import ForwardedTicket, LeaderLink
-from trio_raft._server.core.pace import Pace
+from trio_raft._server.core.pace import PERIOD_OF_LINK, Pace
 from trio_raft._server.core.peers import dial_peer
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import why_no_leader
@@ -300,7 +300,7 @@ async def connect_to_leaders(server: Server) -> None:
                 await channel.drop()
                 continue
             check = server.proposals.check_leader_decodes if server.vocabularies.is_used else None
-            pace = Pace(server.environment.clock, server.config)
+            pace = Pace(server.environment.clock, server.config, PERIOD_OF_LINK)
             link = LeaderLink(leader, server.config.limits, pace, server.features, channel.max_frame_body, check)
             links.add(link)
             nursery.start_soon(_Tasks(server, link, channel).run, name=f"calls[{leader}]")
