@@ -25,10 +25,10 @@ from trio_raft.store.raw import RawStore
 from trio_raft.testing import ClusterSettings, Latency, run, running_cluster
 
 SCALE = 256
-"""Values, the rates of links, and limits in bytes are so many times smaller than real ones, to save CPU time.
+"""Values, the rates of links, and limits in bytes are so many times smaller than real ones, to save CPU time."""
 
-The simulator's segments stay as large as they are, so much slower links would delay heartbeats as real ones do not.
-"""
+SLOWEST_LINK = 25
+"""Mbit/s.  Segments, handshakes and heartbeats are not scaled, so on a slower link the member would lose its leader."""
 
 SCALED = ("max_batch_bytes", "pipeline_bytes", "pending_bytes", "log_memory_bytes", "journal_batch_bytes")
 SMALL_FILES = {"max_command_bytes": 64 << 10, "max_frame_body": 128 << 10, "segment_bytes": 256 << 10}
@@ -150,7 +150,7 @@ class Neighbours:
         self.counts += {f"trouble: {trouble}": 1, f"writers: {writers}": 1}
         if writers != "none":
             rate = megabits * 1e6 / 8 / SCALE
-            slow_share = draw.choice(choices.slow_shares)
+            slow_share = max(draw.choice(choices.slow_shares), SLOWEST_LINK / megabits)
             for source, target in permutations(cluster.ids, 2):
                 is_slow = target == victim and trouble == "slow link"
                 cluster.network.set_bandwidth(source, target, rate * slow_share if is_slow else rate)
