@@ -646,9 +646,12 @@ async def test_timeouts_of_a_watch_skip_nothing(store, style, name):
 @in_styles(ASYNCIO)
 async def test_a_cancel_that_comes_with_a_batch_is_not_lost_and_skips_nothing(store, name):
     watch = store.watch(name, after=(before := await store.put(name, 0)))
+    have_begun = threading.Event()
+    store._portal.soon(lambda: have_begun.wait(PATIENCE))  # Or Trio's thread might answer during the next turns.
     tasks = [asyncio.create_task(each) for each in (anext(watch), store.add(name))]
     for _ in range(5):
         await asyncio.sleep(0)  # Both calls begin.
+    have_begun.set()
     time.sleep(0.1)  # noqa: ASYNC251  # Their answers arrive while this loop is busy.
     for task in tasks:
         task.cancel()
