@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import (
     Answers,
+    CalendarReading,
     Host,
     Machine,
     StoreHooks,
@@ -33,7 +34,7 @@ from trio_raft.abc import StateMachine
 if TYPE_CHECKING:
     from trio_raft._node import Node
 
-__all__ = ["Answers", "Guest", "GuestCalls", "GuestT", "Host", "StoreHooks", "declarations"]
+__all__ = ["Answers", "CalendarReading", "Guest", "GuestCalls", "GuestT", "Host", "StoreHooks", "declarations"]
 
 GuestT = TypeVar("GuestT")
 """In the host's types of commands and queries, it stands for that of the guest."""

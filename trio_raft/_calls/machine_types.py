@@ -3,7 +3,7 @@
 import functools
 import inspect
 from abc import abstractmethod
-from typing import Any, ClassVar, ForwardRef, Protocol, TypeVar, cast
+from typing import Any, ClassVar, ForwardRef, NamedTuple, Protocol, TypeVar, cast
 
 import attrs
 
@@ -41,6 +41,17 @@ class Host:
     """The types of the guest's results and answers."""
 
 
+class CalendarReading(NamedTuple):
+    """How a store's calendar stands to log time."""
+
+    offset: float
+    """Seconds by which it is ahead."""
+    rate: float
+    """Its seconds in one second of log time."""
+    is_in_doubt: bool
+    """Does the store wait for this leader to set it?"""
+
+
 class StoreHooks:
     """What a node and a client ask only of the store's machine.  Programs subclass that, so the names are private."""
 
@@ -57,7 +68,7 @@ class StoreHooks:
     def _question_after(self, question: Any, answer: Any) -> object:
         """For a query that stays open: what its client would ask next, or None."""
 
-    # The next three run on the event loop, also while the machine's thread applies or restores.
+    # The next five run on the event loop, also while the machine's thread applies or restores.
 
     @abstractmethod
     def _blocked_namespaces(self) -> frozenset[str]:
@@ -70,6 +81,14 @@ class StoreHooks:
     @abstractmethod
     def _housekeeping_command(self, namespaces: list[str]) -> object:
         """It changes the store to the format with a reserve, and tells it these names."""
+
+    @abstractmethod
+    def _read_calendar(self, time: float, term: int) -> CalendarReading | None:
+        """At this log time.  None if the store has no use for it."""
+
+    @abstractmethod
+    def _calendar_command(self, term: int, offset: float, rate: float) -> object:
+        """It sets the calendar."""
 
     @abstractmethod
     def _is_plain_store(self) -> bool:

@@ -15,6 +15,7 @@ import math
 import trio
 
 from trio_raft._runtime.environment import sleep_past_pause, woke_late
+from trio_raft._server.core.calendar_watch import CalendarWatch, Dates
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
@@ -22,6 +23,7 @@ from trio_raft._server.elections.transfer import run_transfers
 from trio_raft._server.jobs import watch_earlier_jobs
 from trio_raft._server.membership.reconfiguration import manage_members
 from trio_raft._server.replication.sending import start_followers
+from trio_raft._types.entry import seconds_of
 from trio_raft._types.messages import ServerId
 from trio_raft.events import ClockSkew, ReplicationResumed, ReplicationStalled
 
@@ -52,6 +54,7 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
     began = clock.now()
     second_look = excused = -math.inf
     tolerated_skew = REPORTED_SKEW
+    calendar_watch = CalendarWatch()
     while server.leadership is leadership:
         now, contact = clock.now(), max(_quorum_contact(server, leadership), began)
         due = max(_lease_end(server, contact, is_new=contact == began), second_look)
@@ -59,6 +62,7 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
             server.step_down(f"no majority answered for {now - _quorum_contact(server, leadership):.2f} s")
             return
         server.advance_log_time(leadership)
+        _check_calendar(server, leadership, calendar_watch)
         if abs(skew := server.log_clock.skew) > tolerated_skew:
             server.events.publish(ClockSkew(skew))
             tolerated_skew = 2 * abs(skew)
@@ -66,6 +70,13 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
         await clock.sleep_until(alarm)
         if woke_late(clock, alarm, interval=interval) and contact > excused:
             second_look, excused = clock.now() + interval, contact
+
+
+def _check_calendar(server: Server, leadership: Leadership, watch: CalendarWatch) -> None:
+    is_current = server.state.last_applied >= leadership.no_op_index
+    if is_current and server.knows_log_time(leadership) and leadership.time:
+        dates = Dates(seconds_of(leadership.time), *server.log_clock.dates)
+        server.housekeeping.check_calendar(watch, dates, leadership.term)
 
 
 def _lease_end(server: Server, contact: float, *, is_new: bool) -> float:

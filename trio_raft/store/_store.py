@@ -30,6 +30,7 @@ from trio_raft.store._background.worker import Options, Worker
 from trio_raft.store._client.blocks import AsyncBlocks, must_be_entered
 from trio_raft.store._client.fail_fast import Guard, guarded, no_guard
 from trio_raft.store._client.leases import Job, Lease, Lock, ValueT
+from trio_raft.store._client.lock_groups import LockGroups
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, OwnCalls, QuestionT, ResultT
 from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._client.values import (
@@ -117,6 +118,7 @@ class Store(Generic[OwnT_co]):
         self._calls = guarded(holding.calls, self._guard)
         self._own = OwnCalls(self._calls, source)
         self._process = Process(holding.calls.nursery)
+        self._groups = LockGroups(holding)
         self.node = None if isinstance(source, Client) else source
         """The server in this program, for example to add members.  None for a client."""
 
@@ -467,12 +469,12 @@ class Store(Generic[OwnT_co]):
             background = Background(self._holding, f"the singleton {name!r}")
             singleton = Singleton(
                 self._patient,
-                self._holding.calls,
+                self._holding,
                 background,
                 name,
                 user_function,
                 rule,
-                owners=self._holding.lock_owners,
+                groups=self._groups,
                 ttl=seconds,
                 time_limit=limit,
             )

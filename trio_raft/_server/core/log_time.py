@@ -47,6 +47,8 @@ class LogClock:
         """No entry that this server ever had in its log is later."""
         self.skew = 0.0
         """Seconds by which log time was ahead of the dates of a majority at the last ``read``; negative if behind."""
+        self.dates = 0.0, 0.0
+        """The earliest and the latest date that a majority vouched for at the last ``read``."""
         self._seconds, self._set_at = 0.0, -math.inf
         """The log time at some moment, and the timer then."""
         self._followed_at = -math.inf
@@ -105,6 +107,7 @@ class LogClock:
         seconds = max(self._steered(elapsed, earliest, latest), seconds_of(self.newest))
         self._set(seconds, now)
         self.skew = seconds - _clamp(seconds, earliest, latest)
+        self.dates = earliest, latest
         self.newest = max(self.newest, log_time(seconds))
         return self.newest
 

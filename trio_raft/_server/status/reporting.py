@@ -14,6 +14,7 @@ from trio_raft._errors import NO_INCARNATION, one_line, shown_id
 from trio_raft._runtime.environment import Worker, date_of, unix_time
 from trio_raft._server.core.digests import report_key
 from trio_raft._server.core.follower_progress import Follower
+from trio_raft._server.core.log_time import SLEW
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import Statistics, take_statistics, why_no_leader
 from trio_raft._server.status.figures import Figures
@@ -22,6 +23,7 @@ from trio_raft._transport.channel import Channel, expect
 from trio_raft._transport.client_list import send_list
 from trio_raft._transport.frames import encode_message
 from trio_raft._types.clients import ClientList
+from trio_raft._types.figure import amount_text
 from trio_raft._types.messages import ClientsRequest, LogIndex, Problem, ServerId, StatusReply, StatusRequest
 from trio_raft._version import VERSION
 
@@ -210,17 +212,26 @@ class Reporter:
                 text = f"it answers heartbeats, but stores no new entries{each.problem and ': '}{each.problem}"
                 yield Problem("replication_stalled", each.id, text, "Check its disk, its log and the network")
         if abs(skew := server.log_clock.skew) >= SKEW_SECONDS:
-            yield self._own(
-                "clock_skew",
-                str(events.ClockSkew(skew)),
-                "Synchronize the members' clocks, for example with NTP",
-                degrades=False,
-            )
+            yield self._own("clock_skew", str(events.ClockSkew(skew)), self._skew_remedy(skew), degrades=False)
         for member, reason in {**leadership.awaited_learners, **leadership.awaited_newcomers}.items():
             text = f"a membership change is waiting for it: {reason}"
             way_out = "cancel the command or call that adds it" if member in leadership.awaited_newcomers else _REMOVE
             remedy = f"Start the server with the setting join, or {way_out}"
             yield Problem("member_awaited", member, text, remedy, degrades=False)
+
+    def _skew_remedy(self, skew: float) -> str:
+        housekeeping = self.server.housekeeping
+        effect = "longer" if skew > 0 else "shorter"
+        remedy = (
+            "If those clocks are wrong, synchronize them, for example with NTP. If they are right, log time was set by "
+            f"a wrong one earlier: leases and periods are 5 % {effect} until it has met them, in "
+            f"{amount_text('_seconds', round(abs(skew) / SLEW))}"
+        )
+        if housekeeping.is_calendar_wrong:
+            return f"{remedy}. Cron is wrong too, until all members run trio_raft 0.6 or later: upgrade them"
+        if housekeeping.has_store:
+            return f"{remedy}. That needs no action. Cron follows the wall clocks within a minute, and repeats no run"
+        return remedy
 
     def _machine(self) -> Iterator[Problem]:
         """A problem that only an event shows lasts for a while, or until an event that ends it."""

@@ -11,8 +11,8 @@
 House rule: the lock is never released while the function runs, except at its time limit.
 """
 
-from collections.abc import Awaitable
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Protocol
@@ -27,9 +27,11 @@ from trio_raft.store._background.process import this_process
 from trio_raft.store._background.run import Run
 from trio_raft.store._background.tasks import Background
 from trio_raft.store._background.timetable import Rule, Timetable
-from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.leases import Lock
-from trio_raft.store._client.lock_owners import LockOwners
+from trio_raft.store._client.lock_group import Place
+from trio_raft.store._client.lock_groups import LockGroups
+from trio_raft.store._client.renewal import HeldLeases
+from trio_raft.store._client.values import pack
 from trio_raft.store._errors import StoreFull, UpgradeNeeded
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.outcomes import JobOutcome
@@ -57,13 +59,13 @@ class Singleton:
     def __init__(
         self,
         store: _Store,
-        calls: Calls,
+        holding: HeldLeases,
         background: Background,
         name: str,
         function: UserFunction,
         rule: Rule | None,
         *,
-        owners: LockOwners,
+        groups: LockGroups,
         ttl: float,
         time_limit: float,
     ) -> None:
@@ -71,10 +73,11 @@ class Singleton:
         self._background = background
         self._name = name
         self._ttl = ttl
-        self._owners = owners
+        self._groups = groups
+        self._owners = holding.lock_owners
         lending = attrs.evolve(function, function=partial(self._lend_and_call, function))
-        self._caller = Caller(background.name, lending, time_limit, FEWEST_ABANDONED, calls.nursery)
-        self._timetable = None if rule is None else Timetable(calls, name, rule, background.name)
+        self._caller = Caller(background.name, lending, time_limit, FEWEST_ABANDONED, holding.calls.nursery)
+        self._timetable = None if rule is None else Timetable(holding, name, rule, background.name)
         self._key: PeriodKey | None = None
         """In place of the timetable, while the store cannot keep the schedule."""
         self._pause = 0.0
@@ -86,8 +89,10 @@ class Singleton:
         await self._wait_while_at_bound()
         run = Run(self._caller, self._background)
         with suppress(_GiveUp):
-            async with self._store.lock(self._name, ttl=self._ttl, value=this_process()) as lock:
+            async with self._hold_lock() as (lock, place):
                 try:
+                    if self._timetable is not None:
+                        self._timetable.take_over(place)
                     while self._timetable is not None:
                         await self._take_turn(lock, self._timetable)
                     self._background.end_trouble()
@@ -96,6 +101,16 @@ class Singleton:
                     self._owners.take_back(self._name)
         if run.began is not None:
             await self._pause_after(run, trio.current_time() - run.began)
+
+    @asynccontextmanager
+    async def _hold_lock(self) -> AsyncIterator[tuple[Lock, Place | None]]:
+        """With the lease that the singletons of this process share, if it can."""
+        async with self._groups.hold(self._name, self._ttl, pack(this_process(), "holder")) as place:
+            if place is not None and place.lock is not None:
+                yield place.lock, place
+            else:
+                async with self._store.lock(self._name, ttl=self._ttl, value=this_process()) as lock:
+                    yield lock, None
 
     def _lend_and_call(self, function: UserFunction, lock: Lock) -> object:
         """In the function's task or thread."""
@@ -147,6 +162,7 @@ class Singleton:
                 self._background.end_trouble()
                 if due is not None and not self._background.is_stopping:
                     run.outlook = f". The next run is due at {timetable.next_text}"
+                    timetable.note_start()
                     await _make(run, lock._for_run(due))  # noqa: SLF001
             finally:
                 await timetable.report(run.outcome, run.error, run.began)

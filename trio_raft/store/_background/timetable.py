@@ -12,6 +12,7 @@ House rule: each claim that may have got a run is reported, however long an outa
 """
 
 import math
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
 from functools import partial
@@ -20,18 +21,18 @@ import trio
 
 from trio_raft.store._background.cron import Cron
 from trio_raft.store._background.process import this_process
-from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.leases import Lock
+from trio_raft.store._client.lock_group import Place
+from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._client.schedules import Attempt
 from trio_raft.store._client.values import pack, unpack
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.outcomes import JobOutcome
-from trio_raft.store._format.schedules import Claim
+from trio_raft.store._format.run_history import WEEK
+from trio_raft.store._format.schedules import SHORT_PERIOD, Claim
 from trio_raft.store._log import logger
-
-SHORT_PERIOD = 2.0
-"""The store announces a due run with its next heartbeat.  For periods of up to so many seconds, a timer is closer."""
 
 LEAST_PAUSE = 0.01
 """After a claim that came too early.  Log time moves in steps."""
@@ -60,9 +61,10 @@ def rule_of(period: float | None, cron: str | None, zone: str | tzinfo | None) -
 class Timetable:
     """Of one singleton in one process."""
 
-    def __init__(self, calls: Calls, name: str, rule: Rule, title: str) -> None:
+    def __init__(self, holding: HeldLeases, name: str, rule: Rule, title: str) -> None:
         """``title`` begins each line of the log."""
-        self._calls = calls
+        self._calls = holding.calls
+        self._last_runs = holding.last_runs
         self._name = name
         self.rule = rule
         self._title = title
@@ -70,11 +72,17 @@ class Timetable:
         """The store's last answer."""
         self._claim_received = 0.0
         """On Trio's clock."""
-        self._log_time = 0.0
-        """The latest that is known, or 0."""
+        self._time = 0.0
+        """On the schedule's clock, as the store has last told it; or 0."""
+        self._place: Place | None = None
+        """Of its lock, if that is in a group."""
+        self._awaited = 0.0
+        """The instant of cron that the store has announced to this holder; or 0."""
         self._last_due = 0.0
         """The instant of the last run that began in this process."""
-        self._attempt = Attempt(calls, name)
+        self._undo_start: Callable[[], object] | None = None
+        """From just before a run until its report."""
+        self._attempt = Attempt(self._calls, name)
         self._reported: trio.Event | None = None
         self._warned_at: dict[str, float] = {}
         """By the kind of the warning."""
@@ -88,6 +96,13 @@ class Timetable:
     def next_text(self) -> str:
         return self._text(self._claim.next)
 
+    def take_over(self, place: Place | None) -> None:
+        """This process has got the lock."""
+        self._place = place
+        self._awaited = 0.0
+        if place is not None:
+            self._time = place.group.date
+
     async def wait(self) -> None:
         """Return when a claim is worth making again."""
         if not self._claim.next:
@@ -95,10 +110,12 @@ class Timetable:
         if isinstance(self.rule, float) and self.rule <= SHORT_PERIOD:
             pause = 0.0 if self._claim.due else LEAST_PAUSE
             await trio.sleep_until(max(self.next_at, self._claim_received + pause))
-        else:
-            # This also shows that the store answers.  A process that is stopped in an outage cannot give a claim back.
-            [time] = await self._calls.query(v3.StoreDueV3(self._name))
-            self._log_time = max(self._log_time, unpack(time))
+            return
+        if self._place is not None:
+            await self._place.has_news.wait()  # So one query waits for all schedules of the group.
+        # This also shows that the store answers.  A process that is stopped in an outage cannot give a claim back.
+        [time] = await self._calls.query(v3.StoreDueV3(self._name))
+        self._time = unpack(time)
 
     async def wait_for_report(self) -> None:
         if self._reported is not None:
@@ -107,10 +124,16 @@ class Timetable:
     async def claim(self, lock: Lock) -> datetime | None:
         """The instant of the run that this process must make now.  ``report`` must follow, however this ends."""
         self._attempt = Attempt(self._calls, self._name)
-        claim = await self._attempt.claim(self._claim_command(lock))
+        if self._place is not None:
+            self._place.has_news = trio.Event()
+        command = self._claim_command(lock)
+        claim = await self._attempt.claim(command)
         self._claim = claim
         self._claim_received = trio.current_time()
-        self._log_time = claim.time
+        self._time = claim.time
+        self._forget_future_run(claim.time)
+        if command.cron and claim.next:
+            self._note_instant(command, claim)
         if claim.lost:
             text = "%s: the run that started at %s was cut off, because its process died or lost the lock. %s"
             logger.warning(text, self._title, self._text(claim.lost), self._outlook())
@@ -118,14 +141,38 @@ class Timetable:
             self.warn("missed", f"it has missed a run at {self._text(claim.missed)}, and any since. {self._outlook()}")
         return self._date(claim.due) if claim.due else None
 
+    def _forget_future_run(self, time: float) -> None:
+        """The schedule's clock has gone back: log time by a restore, and the calendar by a correction."""
+        if not isinstance(self.rule, Cron):
+            self._last_due = min(self._last_due, time)
+        elif self._last_due > time + WEEK:
+            self._last_due = 0.0
+
+    def _note_instant(self, command: v3.StoreClaimV3, claim: Claim) -> None:
+        is_final = claim.next == command.following  # Otherwise the store holds the run back.
+        if is_final and not claim.due and command.instant == self._awaited > 0:
+            text = f"it skips {self._text(command.instant)}, which had its run before the members' clocks were set back"
+            self.warn("skipped", text)
+        self._awaited = claim.next if is_final else 0.0
+
+    def note_start(self) -> None:
+        """The run of the last claim is about to begin.  A restore may come before its end."""
+        due = self._claim.due
+        if isinstance(self.rule, Cron):
+            runs = self._last_runs.with_instant(self._name, due, self._claim.next)
+        else:
+            runs = v4.LastRunsV4(self._name, started=due, spans=[])
+        before = self._last_runs.replace(self._name, runs)
+        self._undo_start = partial(self._last_runs.replace, self._name, before)
+
     def _claim_command(self, lock: Lock) -> v3.StoreClaimV3:
         holder = pack(this_process(), "holder")
         command = partial(v3.StoreClaimV3, self._name, lock.lease_id, self._attempt.id, holder, last=self._last_due)
         if not isinstance(self.rule, Cron):
             return command(period=self.rule)
-        if not self._log_time:
+        if not self._time:
             return command(cron=self.rule.text, instant=0.0, following=0.0)  # The answer tells the time.
-        instant, following = self.rule.around(self._log_time)
+        instant, following = self.rule.around(self._time)
         return command(cron=self.rule.text, instant=instant, following=following)
 
     async def report(self, outcome: JobOutcome, error: str, began: float | None) -> None:
@@ -140,6 +187,9 @@ class Timetable:
 
         if began is not None:
             self._last_due = self._claim.due
+        elif self._undo_start is not None:
+            self._undo_start()
+        self._undo_start = None
         if self._attempt.may_have_run and not self._calls.nursery.cancel_scope.cancel_called:
             self._attempt.may_have_run = False
             self._reported = trio.Event()
@@ -148,7 +198,7 @@ class Timetable:
                 await self._reported.wait()
 
     def warn(self, kind: str, text: str) -> None:
-        """About a run that is late."""
+        """About a run that is late or skipped."""
         if trio.current_time() >= self._warned_at.get(kind, -math.inf) + QUIET_SECONDS:
             self._warned_at[kind] = trio.current_time()
             logger.warning("%s: %s", self._title, text)

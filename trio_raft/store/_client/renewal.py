@@ -5,7 +5,7 @@
     the try ends because                                 then
     the block has ended                                  ``hold`` ends; with LeaseLost if the lease did not last
     the request is refused, or the caller is cancelled   ``hold`` raises that
-    no answer came, or the lease ended while it waited   another try, unless ``_Tries`` gives up with NoLeader
+    no answer came, or the lease ended while it waited   another try, unless ``Tries`` gives up with NoLeader
 """
 
 import math
@@ -19,6 +19,7 @@ from trio_raft import NoLeader
 from trio_raft._errors import leaves
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.fail_fast import Guard, no_guard
+from trio_raft.store._client.last_runs import LastRuns
 from trio_raft.store._client.lease_renewer import LeaseRenewer
 from trio_raft.store._client.leases import Job, Lease
 from trio_raft.store._client.lock_owners import LockOwners
@@ -50,6 +51,7 @@ class HeldLeases:
         self.calls = calls
         self.renewers = Renewers()
         self.lock_owners = LockOwners()
+        self.last_runs = LastRuns(calls)
         self.is_closed = False
         self.body = trio.CancelScope()
         """Around the block in which the store is open."""
@@ -71,7 +73,7 @@ class HeldLeases:
 
         ``on_wait`` is called once, when the store first makes the request wait.
         """
-        tries = _Tries(self.calls)
+        tries = Tries(self.calls)
         while True:
             lease = kind(ttl)
             command = request(lease.lease_id)
@@ -137,6 +139,7 @@ class HeldLeases:
     def lose_all(self) -> None:
         """The cluster was restored.  A lease that it knows as a waiter may have got another job or token there."""
         self.calls.note_restored()
+        self.last_runs.tell()
         self.calls.refuse_to_finish({lease for renewer in self.renewers for lease in renewer.lease_ids})
         for renewer in self.renewers:
             renewer.stop()
@@ -187,7 +190,7 @@ def error_bytes(error: str) -> bytes:
     return error.encode(errors="backslashreplace")[: v2.ERROR_BYTES].decode(errors="ignore").encode()
 
 
-class _Tries:
+class Tries:
     """For how long one ``hold`` asks again: as long as the store answers, and then as long as any call waits."""
 
     def __init__(self, calls: Calls) -> None:

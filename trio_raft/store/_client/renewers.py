@@ -19,7 +19,7 @@ def safe_seconds(ttl: float) -> float:
 
 
 class Renewer(Protocol):
-    """Keeps leases: ``LeaseRenewer`` one, and a ``WorkerSession`` those of a worker."""
+    """Keeps leases: ``LeaseRenewer`` one, a ``WorkerSession`` those of a worker, and a ``LockGroup`` a shared one."""
 
     is_left: bool
     """Has its block ended, so that only the release remains?"""

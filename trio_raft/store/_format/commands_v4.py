@@ -7,9 +7,12 @@ only format 3.  From then on, earlier commands follow these rules, too::
     only a death earns a job spare attempts             ``_machine/attempts.py`` and ``_machine/workers.py``
     what a failure adds to a job depends on the quota   ``_machine/failure_quota.py``
     each limit has a reserve for those who use little   ``_machine/tally.py``
+    cron follows the calendar, and remembers its runs   ``_machine/schedules.py``
 
 House rule: once released, the names of these classes and fields never change, and neither do these rules.
 """
+
+from itertools import chain
 
 import attrs
 
@@ -17,6 +20,10 @@ from trio_raft._settings.names import is_namespace
 from trio_raft.store._errors import InvalidArgument
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format.run_history import MOST_SPANS
+
+GROUP_BYTES = 24 << 10
+"""Of the names in one command of a lock group, and of the news in its result.  Both then fit into a frame of 64 KiB."""
 
 # ---------------------------------------------------------------------------------------------- commands
 
@@ -64,7 +71,99 @@ class StoreUnblockV4:
         check_namespace(self.namespace)
 
 
-NewCommand = StoreFormatV4 | StoreNamespacesV4 | StoreBlockV4 | StoreUnblockV4
+@attrs.frozen
+class StoreLockGroupV4:
+    """Renew the lease of a lock group, and change its places: see ``_machine/lock_groups.py``.
+
+    The result is a packed ``GroupResult``.  A later command may repeat the names of one whose result was lost.
+    """
+
+    lease: str
+    ttl: float
+    holder: bytes
+    """The packed value of its locks."""
+    number: int
+    """From an earlier result.  With 0, this grants the lease if there is none."""
+    sequence: int
+    """Higher than in each earlier command of the group."""
+    seen: int
+    """From the last result."""
+    left: list[str]
+    entered: list[str]
+    """Names of locks.  Those in ``left`` come first."""
+
+    def validate(self) -> None:
+        v1.check_lease(self.lease, self.ttl)
+        v1.check_size("id of a lease", len(self.lease), 100)
+        v1.check_size("holder", len(self.holder), v3.HOLDER_BYTES)
+        if len(self.left) + len(self.entered) > v1.MOST_ITEMS:
+            raise InvalidArgument(f"a command names at most {v1.MOST_ITEMS} locks")
+        for name in chain(self.left, self.entered):
+            v1.check_name("name", name)
+
+
+@attrs.frozen
+class StoreCalendarV4:
+    """From the leader: see ``_machine/calendar.py``.  In another term, this has no effect."""
+
+    term: int
+    offset: float
+    rate: float
+
+    def validate(self) -> None:
+        if not (abs(self.offset) <= v3.LATEST_TIME and 0.5 <= self.rate <= 2):
+            raise InvalidArgument("the offset or the rate of the calendar is out of range")
+
+
+@attrs.frozen
+class StoreRestoredV4:
+    """Begins a restored cluster, as ``StoreRestoredV3`` does.  Runs then wait for ``StoreLastRunsV4``."""
+
+    def validate(self) -> None:
+        pass
+
+
+@attrs.frozen
+class LastRunsV4:
+    """Those of one schedule in one process."""
+
+    name: str
+    started: float
+    """What the last run by period was for, in log time; or 0."""
+    spans: list[tuple[float, float, float]]
+    """Of the runs by cron: see ``run_history.py``."""
+
+    def validate(self) -> None:
+        v1.check_name("name", self.name)
+        if len(self.spans) > MOST_SPANS or not 0 <= self.started <= v3.LATEST_TIME:
+            raise InvalidArgument(f"a process tells at most {MOST_SPANS} spans, and a start that has a date")
+        if not all(0 <= first <= last <= following <= v3.LATEST_TIME for first, last, following in self.spans):
+            raise InvalidArgument(f"the instants of a span must be in order, and from 0 to {v3.LATEST_TIME:g} seconds")
+
+
+@attrs.frozen
+class StoreLastRunsV4:
+    """A process tells a restored store of the runs that it has made.  Repeating it does no harm."""
+
+    runs: list[LastRunsV4]
+
+    def validate(self) -> None:
+        if len(self.runs) > v1.MOST_ITEMS:
+            raise InvalidArgument(f"a command names at most {v1.MOST_ITEMS} schedules")
+        for each in self.runs:
+            each.validate()
+
+
+NewCommand = (
+    StoreFormatV4
+    | StoreNamespacesV4
+    | StoreBlockV4
+    | StoreUnblockV4
+    | StoreLockGroupV4
+    | StoreCalendarV4
+    | StoreRestoredV4
+    | StoreLastRunsV4
+)
 Command = v3.Command | NewCommand
 
 # ---------------------------------------------------------------------------------------------- queries
@@ -102,7 +201,21 @@ class StoreNumberedLeasesV4:
         v1.check_name("prefix", self.prefix or "any")
 
 
-NewQuery = StoreBlocksV4 | StoreUsageV4 | StoreNumberedLeasesV4
+@attrs.frozen
+class StoreGroupNewsV4:
+    """Waits until a lock group has news after ``seen``, or is asked to renew.
+
+    The answer has the number of its last item of news, and whether it is asked.
+    """
+
+    lease: str
+    seen: int
+
+    def validate(self) -> None:
+        v1.check_name("lease", self.lease)
+
+
+NewQuery = StoreBlocksV4 | StoreUsageV4 | StoreNumberedLeasesV4 | StoreGroupNewsV4
 Query = v3.Query | NewQuery
 
 # ---------------------------------------------------------------------------------------------- checks

@@ -9,6 +9,8 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
+import msgpack
+
 from trio_raft.store._format.commands_v1 import Answer
 from trio_raft.store._format.commands_v3 import STATES
 
@@ -209,6 +211,48 @@ def pack_job_answer(job: JobAnswer) -> Answer:
 def unpack_job_answer(answer: Sequence[Any]) -> JobAnswer:
     queue, state, value, attempts, due, holder, since, error = answer
     return JobAnswer(queue, STATES[state], value, attempts, float(due), holder, float(since), error)
+
+
+# ---------------------------------------------------------------------------------------------- lock groups
+
+
+class PlaceNews(NamedTuple):
+    """The place has its lock, or has ended.  If the process knows of that lock already, a run is due."""
+
+    name: str
+    number: int
+    """Of the lock's lease; 0 if the place has ended."""
+    token: bytes
+
+
+class GroupResult(NamedTuple):
+    """Of ``StoreLockGroupV4``."""
+
+    number: int
+    """Of the group's lease."""
+    seen: int
+    """The number of the last item of ``news``."""
+    latest: int
+    """If this is higher, more news is left."""
+    date: float
+    """Calendar time."""
+    refused: list[str]
+    """The entered names that have got no place."""
+    news: list[PlaceNews]
+
+
+def pack_group_result(result: GroupResult) -> list[bytes | int]:
+    return [msgpack.packb(result)]
+
+
+def unpack_group_result(parts: Sequence[Any], prefix: str) -> GroupResult:
+    """Without the prefix of the caller's namespace."""
+    [packed] = parts
+    fields: Any = msgpack.unpackb(packed)
+    number, seen, latest, date, names, rows = fields
+    refused = [name.removeprefix(prefix) for name in names]
+    news = [PlaceNews(name.removeprefix(prefix), lock, token) for name, lock, token in rows]
+    return GroupResult(number, seen, latest, date, refused, news)
 
 
 # ---------------------------------------------------------------------------------------------- namespaces

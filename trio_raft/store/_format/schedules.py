@@ -1,6 +1,8 @@
-"""What the store remembers of periodic work.  All times are log time, and 0 stands for none.
+"""What the store remembers of periodic work.
 
-House rule: snapshots and answers hold these tuples field by field.  A new field goes at the end, with a default.
+A schedule with a period has its times in log time, and one with ``cron`` in calendar time.  0 stands for none.
+
+House rule: snapshots and answers hold these tuples field by field, and released clients take no further field.
 """
 
 import math
@@ -23,6 +25,9 @@ OUTCOMES = {
 
 OVERDUE_SECONDS = 60.0
 """Enough for an election, a dead holder's lease and a restart."""
+
+SHORT_PERIOD = 2.0
+"""The store announces a due run with its next heartbeat.  For periods of up to so many seconds, a timer is closer."""
 
 
 class Run(NamedTuple):

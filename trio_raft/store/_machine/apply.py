@@ -33,7 +33,7 @@ from trio_raft.store._format.namespaces import is_queue, namespace_of, permits
 from trio_raft.store._format.operations import AFTER_ALL_KEYS, operation_in
 from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.records import DELETED, EXPIRED, PUT
-from trio_raft.store._format.results import GrantResult, pack_grant, pack_holders, pack_work_result
+from trio_raft.store._format.results import GrantResult, pack_grant, pack_group_result, pack_holders, pack_work_result
 from trio_raft.store._machine.figures import figures_of
 from trio_raft.store._machine.history import KeyChange, without_previous
 from trio_raft.store._machine.jobs import JobState, charged_to, size_of_job
@@ -118,6 +118,8 @@ class PlainStore(StateMachine[Command, Result]):
                 self._release(command, JobOutcome.FAILED if command.was_used else JobOutcome.UNUSED, b"")
             case v1.StoreRenewV1():
                 state.leases.renew(state.leases.get(command.lease))
+            case v4.StoreLockGroupV4():
+                result = self._lock_group(command)
             # ``raw``
             case v2.StoreTransactV2():
                 result = self._transact(command)
@@ -136,6 +138,12 @@ class PlainStore(StateMachine[Command, Result]):
                 state.schedules.end_run(command, self._write)
             case v3.StoreRepairScheduleV3():
                 state.schedules.repair(command, self._write)
+            case v4.StoreCalendarV4():
+                self._upgrade(4)
+                state.schedules.set_calendar(command)
+            case v4.StoreLastRunsV4():
+                self._upgrade(4)
+                state.schedules.note_last_runs(command.runs)
             # Maintenance
             case v2.StoreDeletePrefixV2():
                 result = self._delete_prefix(command, time)
@@ -156,6 +164,9 @@ class PlainStore(StateMachine[Command, Result]):
             # Formats
             case v3.StoreRestoredV3():
                 self._upgrade(3)
+            case v4.StoreRestoredV4():
+                self._upgrade(4)
+                state.schedules.note_restored()
             case v4.StoreFormatV4():
                 self._upgrade(4)
             case _:
@@ -443,6 +454,14 @@ class PlainStore(StateMachine[Command, Result]):
             self._remove_hidden()
         return pack_work_result(result)
 
+    def _lock_group(self, command: v4.StoreLockGroupV4) -> Result:
+        state = self._state
+        if command.lease in state.keys.ended_leases:
+            raise LeaseLost("the lease was granted before")
+        state.groups.check(command)
+        self._upgrade(4)
+        return pack_group_result(state.groups.apply(command, self._end, state.schedules.date))
+
     def _claim(self, command: v3.StoreClaimV3) -> Result:
         schedules = self._state.schedules
         schedules.check(command)
@@ -482,6 +501,8 @@ class PlainStore(StateMachine[Command, Result]):
         """End these leases, with their keys.  Returns the lines that were served."""
         state = self._state
         lines: dict[LineName, None] = {}
+        if state.groups.by_id:
+            leases = state.groups.before_end(leases)
         for lease in leases:
             state.keys.end_lease(lease.id)
             line = state.leases.end(lease, outcome, error)
@@ -537,7 +558,7 @@ class PlainStore(StateMachine[Command, Result]):
         state.keys.time = time
         outcome = JobOutcome.LOST if state.format >= 3 else JobOutcome.FAILED
         error = _EXPIRED if state.format >= 2 else b""
-        self._end(state.leases.overdue(), outcome, error)
+        self._end(state.groups.spare_held_locks(state.leases.overdue()), outcome, error)
         state.leases.serve_due_jobs()
         state.schedules.expire()
         if overdue := state.numbered.tick(time, term):
@@ -591,6 +612,8 @@ class PlainStore(StateMachine[Command, Result]):
                 return shares(state, question)
             case v3.StoreDueV3():
                 return state.schedules.when_due(question.name)
+            case v4.StoreGroupNewsV4():
+                return state.groups.wait_for_news(question)
             case v4.StoreUsageV4():
                 return usage_by_namespace(state, question)
             case v4.StoreBlocksV4():

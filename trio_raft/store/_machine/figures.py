@@ -49,7 +49,7 @@ def figures_of(state: State, time: float) -> Iterator[Figure]:
     is_full = _is_full(state, time)
     yield Figure("store_size_bytes", state.size, meaning, state.quota, is_full, _MORE_BYTES, _shares(state.tally))
     yield Figure("store_keys", len(state.keys.records), "Keys")
-    meaning = "Leases; each held lock, running job, worker and waiter has one"
+    meaning = "Leases; each held lock, running job, worker and waiter has one. A process's singletons share one"
     shares = _shares(leases.tally)
     yield Figure("store_leases", leases.count, meaning, MOST_LEASES, leases.is_full, _FEWER_LEASES, shares)
     yield Figure("store_waiters", leases.waiters, "Requests that wait for a lock or a job")

@@ -8,7 +8,7 @@ lease, which otherwise ends within seconds.  Until it has answered, its job has 
 all others in its line are asked at once, so that many dead waiters cost no more time than two.
 
 In format 3 a worker waits with one lease for several jobs (``workers.py``).  It gets one, and goes to the end of the
-line.  So a burst is spread over all that wait.
+line.  So a burst is spread over all that wait.  In format 4 one lease may wait for many locks (``lock_groups.py``).
 
 The states of a lease for a lock or a job::
 
@@ -64,6 +64,8 @@ class LeaseKind(IntEnum):
     """For a job.  Also a worker's own lease, and its deliveries."""
     RELEASED = 3
     """It was released before its grant, and only keeps the id from being granted."""
+    GROUP = 4
+    """Of a lock group."""
 
 
 # Each job passes these many times, and Python 3.11 is slow to find a member through its enum.
@@ -71,6 +73,7 @@ PLAIN = LeaseKind.PLAIN
 LOCK = LeaseKind.LOCK
 TAKE = LeaseKind.TAKE
 RELEASED = LeaseKind.RELEASED
+GROUP = LeaseKind.GROUP
 
 LineName = tuple[LeaseKind, str]
 """LOCK or TAKE, and the name of the lock or queue."""
@@ -116,6 +119,9 @@ class LeaseState:
     """Of a delivery's last renewal."""
     has_company: bool = False
     """Has another delivery to its process been lost?  In format 4: expired, since this one was last renewed."""
+    # Format 4 adds:
+    group: str = ""
+    """Of a shared lease: the id of the lease that it lasts with."""
 
     @property
     def token(self) -> bytes:
@@ -167,6 +173,8 @@ class Leases:
         self._notify = notify
         self._new_token = new_token
         self._space = space
+        self.note_shared: Callable[[LeaseState], None] = lambda _: None
+        """Gets each shared lease that is granted."""
         self.by_id: dict[str, LeaseState] = {}
         """In the order of their grants; a worker's from when it last entered its line.  So a snapshot has the lines."""
         self.jobs = jobs
@@ -180,16 +188,17 @@ class Leases:
         """Likewise."""
         # The rest follows from the above.
         self.count = 0
-        """Leases, without those that were released before their grant."""
+        """Leases, without shared ones, and those that were released before their grant."""
+        self._shared = 0
         self.tally = Tally()
-        """Of ``by_id``.  The id of a lease shows its namespace."""
+        """Of ``by_id``, without shared leases.  The id of a lease shows its namespace."""
         self.waiters = 0
-        """Leases that wait in a line."""
+        """Leases that wait, each once for each line that it is in."""
         self.lines: dict[LineName, Line] = {}
         self._of_process: dict[str, dict[str, LeaseState]] = {}
         """The deliveries to the workers of each process, in the order of their numbers."""
         self._by_end = SortedList[tuple[float, int, str]]()
-        """End, number and id of each lease."""
+        """End, number and id of each lease that is not shared."""
         self._by_due = SortedList[tuple[float, str]]()
         """The queues whose workers wait for a job that is not due yet, each after that job's due time."""
 
@@ -202,7 +211,7 @@ class Leases:
 
     @property
     def is_full(self) -> bool:
-        return len(self.by_id) >= MOST_LEASES
+        return len(self.by_id) - self._shared >= MOST_LEASES
 
     def has_room_for(self, lease_id: str) -> bool:
         """For one more lease in the namespace of this one."""
@@ -210,12 +219,19 @@ class Leases:
             return True
         if self.format < 4:
             return False
-        return self.tally.admits(namespace_of(lease_id), 1, total=len(self.by_id), limit=MOST_LEASES)
+        total = len(self.by_id) - self._shared
+        return self.tally.admits(namespace_of(lease_id), 1, total=total, limit=MOST_LEASES)
+
+    def check_room(self, lease_id: str) -> None:
+        """Raises StoreFull."""
+        if not self.has_room_for(lease_id):
+            raise StoreFull(f"the store has {MOST_LEASES} leases, locks and waiters. Try again when some have ended")
 
     def of_namespace(self, namespace: str) -> list[LeaseState]:
         """Those that wait come first.  So if they end in this order, none of them is served meanwhile."""
         prefixes = f"{namespace}/", f"/{namespace}/"
-        found = [lease for lease in self.by_id.values() if lease.id.startswith(prefixes) and lease.kind != RELEASED]
+        inside = [lease for lease in self.by_id.values() if lease.id.startswith(prefixes)]
+        found = [lease for lease in inside if lease.kind != RELEASED and not lease.group]
         return sorted(found, key=lambda lease: not lease.waits)
 
     def holders(self, name: str) -> list[LeaseState]:
@@ -238,8 +254,7 @@ class Leases:
         """Raises LeaseLost, StoreFull and Conflict."""
         if lease.id in self.by_id:
             raise LeaseLost("the lease was granted or released before")
-        if not self.has_room_for(lease.id):
-            raise StoreFull(f"the store has {MOST_LEASES} leases, locks and waiters. Try again when some have ended")
+        self.check_room(lease.id)
         if lease.kind == LOCK and (holders := self.holders(lease.name)):
             if holders[0].limit != lease.limit:
                 raise Conflict(f"the lock {lease.name!r} has the limit {holders[0].limit}, not {lease.limit}")
@@ -257,6 +272,10 @@ class Leases:
     def add(self, lease: LeaseState) -> None:
         """Also for the leases of a snapshot, after its jobs."""
         self.by_id[lease.id] = lease
+        if lease.group:
+            self._shared += 1
+            self._line_of(lease).holders[lease.id] = lease
+            return
         self.tally.add_name(lease.id, 1)
         if lease.kind != RELEASED:
             self.count += 1
@@ -274,6 +293,8 @@ class Leases:
             self._of_process.setdefault(v3.process_of(lease.worker), {})[lease.id] = lease
 
     def renew(self, lease: LeaseState) -> None:
+        if lease.group:
+            return
         if lease.worker:
             lease.term = self.term
         if lease.has_company and self.format >= 4:
@@ -304,6 +325,8 @@ class Leases:
     def end(self, lease: LeaseState, outcome: JobOutcome, error: bytes) -> LineName | None:
         """``outcome`` and ``error`` are for its job.  Returns the line that may have something to give now."""
         del self.by_id[lease.id]
+        if lease.group:
+            return self._end_shared(lease)
         self.tally.add_name(lease.id, -1)
         if lease.kind != RELEASED:
             self.count -= 1
@@ -325,6 +348,62 @@ class Leases:
             job = self._after_attempt(lease, job, outcome, error)
         job = self.put_back(job, before)
         return TAKE, job.queue
+
+    # ------------------------------------------------------------------------------------ lock groups
+
+    def is_in_line(self, group: LeaseState, name: str) -> bool:
+        line = self.lines.get((LOCK, name))
+        return line is not None and group.id in line.waiting
+
+    def enter_line(self, group: LeaseState, name: str) -> None:
+        """``serve`` must follow."""
+        if (LOCK, name) not in self.lines:
+            self.lines[LOCK, name] = Line()
+        self.lines[LOCK, name].enter(group)
+        self.waiters += 1
+
+    def leave_line(self, group: LeaseState, name: str) -> None:
+        """If it is in it."""
+        line = self.lines.get((LOCK, name))
+        if line is not None and line.waiting.pop(group.id, None) is not None:
+            self.waiters -= 1
+
+    def excuse(self, group: LeaseState) -> bool:
+        """Give a lease that was asked in vain the rest of its ttl.  False if nothing is left of that."""
+        ends = (group.renewed or 0.0) + group.ttl
+        if ends <= self.time:
+            return False
+        group.asked_in = 0
+        self._move_end(group, ends)
+        return True
+
+    def _share(self, group: LeaseState, name: str) -> None:
+        """Give the group this lock."""
+        self.leave_line(group, name)
+        self.granted += 1
+        while (lease_id := v3.lease_of(group.id, self.granted)) in self.by_id:
+            self.granted += 1
+        lock = LeaseState(
+            id=lease_id,
+            ttl=group.ttl,
+            ends=0.0,
+            kind=LOCK,
+            name=name,
+            limit=1,
+            value=group.value,
+            grant=(self._new_token(), b"", 0),
+            number=self.granted,
+            group=group.id,
+        )
+        self.add(lock)
+        self._ask(group)
+        self.note_shared(lock)
+
+    def _end_shared(self, lock: LeaseState) -> LineName:
+        self._shared -= 1
+        self._notify(lock.id)
+        del self.lines[LOCK, lock.name].holders[lock.id]
+        return LOCK, lock.name
 
     # ------------------------------------------------------------------------------------ workers
 
@@ -473,17 +552,20 @@ class Leases:
         if line is None:
             return
         if kind == LOCK:
-            self._serve_lock(line)
+            self._serve_lock(line, name)
         else:
             self._serve_queue(line, name)
         if not line.waiting and not line.holders:
             del self.lines[kind, name]
 
-    def _serve_lock(self, line: Line) -> None:
+    def _serve_lock(self, line: Line, name: str) -> None:
         while line.waiting:
             lease = _first_of(line.waiting)
             if len(line.holders) >= lease.limit:
                 return
+            if lease.kind == GROUP:
+                self._share(lease, name)
+                continue
             self._hand_over(line, lease, (self._new_token(), b"", 0))
             line.holders[lease.id] = lease
 
@@ -544,7 +626,7 @@ class Leases:
             self._allow_for_election(lease)
         silent = [lease for lease in self._ending() if lease.asked_in and not lease.waits]
         for name in dict.fromkeys((lease.kind, lease.name) for lease in silent):
-            self._ask_all(name)
+            self.ask_all(name)
         return self._ending()
 
     def _allow_for_election(self, lease: LeaseState) -> None:
@@ -556,7 +638,7 @@ class Leases:
             lease.term = self.term
             self._move_end(lease, self.time + ANSWER_SECONDS)
 
-    def _ask_all(self, name: LineName) -> None:
+    def ask_all(self, name: LineName) -> None:
         if name in self.lines:
             for place, lease in enumerate(self.lines[name].waiting.values()):
                 self._ask(lease, ANSWER_SECONDS + place // ANSWERS_PER_SECOND)

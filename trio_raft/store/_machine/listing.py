@@ -95,7 +95,7 @@ def _queues(state: State, prefix: str, start: str) -> _Rows:
 
 
 def _locks(state: State, prefix: str, start: str) -> _Rows:
-    lines = state.leases.lines  # At most ``MOST_LEASES``.
+    lines = state.leases.lines  # At most ``MOST_LEASES`` beyond ``MOST_LINES``.
     names = sorted([name for kind, name in lines if kind == LOCK and name >= start])
     for name in under(prefix, names):
         first_holder, *_ = state.leases.holders(name)
@@ -115,7 +115,7 @@ def _schedules(state: State, prefix: str, start: str) -> _Rows:
         shown = schedule._replace(last=schedules.last_run(schedule), before=None)
         holders = state.leases.holders(name)
         holder = holders[0].value if holders else b""
-        yield name, [msgpack.packb([shown, bool(holders), holder, state.leases.time])]
+        yield name, [msgpack.packb([shown, bool(holders), holder, schedules.time_of(schedule)])]
 
 
 # ---------------------------------------------------------------------------------------------- jobs

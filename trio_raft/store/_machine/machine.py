@@ -3,8 +3,7 @@
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
 from trio_raft import ConfigurationError, Snapshots, StateMachine
-from trio_raft._guest import Guest, GuestT, StoreHooks, declarations
-from trio_raft.store._format import commands_v3 as v3
+from trio_raft._guest import CalendarReading, Guest, GuestT, StoreHooks, declarations
 from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.commands_v1 import Answer, StoreWatchV1
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
@@ -36,7 +35,7 @@ class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
     _clients_follow_restores = True
     """Callers learn what a restore has lost from HistoryGone, LeaseLost and Conflict."""
     _digest_version = _DIGEST_VERSION
-    _command_after_restore = v3.StoreRestoredV3()
+    _command_after_restore = v4.StoreRestoredV4()
 
     own: OwnT_co
     """That machine, if there is one."""
@@ -65,6 +64,16 @@ class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
 
     def _housekeeping_command(self, namespaces: list[str]) -> object:
         return v4.StoreNamespacesV4(namespaces)
+
+    def _read_calendar(self, time: float, term: int) -> CalendarReading | None:
+        schedules = self._state.schedules
+        calendar = schedules.calendar
+        if calendar.is_log_time and not schedules.has_cron:
+            return None
+        return CalendarReading(calendar.offset_at(time), calendar.rate, calendar.in_term(term).is_in_doubt)
+
+    def _calendar_command(self, term: int, offset: float, rate: float) -> object:
+        return v4.StoreCalendarV4(term, offset, rate)
 
     def _is_plain_store(self) -> bool:
         return type(self) is StoreMachine

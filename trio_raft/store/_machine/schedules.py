@@ -1,7 +1,8 @@
 """Schedules: when periodic work has last started, and when it is due.
 
-The machine decides by log time alone, so no caller's clock counts.  It evaluates no cron expression, because members
-may have different databases of zones: the caller names the instants, and the machine gives each to one caller.
+A period runs on log time, and cron on calendar time (``calendar.py``), so no caller's clock counts.  The machine
+evaluates no cron expression, because members may have different databases of zones: the caller names the instants, and
+the machine gives each to one caller.
 
 The states of a schedule::
 
@@ -9,7 +10,8 @@ The states of a schedule::
     waiting     no            ``next`` comes, or an operator asks for a run   due, and ``when_due`` answers
     due         yes           a claim gets the run                            waiting, with a new last run
 
-A claim by period also gets the run up to ``lead`` seconds early.  The states of the last run::
+A claim by period also gets the run up to ``lead`` seconds early.  A run is *held back*, and its schedule goes on
+waiting, while the calendar is in doubt, and for ``RESTORE_SECONDS`` after a restore.  The states of the last run::
 
     state       ``outcome``           it ends when                            then
     running     RUNNING               its caller reports an outcome           ended
@@ -22,26 +24,36 @@ House rule: schedules and their keys do not depend on the quota.  The job that f
 """
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any
 
 import msgpack
-from sortedcontainers import SortedList
 
 from trio_raft import NotYet
 from trio_raft.store._errors import Conflict, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.commands_v1 import LONGEST_TTL, STAMP, Answer
 from trio_raft.store._format.commands_v3 import STARTED
 from trio_raft.store._format.namespaces import namespace_of
 from trio_raft.store._format.outcomes import JobOutcome
-from trio_raft.store._format.schedules import RUNNING, Claim, Run, Schedule
+from trio_raft.store._format.run_history import RunHistory, Span
+from trio_raft.store._format.schedules import RUNNING, SHORT_PERIOD, Claim, Run, Schedule
+from trio_raft.store._machine import run_rules
+from trio_raft.store._machine.agenda import Agenda
+from trio_raft.store._machine.calendar import Calendar
 from trio_raft.store._machine.keys import TICKS_PER_SECOND, Keys, Staged, tick_at
 from trio_raft.store._machine.leases import LOCK, Leases
 from trio_raft.store._machine.tally import Tally
 
 MOST_SCHEDULES = 20_000
+
+RESTORE_SECONDS = 7.0
+"""From when the first process reaches a restored store, the others have so long to tell it their last runs."""
+
+_SMALL_CORRECTION = 60.0
+"""Seconds.  A smaller correction of the calendar passes at most one instant, so no schedule needs another look."""
 
 _TOPIC = "schedule"
 _FAILURES = JobOutcome.FAILED, JobOutcome.CANCELLED, JobOutcome.LOST
@@ -49,53 +61,64 @@ _FAILURES = JobOutcome.FAILED, JobOutcome.CANCELLED, JobOutcome.LOST
 Write = Callable[[Staged], None]
 
 
-class _Decision(NamedTuple):
-    """About a claim.  A time of 0 stands for none."""
-
-    schedule: Schedule
-    """As it is before a run."""
-    due: float = 0.0
-    """What the caller's run is for."""
-    missed: float = 0.0
-    """The first instant that gets no run of its own."""
-
-
-def tolerance(period: float) -> float:
-    """A run that starts at most so late keeps the rhythm.  A later one begins a new period."""
-    return min(period / 2, max(1.0, period / 100))
-
-
 class Schedules:
     """See the top of this module.  ``write`` changes keys, as one revision."""
 
-    def __init__(self, keys: Keys, leases: Leases, notify: Callable[[tuple[str, str]], None]) -> None:
+    def __init__(
+        self, keys: Keys, leases: Leases, notify: Callable[[tuple[str, str]], None], note_due: Callable[[str], None]
+    ) -> None:
+        """``note_due`` tells the holder of a schedule's lock that a run is due."""
         self._keys = keys
         self._leases = leases
         self._notify = notify
+        self._note_due = note_due
         self.by_name: dict[str, Schedule] = {}
+        # Format 4 adds:
+        self.calendar = Calendar()
+        self.histories: dict[str, RunHistory] = {}
+        """Of the schedules with cron.  After a restore, also of some that the table lacks."""
+        self.told_starts: dict[str, float] = {}
+        """The last runs by period that processes have told a restored store, each until the schedule's next claim."""
+        self._is_restored = False
+        """Has no process with a schedule reached the store since it was restored?"""
+        self._held_until = 0.0
+        """Log time."""
         # The rest follows from the above.
         self.tally = Tally()
         self.failed = 0
         """Schedules whose last run has failed."""
         self.next_expiry = math.inf
-        """When the first of those that wait is due."""
-        self._waiting = SortedList[tuple[float, str]]()
-        """The names of those that are not due, each after the time at which it will be."""
-        self._by_overdue = SortedList[tuple[float, str]]()
-        """All names, each after the time at which it is overdue."""
+        """The log time at which the first of those that wait is due."""
+        self._by_period = Agenda()
+        self._by_cron = Agenda()
+
+    @property
+    def date(self) -> float:
+        """Calendar time."""
+        return self.calendar.date_at(self._leases.time)
+
+    @property
+    def has_cron(self) -> bool:
+        return len(self._by_cron) > 0
+
+    def time_of(self, rule: Schedule | v3.StoreClaimV3) -> float:
+        """The present time on the clock of this rule."""
+        return self.date if rule.cron else self._leases.time
 
     def is_full(self) -> bool:
         """Is only the reserve left?"""
         return len(self.by_name) >= MOST_SCHEDULES and self._forgettable() is None
 
     def overdue(self, time: float) -> int:
-        return self._by_overdue.bisect_left((time, ""))
+        return self._by_period.count_overdue(time) + self._by_cron.count_overdue(self.calendar.date_at(time))
 
     def when_due(self, name: str) -> Answer:
         schedule = self.by_name.get(name)
-        if schedule is not None and not schedule.is_due:
+        if schedule is None:
+            return [msgpack.packb(self._leases.time)]
+        if not schedule.is_due:
             raise NotYet((_TOPIC, name))
-        return [msgpack.packb(self._leases.time)]
+        return [msgpack.packb(self.time_of(schedule))]
 
     def last_run(self, schedule: Schedule) -> Run:
         """A run whose process has died reports nothing."""
@@ -125,25 +148,59 @@ class Schedules:
 
     def claim(self, claim: v3.StoreClaimV3, write: Write) -> Claim:
         """Take the caller's rule, and give it the run that is due, if one is."""
-        time = self._leases.time
+        self._look_at_term()
+        self._begin_hold()
+        time = self.time_of(claim)
         if claim.cron and not claim.instant <= time < claim.following:
             return Claim(time)
-        old = self.by_name.get(claim.name) or self._new(claim)
+        old = self._for_claim(claim)
         last = self.last_run(old)
         lost = 0.0 if last == old.last else last.started
         schedule = old._replace(cron=claim.cron, period=claim.period, lead=claim.lead, last=last)
-        decide = _by_cron if claim.cron else _by_period
-        schedule, due, missed = decide(schedule, claim, time)
+        schedule, due, missed = self._decide(schedule, claim, is_changed=claim.cron != old.cron)
+        if (due or schedule.requested) and claim.lease and self._is_held_back(schedule):
+            self.put(schedule)
+            return Claim(time, next=time + max(self._held_until - self._leases.time, 1.0), lost=lost)
+        if due and claim.cron and self._leases.format >= 4:
+            self._record(claim.name, [Span(due, due, claim.following)])
         if schedule.requested and not due:
             # An operator who has mended the cause of a failure wants the work of that run.
             repeats_instant = bool(claim.cron) and claim.cron == old.cron and last.outcome in _FAILURES
             due = schedule.base if repeats_instant else time
         if due:
-            schedule = _with_new_run(schedule, claim, due=due, time=time)
+            schedule = run_rules.with_new_run(schedule, claim, due=due, time=time)
         if due or schedule.period != old.period:
             self._write_key(schedule, write)
         self.put(schedule)
         return Claim(time, due, schedule.next, missed, lost)
+
+    def _for_claim(self, claim: v3.StoreClaimV3) -> Schedule:
+        """The schedule as it is, on the clock of the claim."""
+        old = self.by_name.get(claim.name)
+        is_new_expression = bool(claim.cron) and (old is None or old.cron != claim.cron)
+        if is_new_expression and self._leases.format >= 4:
+            self.histories[claim.name] = self._history(claim.name)._replace(since=self._leases.time)
+        if old is None:
+            return self._new(claim)
+        if seconds := self.time_of(claim) - self.time_of(old):
+            return run_rules.shifted(old, seconds)
+        return old
+
+    def _decide(self, schedule: Schedule, claim: v3.StoreClaimV3, *, is_changed: bool) -> run_rules.Decision:
+        time = self.time_of(claim)
+        if self._leases.format < 4:
+            if claim.cron:
+                return run_rules.by_cron(schedule, claim, time)
+            return run_rules.by_period(schedule, claim, time, claim.last)
+        told = self.told_starts.pop(claim.name, 0.0)
+        if claim.cron:
+            history = self._history(claim.name).without_far_future(time, self._leases.time)
+            self.histories[claim.name] = history
+            has_run = history.has_run(claim.instant, self._leases.time) or claim.instant <= claim.last <= time
+            return run_rules.by_calendar(schedule, claim, time, has_run=has_run, is_changed=is_changed)
+        # Log time may have been far ahead before a restore.  The caller would repeat such a start until it has come.
+        last = claim.last if claim.last <= time + claim.period else 0.0
+        return run_rules.by_period(schedule, claim, time, max(last, told))
 
     def end_run(self, end: v3.StoreEndRunV3, write: Write) -> None:
         schedule = self.by_name.get(end.name)
@@ -156,10 +213,10 @@ class Schedules:
         if schedule.last.id != end.run:
             return
         if is_given_back:
-            new = _before_claim(schedule)
+            new = self._give_back(schedule)
         elif schedule.before is not None or schedule.last.outcome == RUNNING:
             # A run is the last one again when the shell gives back a later claim.  It still owes its outcome.
-            new = _with_outcome(schedule, end, self._leases.time)
+            new = run_rules.with_outcome(schedule, end, self.time_of(schedule))
         else:
             new = None
         if new is None:
@@ -167,6 +224,13 @@ class Schedules:
         if new.base != schedule.base:
             self._write_key(new, write)
         self.put(new._replace(before=None))
+
+    def _give_back(self, schedule: Schedule) -> Schedule | None:
+        new = run_rules.before_claim(schedule)
+        # A run that repeats a failed one has the same base.
+        if new is not None and new.base != schedule.base and schedule.name in self.histories:
+            self.histories[schedule.name] = self.histories[schedule.name].without(schedule.base)
+        return new
 
     def repair(self, repair: v3.StoreRepairScheduleV3, write: Write) -> None:
         """Raises Conflict."""
@@ -184,9 +248,84 @@ class Schedules:
             write({STARTED + name: None})
 
     def expire(self) -> None:
-        while self.next_expiry <= self._leases.time:
-            _, name = self._waiting[0]
-            self.put(self.by_name[name])
+        self._look_at_term()
+        for agenda in self._by_period, self._by_cron:
+            while agenda.waiting:
+                _, name = agenda.waiting[0]
+                if not self._is_due(self.by_name[name]):
+                    break
+                self.put(self.by_name[name])
+
+    # ------------------------------------------------------------------------------------ the calendar
+
+    def set_calendar(self, command: v4.StoreCalendarV4) -> None:
+        if command.term != self._leases.term:
+            return
+        before = self.date
+        self.calendar = Calendar(command.offset, command.rate, set_at=self._leases.time, term=command.term)
+        self._note_next_expiry()
+        if abs(self.date - before) < _SMALL_CORRECTION:
+            return
+        correct = self._set_back if self.date < before else self._set_forward
+        for _, name in list(self._by_cron.by_overdue):
+            schedule = self.by_name[name]
+            if (corrected := correct(schedule)) != schedule:
+                self.put(corrected)
+
+    def _set_back(self, schedule: Schedule) -> Schedule:
+        """Earlier instants may lack their run.  Only a holder can name them, so the schedule is due."""
+        history = self._history(schedule.name)
+        self.histories[schedule.name] = history
+        first_owed = min(schedule.next, history.first_owed(self.date))
+        return schedule._replace(next=first_owed, requested=min(schedule.requested, self.date))
+
+    def _set_forward(self, schedule: Schedule) -> Schedule:
+        """An instant that this passes is missed, unless it was before the schedule had its expression."""
+        since = self._history(schedule.name).since
+        if not since:
+            return schedule
+        return schedule._replace(next=max(schedule.next, since + self.calendar.offset))
+
+    def _look_at_term(self) -> None:
+        self.calendar = self.calendar.in_term(self._leases.term)
+        self._note_next_expiry()
+
+    def _history(self, name: str) -> RunHistory:
+        if name in self.histories:
+            return self.histories[name]
+        schedule = self.by_name.get(name)
+        if schedule is None or not (schedule.cron and schedule.base):
+            return RunHistory()
+        # Format 3 knew only the last run.
+        return RunHistory(spans=(Span(0.0, schedule.base, max(schedule.base, schedule.next)),))
+
+    def _record(self, name: str, spans: Iterable[Span]) -> None:
+        self.histories[name] = self._history(name).with_spans(spans)
+
+    # ------------------------------------------------------------------------------------ after a restore
+
+    def note_restored(self) -> None:
+        self._is_restored = True
+
+    def note_last_runs(self, runs: list[v4.LastRunsV4]) -> None:
+        self._begin_hold()
+        for each in runs:
+            has_room = len(self.histories) + len(self.told_starts) < 2 * MOST_SCHEDULES
+            if not has_room and each.name not in self.by_name:
+                continue
+            if each.spans:
+                self._record(each.name, [Span(*span) for span in each.spans])
+            if each.started:
+                self.told_starts[each.name] = max(each.started, self.told_starts.get(each.name, 0.0))
+
+    def _begin_hold(self) -> None:
+        if self._is_restored:
+            self._is_restored = False
+            self._held_until = self._leases.time + RESTORE_SECONDS
+            self._note_next_expiry()
+
+    def _is_held_back(self, schedule: Schedule) -> bool:
+        return self._leases.time < self._held_until or (bool(schedule.cron) and self.calendar.is_in_doubt)
 
     # ------------------------------------------------------------------------------------ the keys of 0.4.0
 
@@ -205,7 +344,7 @@ class Schedules:
                 self._request(schedule)
 
     def _note_start(self, old: Schedule, period: float) -> None:
-        time = self._leases.time
+        time = self.time_of(old)
         due = old.next if old.cron else time + period
         self.put(Schedule(old.name, old.cron, old.period, old.lead, base=time, next=due, last=Run(started=time)))
 
@@ -224,6 +363,8 @@ class Schedules:
         if len(self.by_name) >= MOST_SCHEDULES and (name := self._forgettable()) is not None:
             self._remove(name)
         base = self._start_by_key(claim)
+        if base and claim.cron:
+            base = self.calendar.date_at(base)
         due = claim.following if claim.cron else self._leases.time
         return Schedule(claim.name, claim.cron, claim.period, claim.lead, base, due, last=Run(started=base))
 
@@ -243,31 +384,52 @@ class Schedules:
     # ------------------------------------------------------------------------------------ the table
 
     def put(self, schedule: Schedule) -> None:
-        is_due = schedule.due <= self._leases.time
+        is_due = self._is_due(schedule)
         self._list(schedule._replace(is_due=is_due))
-        if is_due:
-            self._notify((_TOPIC, schedule.name))
+        if not is_due:
+            return
+        self._notify((_TOPIC, schedule.name))
+        has_timer = 0 < schedule.period <= SHORT_PERIOD and not schedule.lead
+        if not has_timer:
+            self._note_due(schedule.name)
+
+    def _is_due(self, schedule: Schedule) -> bool:
+        return schedule.due <= self.time_of(schedule) and not self._is_held_back(schedule)
 
     def restore(self, schedules: Iterable[Schedule]) -> None:
         for schedule in schedules:
             self._list(schedule)
 
+    def capture(self) -> dict[str, Collection[Any]]:
+        """The sections that format 4 adds."""
+        return {
+            "calendar": [(self.calendar, self._is_restored, self._held_until)],
+            "run histories": self.histories.copy(),
+            "told starts": self.told_starts.copy(),
+        }
+
+    def restore_calendar(self, item: Any) -> None:
+        fields, self._is_restored, self._held_until = item
+        self.calendar = Calendar(*fields)
+        self._note_next_expiry()
+
     def _request(self, schedule: Schedule) -> None:
-        self.put(schedule._replace(requested=schedule.requested or self._leases.time))
+        self.put(schedule._replace(requested=schedule.requested or self.time_of(schedule)))
 
     def _forgettable(self) -> str | None:
         """One whose period has ended, and that nobody runs.  Its next start would be the same without it."""
-        if len(self._waiting) == len(self.by_name):
+        if len(self._by_period.waiting) == len(self._by_period):
             return None  # None is due.
-        for _, name in self._by_overdue:
-            schedule = self.by_name[name]
-            if schedule.is_due and schedule.period and not self._leases.holders(name):
+        for _, name in self._by_period.by_overdue:
+            if self.by_name[name].is_due and not self._leases.holders(name):
                 return name
         return None
 
     def _remove(self, name: str) -> None:
         self._unlist(name)
         del self.by_name[name]
+        self.histories.pop(name, None)
+        self.told_starts.pop(name, None)
         self.tally.add_name(name, -1)
         self._notify((_TOPIC, name))
         self._note_next_expiry()
@@ -279,9 +441,7 @@ class Schedules:
         self.by_name[schedule.name] = schedule
         if schedule.last.outcome in _FAILURES:
             self.failed += 1
-        self._by_overdue.add((schedule.overdue, schedule.name))
-        if not schedule.is_due:
-            self._waiting.add((schedule.due, schedule.name))
+        self._agenda_of(schedule).add(schedule)
         self._note_next_expiry()
 
     def _unlist(self, name: str) -> None:
@@ -290,79 +450,14 @@ class Schedules:
             return
         if old.last.outcome in _FAILURES:
             self.failed -= 1
-        self._by_overdue.remove((old.overdue, name))
-        if not old.is_due:
-            self._waiting.remove((old.due, name))
+        self._agenda_of(old).remove(old)
+
+    def _agenda_of(self, schedule: Schedule) -> Agenda:
+        return self._by_cron if schedule.cron else self._by_period
 
     def _note_next_expiry(self) -> None:
-        if self._waiting:
-            self.next_expiry, _ = self._waiting[0]
-        else:
-            self.next_expiry = math.inf
-
-
-# ---------------------------------------------------------------------------------------------- decisions
-
-
-def _by_cron(schedule: Schedule, claim: v3.StoreClaimV3, time: float) -> _Decision:
-    """Only an instant of the caller's expression is due, and none from before the one that the schedule has waited for.
-
-    So a new or changed expression counts from now.
-    """
-    owed = schedule.next if schedule.next <= time else 0.0
-    if 0 < owed <= claim.instant and claim.instant > claim.last:
-        missed = owed if owed < claim.instant else 0.0
-        return _Decision(schedule, due=claim.instant, missed=missed)
-    missed = owed if owed > claim.last else 0.0
-    return _Decision(schedule._replace(next=claim.following), missed=missed)
-
-
-def _by_period(schedule: Schedule, claim: v3.StoreClaimV3, time: float) -> _Decision:
-    """A run is due one period after the last.  The caller may know a later one than a restored store does."""
-    base = max(schedule.base, min(claim.last, time))
-    due = base + claim.period if base else min(schedule.next, time)
-    owed = max(due, schedule.next)
-    schedule = schedule._replace(base=base, next=due)
-    if time < due - claim.lead:
-        return _Decision(schedule)
-    missed = owed if owed + claim.period <= time else 0.0
-    keeps_rhythm = due <= time <= due + tolerance(claim.period)
-    return _Decision(schedule, due=due if keeps_rhythm else time, missed=missed)
-
-
-def _with_new_run(schedule: Schedule, claim: v3.StoreClaimV3, *, due: float, time: float) -> Schedule:
-    blocked = 0.0
-    if not claim.lease and schedule.last.outcome == RUNNING:  # The shell will wait for that run's lock.
-        blocked = schedule.blocked or time
-    return schedule._replace(
-        base=due,
-        next=claim.following if claim.cron else due + claim.period,
-        requested=0.0,
-        last=Run(claim.run, claim.lease, claim.holder, started=time, outcome=RUNNING),
-        before=(schedule.base, schedule.next, schedule.requested, schedule.last),
-        blocked=blocked,
-    )
-
-
-def _before_claim(schedule: Schedule) -> Schedule | None:
-    """None if the last claim can no longer be given back."""
-    if schedule.before is None:
-        return None
-    base, due, requested, last = schedule.before
-    if base and not schedule.cron:
-        due = base + schedule.period  # The period may have changed since.
-    return schedule._replace(base=base, next=due, requested=requested or schedule.requested, last=last)
-
-
-def _with_outcome(schedule: Schedule, end: v3.StoreEndRunV3, time: float) -> Schedule:
-    claimed = schedule.last.started
-    # The function may have begun long after its claim.  Neither estimate is too early.
-    estimate = min(claimed + end.delay, time - end.seconds)
-    started = max(estimate, claimed)
-    last = schedule.last._replace(started=started, ended=time, outcome=end.outcome, error=end.error)
-    if schedule.period and started > schedule.base + tolerance(schedule.period):
-        return schedule._replace(last=last, base=started, next=started + schedule.period)
-    return schedule._replace(last=last)
+        by_cron = math.inf if self.calendar.is_in_doubt else self.calendar.log_time_of(self._by_cron.first_due)
+        self.next_expiry = max(min(self._by_period.first_due, by_cron), self._held_until)
 
 
 def _period_in(value: bytes) -> float:

@@ -18,12 +18,14 @@ import msgpack
 from trio_raft import SavedState
 from trio_raft.store._format.commands_v1 import STAMP
 from trio_raft.store._format.records import revision_after, revision_of
+from trio_raft.store._format.run_history import history_in
 from trio_raft.store._format.schedules import schedule_in
 from trio_raft.store._machine.failure_quota import Space
 from trio_raft.store._machine.history import KeyChange, KeyHistory
 from trio_raft.store._machine.jobs import JOB_BYTES, Jobs, JobState
 from trio_raft.store._machine.keys import OWNER_BYTES, Keys
 from trio_raft.store._machine.leases import TAKE, LeaseKind, Leases, LeaseState
+from trio_raft.store._machine.lock_groups import LockGroups
 from trio_raft.store._machine.namespaces import Namespaces
 from trio_raft.store._machine.numbered_leases import NumberedLease, NumberedLeases
 from trio_raft.store._machine.schedules import Schedules
@@ -53,7 +55,10 @@ _LEASE_FIELDS = ["kind._value_" if name == "kind" else name for name in attrs.fi
 
 _LEASE_IN_FORMAT_1 = attrgetter(*_LEASE_FIELDS[:10])
 _LEASE_IN_FORMAT_2 = attrgetter(*_LEASE_FIELDS[:14])
-_LEASE_IN_FORMAT_3 = attrgetter(*_LEASE_FIELDS)
+_LEASE_IN_FORMAT_3 = attrgetter(*_LEASE_FIELDS[:19])
+_LEASE_IN_FORMAT_4 = attrgetter(*_LEASE_FIELDS)
+
+_CAPTURED_LEASE = {1: _LEASE_IN_FORMAT_2, 2: _LEASE_IN_FORMAT_2, 3: _LEASE_IN_FORMAT_3, 4: _LEASE_IN_FORMAT_4}
 
 
 class _Section(NamedTuple):
@@ -84,7 +89,8 @@ class State:
         self.jobs = Jobs(self.tally)
         self.leases = Leases(self.jobs, notify, self.new_token, self._space_for_job)
         self.numbered = NumberedLeases()
-        self.schedules = Schedules(self.keys, self.leases, notify)
+        self.groups = LockGroups(self.leases, notify)
+        self.schedules = Schedules(self.keys, self.leases, notify, self.groups.note_due)
         self.tallies = self.tally, self.leases.tally, self.numbered.tally, self.schedules.tally
         """One for each limit, in the order of ``NamespaceRow``."""
         self.namespaces = Namespaces(self.tallies, self.numbered)
@@ -159,7 +165,6 @@ class State:
         """The items of each section, by its kind.  A store of format 1 has those of format 2 here."""
         keys = self.keys
         leases = self.leases
-        fields_of_lease = _LEASE_IN_FORMAT_3 if self.format >= 3 else _LEASE_IN_FORMAT_2
         captured: dict[str, Collection[Any]] = {
             "store": [(self.quota, self._tokens, leases.granted, keys.time, self.history.floor, keys.tails_from)],
             "keys": keys.records.copy(),
@@ -167,7 +172,7 @@ class State:
             "ended leases": list(keys.ended_leases),
             "history": self.history.changes(),
             "jobs": self.jobs.capture(),
-            "leases": list(map(fields_of_lease, leases.by_id.values())),
+            "leases": list(map(_CAPTURED_LEASE[self.format], leases.by_id.values())),
             **self.numbered.capture(),
             "urls": list(self.urls.items()),
         }
@@ -175,6 +180,8 @@ class State:
             captured["schedules"] = list(self.schedules.by_name.values())
         if self.format >= 4:
             captured.update(self.namespaces.capture())
+            captured.update(self.groups.capture())
+            captured.update(self.schedules.capture())
         return captured
 
     def snapshot(self) -> Iterator[bytes]:
@@ -236,11 +243,28 @@ class State:
                 self.numbered.restore_uptime(item)
             case "numbered leases":
                 self.numbered.add(NumberedLease(*item))
-            case "namespaces":
-                self.namespaces.know(item)
             case "urls":
                 member, url = item
                 self.urls[member] = url
+            case _:
+                self._restore_item_of_format_4(kind, item)
+
+    def _restore_item_of_format_4(self, kind: str, item: Any) -> None:
+        match kind:
+            case "namespaces":
+                self.namespaces.know(item)
+            case "lock groups":
+                self.groups.restore_group(item)
+            case "lines":
+                self.groups.restore_line(*item)
+            case "calendar":
+                self.schedules.restore_calendar(item)
+            case "run histories":
+                schedule, fields = item
+                self.schedules.histories[schedule] = history_in(fields)
+            case "told starts":
+                schedule, started = item
+                self.schedules.told_starts[schedule] = started
             case _:
                 raise ValueError(f"the snapshot of the store has the unknown section {kind!r}")
 
@@ -278,7 +302,7 @@ def _lease_in(item: Any) -> LeaseState:
 
 def _sections(captured: dict[str, Any]) -> Iterator[_Section]:
     for kind, items in captured.items():
-        if kind in ("keys", "owners"):
+        if kind in ("keys", "owners", "run histories", "told starts"):
             yield _Section(kind, "", items.items())
         else:
             yield _Section(kind, "", items)

@@ -15,6 +15,7 @@ import trio.testing
 
 from trio_raft.store._background.shutdown import Shutdown
 from trio_raft.store._client.lease_renewer import LeaseRenewer
+from trio_raft.store._client.lock_group import LockGroup, Place
 from trio_raft.store._client.worker_session import WorkerSession
 from trio_raft.testing._store.server import Server
 
@@ -23,6 +24,8 @@ ROUNDING = 1e-6
 
 LEAD = 2**-10
 """Seconds.  The mirrors confirm so long before an event, so that they are current when it happens."""
+
+_Renewer = LeaseRenewer | WorkerSession | LockGroup
 
 
 def next_event(server: Server) -> float:
@@ -50,13 +53,16 @@ def _prolong_leases(server: Server, until: float) -> float:
     deliveries = [
         (session, each) for session in sessions for each in session.held.values() if not each.scope.cancel_called
     ]
+    groups = [group for group in _groups(server) if _stored(group, group.id) in by_id]
     scopes = [scope for renewer in renewers for scope in (renewer._renewing, renewer._pause)]
+    scopes += [scope for group in groups for scope in (group._renewing, group._pause)]
     scopes += [each.scope for _, each in deliveries] + [session._pause for session in sessions]
     timers = {scope: scope.deadline for scope in scopes}
     held = [*(renewer._lease for renewer in renewers), *(each.job for _, each in deliveries)]
     ids = [_stored(renewer, renewer._lease.lease_id) for renewer in renewers]
     ids += [_stored(session, each.job.lease_id) for session, each in deliveries]
     ids += [_stored(session, session._ledger.id) for session in sessions]
+    ids += [_stored(group, group.id) for group in groups]
     leases = [(by_id[each], by_id[each].ends) for each in ids if each in by_id]
 
     def postpone(seconds: float) -> None:
@@ -71,6 +77,10 @@ def _prolong_leases(server: Server, until: float) -> float:
     for renewer in renewers:
         renewer.confirmed_at += seconds
         renewer._renew_at += seconds
+    for group in groups:
+        group.confirmed_at += seconds
+        group._renew_at += seconds
+        group.safe_until += seconds
     for session in sessions:
         session._renew_at += seconds
     for each in held:
@@ -93,7 +103,7 @@ def _mirror_waits(server: Server) -> dict[trio.CancelScope, float]:
 
 def renew_all(server: Server) -> None:
     """Let each holder renew its lease now."""
-    renewers: list[LeaseRenewer | WorkerSession] = [*_renewers(server), *_sessions(server)]
+    renewers: list[_Renewer] = [*_renewers(server), *_sessions(server), *_groups(server)]
     for renewer in renewers:
         renewer._renew_at = trio.current_time()
         renewer._pause.cancel()
@@ -108,6 +118,8 @@ def tell_holder(server: Server, lease_id: str) -> None:
         for delivery in session.held.values():
             if _stored(session, delivery.job.lease_id) == lease_id:
                 delivery.lose()
+    if (place := _held_places(server).get(lease_id)) is not None:
+        place.lose()
 
 
 def tell_former_holders(server: Server) -> None:
@@ -115,13 +127,16 @@ def tell_former_holders(server: Server) -> None:
     for renewer in _renewers(server):
         if renewer._has_begun and _stored(renewer, renewer._lease.lease_id) not in server.leases.by_id:
             renewer.note_end()
+    for lease_id, place in _held_places(server).items():
+        if lease_id not in server.leases.by_id:
+            place.lose()
 
 
 def shutdowns(server: Server) -> list[Shutdown]:
     return [each for connection in server.connections for each in connection.process.shutdowns.values()]
 
 
-def _stored(renewer: LeaseRenewer | WorkerSession, lease_id: str) -> str:
+def _stored(renewer: _Renewer, lease_id: str) -> str:
     """The id that the machine has: with the prefix of the holder's namespace."""
     return renewer._calls.prefix + lease_id
 
@@ -130,6 +145,18 @@ def _renewers(server: Server) -> list[LeaseRenewer]:
     """Those that still renew."""
     renewers = [each for one in server.connections for each in one.holding.renewers]
     return [each for each in renewers if isinstance(each, LeaseRenewer) and not each._lease.lost.is_set()]
+
+
+def _groups(server: Server) -> list[LockGroup]:
+    """Those that still renew."""
+    renewers = [each for one in server.connections for each in one.holding.renewers]
+    return [each for each in renewers if isinstance(each, LockGroup) and each.is_open]
+
+
+def _held_places(server: Server) -> dict[str, Place]:
+    """By the stored ids of their locks."""
+    places = [place for group in _groups(server) for place in group.places.values()]
+    return {_stored(each.group, each.lock.lease_id): each for each in places if each.lock is not None}
 
 
 def _sessions(server: Server) -> list[WorkerSession]:

@@ -1,0 +1,89 @@
+"""Keeping a store's calendar on the members' wall clocks (``store/_machine/calendar.py``).
+
+The leader compares the two in each heartbeat interval.  The calendar is right while it lies between the earliest and
+the latest date that a majority vouches for, as in ``log_time.py``.  So one wrong clock among three changes nothing.
+
+    the leader finds                                              and then
+    the calendar wrong, by the same amount for PATIENCE_SECONDS   sets it to the nearest such date
+    the calendar in doubt                                         does that at once
+    log time slewed, or no longer slewed                          changes the calendar's rate, so that it keeps pace
+"""
+
+import math
+from typing import NamedTuple
+
+from trio_raft._calls.machine_types import CalendarReading
+from trio_raft._server.core.log_time import SLEW
+
+TOLERANCE = 0.5
+"""Seconds by which the calendar may be wrong."""
+
+PATIENCE_SECONDS = 30.0
+"""Clocks that are wrong for a shorter time, as between a boot and NTP's first answer, do not move the calendar."""
+
+SAME_ERROR = 5.0
+"""Seconds by which an error may change, and still count as the same."""
+
+
+class Dates(NamedTuple):
+    """What the leader reads at one moment, in seconds since 1970."""
+
+    log_time: float
+    earliest: float
+    latest: float
+
+
+class Setting(NamedTuple):
+    """As in ``CalendarReading``."""
+
+    offset: float
+    rate: float
+
+
+class CalendarWatch:
+    """Of one leadership."""
+
+    def __init__(self) -> None:
+        self._error = 0.0
+        """The calendar's, when it was first seen."""
+        self._wrong_since = math.inf
+        """Log time."""
+
+    def correction(self, calendar: CalendarReading | None, dates: Dates) -> Setting | None:
+        """None if the store needs none now.  Without a use for its calendar, that is log time, and is only watched."""
+        offset = 0.0 if calendar is None else calendar.offset
+        error = _error_of(dates.log_time + offset, dates)
+        has_lasted = self._has_lasted(error, dates.log_time)
+        if calendar is None:
+            return None
+        rate = _rate_for(dates)
+        if has_lasted or calendar.is_in_doubt:
+            offset -= error
+        elif rate == calendar.rate:
+            return None
+        if rate == 1 and abs(offset) <= 2 * TOLERANCE:
+            offset = 0.0  # Log time has met the clocks.
+        return Setting(offset, rate)
+
+    def _has_lasted(self, error: float, time: float) -> bool:
+        if abs(error) <= TOLERANCE:
+            self._wrong_since = math.inf
+        elif self._wrong_since == math.inf or abs(error - self._error) > SAME_ERROR:
+            self._wrong_since = time
+            self._error = error
+        return time >= self._wrong_since + PATIENCE_SECONDS
+
+
+def _error_of(time: float, dates: Dates) -> float:
+    """Positive if it is ahead."""
+    return time - max(dates.earliest, min(time, dates.latest))
+
+
+def _rate_for(dates: Dates) -> float:
+    """Real seconds in one second of log time."""
+    skew = _error_of(dates.log_time, dates)
+    if skew > TOLERANCE:
+        return 1 / (1 - SLEW)
+    if skew < -TOLERANCE:
+        return 1 / (1 + SLEW)
+    return 1.0

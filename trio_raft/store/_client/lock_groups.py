@@ -1,0 +1,82 @@
+"""The lock groups of one store: holding a singleton's lock during a block.
+
+``hold`` makes tries as ``renewal.py`` does, each with a new place in the open group of its ttl.
+"""
+
+import math
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import trio
+
+from trio_raft.store._client.lock_group import LockGroup, Place
+from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases, Tries
+
+
+class LockGroups:
+    """See the top of this module."""
+
+    def __init__(self, holding: HeldLeases) -> None:
+        self._holding = holding
+        self._by_ttl: dict[float, LockGroup] = {}
+        self._waited = 0.0
+        """Seconds for which the blocks that have ended in a row have waited for their releases."""
+        self._last_left = -math.inf
+
+    @asynccontextmanager
+    async def hold(self, name: str, ttl: float, holder: bytes) -> AsyncIterator[Place | None]:
+        """Wait for a lock, and keep it during a block.  If it is lost, that raises LeaseLost.
+
+        Gives None at once if the lock needs a lease of its own: the store lacks format 4 or room for a place, the lock
+        is in use with another limit, or this process has another block of the same name.
+        """
+        tries = Tries(self._holding.calls)
+        while (place := await self._enter(name, ttl, holder)) is not None:
+            try:
+                with place.block:
+                    await place.group.acquire(place, tries.gives_up)
+                    if place.has_begun:
+                        yield place
+                if place.has_begun and place.lock is not None:
+                    place.lock.check()
+                    return
+            finally:
+                await self._leave(place)
+            self._holding.check_open()
+            if place.is_refused:
+                place.group.check_accepted()
+                break
+            tries.note_failure(place.group.confirmed_at, ttl)
+        yield None
+
+    async def _enter(self, name: str, ttl: float, holder: bytes) -> Place | None:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        while (earlier := self._open_places(ttl).get(name)) is not None:
+            if not earlier.is_left:
+                return None
+            await earlier.released.wait()
+        self._holding.check_open()
+        if not self._open_places(ttl):
+            self._by_ttl = {each.ttl: each for each in self._by_ttl.values() if each.is_open}
+            self._by_ttl[ttl] = LockGroup(self._holding.calls, self._holding.renewers, ttl, holder)
+        self._waited = 0.0
+        return self._by_ttl[ttl].enter(name)
+
+    def _open_places(self, ttl: float) -> dict[str, Place]:
+        """An open group has at least one."""
+        group = self._by_ttl.get(ttl)
+        return group.places if group is not None and group.is_open else {}
+
+    async def _leave(self, place: Place) -> None:
+        """Nested blocks end one by one, and share one wait.  The last of a group has its own, for all of them."""
+        if not place.group.leave(place):
+            return
+        began = trio.current_time()
+        if began > self._last_left + RELEASE_SECONDS:
+            self._waited = 0.0
+        seconds = RELEASE_SECONDS if place.group.is_left else RELEASE_SECONDS - self._waited
+        if seconds > 0:
+            with trio.move_on_after(seconds, shield=True):
+                await place.released.wait()
+        self._last_left = trio.current_time()
+        self._waited += self._last_left - began

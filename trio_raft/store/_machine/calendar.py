@@ -1,0 +1,47 @@
+"""Calendar time: the date by the members' wall clocks, as a function of log time.  Cron follows it.
+
+Log time never goes back, and meets corrected clocks only slowly.  So the leader tells the store the difference
+(``_server/core/calendar_watch.py``).  While all clocks were always right, the two times are equal.
+
+Log time steps forward to the wall clocks when all members restart.  A calendar that was ahead of it would step beyond
+them.  So in a later term such a calendar is *in doubt*, and no cron run starts until the leader has set it again.
+
+House rule: snapshots hold this tuple field by field.
+"""
+
+from typing import NamedTuple
+
+_ROUNDING = 0.001
+
+
+class Calendar(NamedTuple):
+    offset: float = 0.0
+    """Seconds by which it was ahead of log time when it was set."""
+    rate: float = 1.0
+    """Its seconds in one second of log time."""
+    set_at: float = 0.0
+    """Log time."""
+    term: int = 0
+    """In which it was set."""
+    is_in_doubt: bool = False
+
+    @property
+    def is_log_time(self) -> bool:
+        return not self.offset and self.rate == 1
+
+    def offset_at(self, log_time: float) -> float:
+        return self.offset + (log_time - self.set_at) * (self.rate - 1)
+
+    def date_at(self, log_time: float) -> float:
+        return log_time + self.offset_at(log_time)
+
+    def log_time_of(self, date: float) -> float:
+        """At which ``date_at`` has certainly reached this date."""
+        if self.is_log_time:
+            return date
+        return self.set_at + (date - self.set_at - self.offset) / self.rate + _ROUNDING
+
+    def in_term(self, term: int) -> "Calendar":
+        if self.offset > 0 and term != self.term:
+            return self._replace(is_in_doubt=True)
+        return self
