@@ -25,7 +25,7 @@ from trio_raft.store._client.values import unpack
 from trio_raft.store._format.commands_v1 import STAMP, as_text
 from trio_raft.store._format.records import PUT
 from trio_raft.store._machine import history as _history
-from trio_raft.store._machine.schedules import tolerance
+from trio_raft.store._machine.run_rules import tolerance
 from trio_raft.testing import run, running_cluster
 from trio_raft.testing._faults.nemesis import Nemesis
 from trio_raft.testing._swarm.seed_run import FAULT_FUNCTIONS
