@@ -12,6 +12,7 @@ import random
 import sys
 from collections import Counter
 from contextlib import suppress
+from typing import NamedTuple
 from unittest import mock
 
 import attrs
@@ -19,6 +20,7 @@ import trio
 
 from tests.store.driving import commit_v2, put
 from tests.store.promises import BrokenPromise
+from tests.store.schedule_bounds import TIMEOUTS, TTL, bounds_for, instant_after, is_cron
 from tests.store.simulated import SHAPES, main, plan_of
 from tests.support import outcomes
 from trio_raft import RaftError, Snapshots, Timeouts, testing
@@ -33,27 +35,16 @@ from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._machine.schedules import Schedules
 
-NAME, TTL, TIME_LIMIT, GRACE = "report", 10.0, 4.0, 1.0
-
-MINUTES = {"* * * * *": range(60), "*/2 * * * *": range(0, 60, 2), "1-59/2 * * * *": range(1, 60, 2)}
-"""The instants of each expression, without the library."""
-
-TIMEOUTS = Timeouts(heartbeat_timeout=4, election_timeout=4, retry_backoff=0.5, outcome_timeout=20, verify_interval=600)
-"""Heartbeats and dials would take most of the CPU time."""
+NAME, TIME_LIMIT, GRACE = "report", 4.0, 1.0
 
 LONGEST_STOP = LAST_SECONDS + CLOSE_SECONDS - 0.1
 """After the grace period, a call has so long to end before its store is closed."""
 
+LONGEST_AIM = 130
+"""Seconds.  After the clocks were set back, a schedule may wait for an instant that is further away."""
+
 ROUNDING = 0.25
 """Seconds by which the run's estimate of log time may be wrong."""
-
-
-def bounds_for(timeouts):
-    """A due run starts at most so many seconds after each of these has ended.  An outage ends with a leader."""
-    steady, reconnect = 0.5 + timeouts.heartbeat_timeout / 5, 3 + 2 * timeouts.heartbeat_timeout
-    dead = 1.05 * TTL + 2 * steady  # Log time may be slowed to meet the wall clocks.
-    bounds = {"its due time": steady, "a deploy": steady + 0.5, "a death": dead + 2, "an outage": dead + reconnect}
-    return bounds | {"a return": reconnect + steady}
 
 
 @attrs.frozen
@@ -98,30 +89,42 @@ class Life:
 
 @attrs.define(eq=False)
 class Run:
-    """A claim that the store has granted.  ``claimed`` and ``due`` are log time, and the others are Trio's."""
+    """A claim that the store has granted.  Times are Trio's, unless they say otherwise."""
 
     life: Life
     lease: str
     claimed: float
+    """Log time."""
+    date: float
+    """The same moment on the clock of its rule: log time for a period, and the calendar for cron."""
     due: float
+    """On that clock."""
     rule_since: float
     """The log time at which the store was told this rule."""
     repeats_failure: bool
     is_given_back: bool = False
     has_succeeded: bool = False
     reported: float = math.inf
+    """Log time."""
     began: float | None = None
     ended: float = math.inf
     lock: object = attrs.field(default=None, repr=False)
     ignores_cancel: bool = False
 
 
-def is_cron(rule):
-    return isinstance(rule, str)
+class Setting(NamedTuple):
+    """Of the store's calendar.  ``calendars`` checks that it is right; here, runs must keep to it."""
 
+    log_time: float
+    offset: float
+    rate: float
+    term: int
 
-def instant_after(expression, time):
-    return next(60.0 * minute for minute in itertools.count(int(time // 60) + 1) if minute % 60 in MINUTES[expression])
+    def date_at(self, log_time):
+        return self.log_time + self.offset + (log_time - self.log_time) * self.rate
+
+    def log_time_of(self, date):
+        return self.log_time + (date - self.log_time - self.offset) / self.rate
 
 
 class Periodic:
@@ -138,6 +141,7 @@ class Periodic:
         self.stored_rule, self.rule_since, self.holder = None, 0.0, None
         self.times, self.log_times = [], []
         """Trio's time and log time, whenever a leader has read its clock."""
+        self.settings = [Setting(0.0, 0.0, 1.0, term=0)]
         self.troubles = []
         """The beginning, the end, and the key in ``bounds``."""
         self.hit, self.has_wrong_clocks = trio.Event(), False
@@ -217,21 +221,22 @@ class Periodic:
         """A process is about to send it."""
         if isinstance(command, v3.StoreClaimV3):
             self.holder = self.life_of_claim[command.run] = self.life_of_calls[id(calls)]
-            if command.period or command.following > self.log_time(trio.current_time()):
+            if command.period or command.following > self.date(trio.current_time()):
                 self.hit.set()
 
-    def note_claim(self, command, result):
+    def note_claim(self, command, result, time):
         """Each member applies it, also again after a restart."""
         if command.run not in self.seen and result.next:
             self.seen.add(command.run)
             life = self.life_of_claim[command.run]
             if life.rule != self.stored_rule:
                 self.counts["changes of the rule"] += self.stored_rule is not None
-                self.stored_rule, self.rule_since = life.rule, result.time
+                self.stored_rule, self.rule_since = life.rule, time
             if result.due:
                 last = [run for run in self.runs.values() if not run.is_given_back][-1:]
                 repeats = any(run.due == result.due and not run.has_succeeded for run in last)
-                self.runs[command.run] = Run(life, command.lease, result.time, result.due, self.rule_since, repeats)
+                run = Run(life, command.lease, time, result.time, result.due, self.rule_since, repeats)
+                self.runs[command.run] = run
 
     def note_end(self, command, time):
         if (run := self.runs.get(command.run)) is not None and run.reported == math.inf:
@@ -242,6 +247,21 @@ class Periodic:
     def note_log_time(self, seconds):
         self.times.append(trio.current_time())
         self.log_times.append(max([seconds, *self.log_times[-1:]]))
+
+    def note_setting(self, setting):
+        if setting not in self.settings:
+            self.settings.append(setting)
+
+    def setting_at(self, log_time):
+        return next(each for each in reversed(self.settings) if each.log_time <= log_time)
+
+    def date(self, time):
+        return self.setting_at(self.log_time(time)).date_at(self.log_time(time))
+
+    def steps_since(self, log_time):
+        """Each later setting of the calendar, and the seconds by which it has moved the date."""
+        pairs = [(old, new) for old, new in itertools.pairwise(self.settings) if new.log_time >= log_time]
+        return [(new, new.date_at(new.log_time) - old.date_at(new.log_time)) for old, new in pairs]
 
     def log_time(self, time):
         place = max(bisect.bisect(self.times, time) - 1, 0)
@@ -257,7 +277,9 @@ class Periodic:
     async def take_aim(self, aim):
         self.hit, draw = trio.Event(), self.draw
         schedules = [machine._state.schedules.by_name.get(NAME) for machine in self.cluster.machines.values()]
-        left = max([each.next for each in schedules if each], default=0) - self.log_time(trio.current_time())
+        now = trio.current_time()
+        lefts = [each.next - (self.date(now) if each.cron else self.log_time(now)) for each in schedules if each]
+        left = min(max(lefts, default=0), LONGEST_AIM)
         if aim == "a claim":
             with trio.move_on_after(max(left, 0) + 5):
                 await self.hit.wait()
@@ -368,7 +390,9 @@ class Periodic:
         began, rules = trio.current_time(), [self.first_rule, *self.rule_at.values()]
         longest = max(126 if is_cron(rule) else 1.05 * rule for rule in rules) + TIME_LIMIT + self.bounds["an outage"]
         while not any(run.began > began for run in self.calls()):
-            if trio.current_time() > began + longest:
+            steps = self.steps_since(self.log_time(began))
+            set_back = max([began, *(self.trio_time(each.log_time) for each, step in steps if step < -1)])
+            if trio.current_time() > set_back + longest:
                 self.problems["starts in time"] = f"no run has started in the {longest} s after {began}"
                 return
             await trio.sleep(1)
@@ -377,7 +401,7 @@ class Periodic:
 
     def judge(self):
         """``used``: the last claim that has used a period.  ``unused``: those since then that must not have."""
-        used, unused, last_call, last_instant = None, [], None, 0.0
+        used, unused, last_call, instants = None, [], None, []
         for run in self.runs.values():
             if run.began is None:
                 is_excused = not run.is_given_back and (self.could_not_report(run.life) or self.was_overtaken(run))
@@ -385,11 +409,11 @@ class Periodic:
                 used, unused = (run, []) if is_excused else (used, [*unused, run])
                 continue
             is_by_hand = any((used.claimed if used else 0) <= time <= run.claimed for time in self.requests)
+            self.judge_delay(run, used, unused)
             if is_cron(run.life.rule):
-                last_instant = self.judge_instant(run, last_instant, is_by_hand)
+                self.judge_instant(run, instants, is_by_hand)
             elif last_call is not None and not is_by_hand:
                 self.judge_period(last_call, run)
-            self.judge_delay(run, used, unused)
             used, unused, last_call = run, [], run
 
     def could_not_report(self, life):
@@ -410,23 +434,27 @@ class Periodic:
         claimed, reported = self.trio_time(run.claimed), self.trio_time(run.reported) + ROUNDING
         return [ended for began, ended in run.life.cut_offs if began - 1 <= claimed <= ended <= reported]
 
-    def judge_instant(self, run, last, is_by_hand):
-        """Returns the last instant that had a run."""
-        expression = run.life.rule
-        if is_by_hand and ((run.due == run.claimed and run.due > last) or run.repeats_failure):
-            return last
-        if run.due != instant_after(expression, run.due - 1) or run.due > self.log_time(run.began) + ROUNDING:
+    def judge_instant(self, run, earlier, is_by_hand):
+        """Adds the run to the ``earlier`` ones, if it is for an instant."""
+        expression, last = run.life.rule, earlier[-1].due if earlier else 0.0
+        steps = self.steps_since(earlier[-1].claimed if earlier else 0.0)
+        is_set_back = any(step < 0 and each.log_time <= run.claimed for each, step in steps)
+        is_new = run.due not in [each.due for each in earlier] and (run.due > last or is_set_back)
+        if is_by_hand and ((run.due == run.date and is_new) or run.repeats_failure):
+            return
+        date = run.date + self.log_time(run.began) - run.claimed
+        if run.due != instant_after(expression, run.due - 1) or run.due > date + ROUNDING:
             self.problems["due"] = f"{run} is for no past instant of its expression"
-        if run.due <= last:
+        if not is_new:
             self.problems["once"] = f"{run} follows the run for {last}"
-        if instant_after(expression, run.due) <= run.claimed:
+        if instant_after(expression, run.due) <= run.date:
             self.problems["made up once"] = f"{run} is not for the latest instant"
         self.counts["runs that make up several instants"] += last > 0 and instant_after(expression, last) < run.due
-        return run.due
+        earlier.append(run)
 
     def judge_period(self, earlier, later):
         period, story = later.life.rule, f"{earlier} and {later} share a period"
-        if later.due < earlier.due + period - 1e-5:
+        if later.due < self.log_time_due(earlier, later) + period - 1e-5:
             self.problems["once"] = story
         if is_cron(earlier.life.rule):
             return
@@ -442,11 +470,45 @@ class Periodic:
         else:
             self.problems["once"] = story
 
+    def log_time_due(self, run, later):
+        """When the run was due, in log time.  A calendar that has moved since may blur that for a run by cron."""
+        if not is_cron(run.life.rule):
+            return run.due
+        offset = self.setting_at(later.rule_since).date_at(later.rule_since) - later.rule_since
+        return run.due - max(run.date - run.claimed, offset)
+
+    def first_instant_since(self, since, run):
+        """The log time at which the calendar has reached an instant of its rule that lacked a run."""
+        rule, setting = run.life.rule, self.setting_at(since)
+        taken = {each.due for each in self.runs.values() if each.claimed < run.claimed and not each.is_given_back}
+
+        def free_after(date):
+            instant = instant_after(rule, date)
+            return free_after(instant) if instant in taken else instant
+
+        instant = free_after(setting.date_at(since))
+        for later, step in self.steps_since(since):
+            if setting.date_at(self.trusted_until(setting, later)) >= instant:
+                break
+            if step < -60:
+                instant = min(instant, free_after(later.date_at(later.log_time)))
+            elif step > 60:  # The rule does not count from before its deploy.
+                instant = max(instant, free_after(run.rule_since + later.offset))
+            setting = later
+        return max(setting.log_time_of(instant), setting.log_time)
+
+    def trusted_until(self, setting, later):
+        """Log time may step in an outage, and then a calendar that is ahead of it shows no true date."""
+        if setting.offset <= 0 or later.term == setting.term:
+            return later.log_time
+        outages = [self.log_time(began) for began, _, kind in self.troubles if kind == "an outage"]
+        return max((time for time in outages if setting.log_time <= time <= later.log_time), default=later.log_time)
+
     def judge_delay(self, run, used, unused):
         """The run must have started when it was due, or within the bound of each trouble that was in its way."""
         rule, since = run.life.rule, used.claimed if used else 0
         if is_cron(rule):
-            due = instant_after(rule, max(since, run.rule_since))
+            due = self.first_instant_since(max(since, run.rule_since), run)
         else:
             due = max(since, self.log_time(used.began) if used.began else 0) + rule if used else 0
         due = self.trio_time(min([due, *(time for time in self.requests if time > since)]))
@@ -473,6 +535,7 @@ def run_seed(seed, **choices):
     """Raises BrokenPromise and SimulationFailed.  Returns how often each thing happened."""
     periodic, propose, read = Periodic(seed, Choices(**choices)), Calls.propose, LogClock.read
     claim, end_run, repair = Schedules.claim, Schedules.end_run, Schedules.repair
+    set_calendar = Schedules.set_calendar
 
     def noting_propose(calls, command, **options):
         periodic.note_command(calls, command)
@@ -484,7 +547,7 @@ def run_seed(seed, **choices):
         return time
 
     def noting_claim(schedules, command, write):
-        periodic.note_claim(command, result := claim(schedules, command, write))
+        periodic.note_claim(command, result := claim(schedules, command, write), schedules._leases.time)
         return result
 
     def noting_end_run(schedules, command, write):
@@ -495,11 +558,17 @@ def run_seed(seed, **choices):
         repair(schedules, command, write)
         periodic.requests.add(schedules._leases.time)
 
+    def noting_set_calendar(schedules, command):
+        set_calendar(schedules, command)
+        if command.term == schedules._leases.term:
+            periodic.note_setting(Setting(schedules._leases.time, command.offset, command.rate, command.term))
+
     with (
         mock.patch.object(command_codec, "Shapes", SHAPES),
         mock.patch.object(Calls, "propose", noting_propose),
         mock.patch.object(LogClock, "read", noting_read),
         mock.patch.multiple(Schedules, claim=noting_claim, end_run=noting_end_run, repair=noting_repair),
+        mock.patch.object(Schedules, "set_calendar", noting_set_calendar),
     ):
         testing.run(periodic.run, seed=seed)
     if periodic.problems:

@@ -11,7 +11,7 @@ from tests.store.schedules import run_seed
 from tests.support import outcomes
 from tests.support.extent import seeds
 from trio_raft.store._background.run import Run
-from trio_raft.store._machine import schedules
+from trio_raft.store._machine import run_rules
 from trio_raft.store._machine.schedules import Schedules
 
 CALM = {"behaviours": ("returns",), "strikes": (1,), "dates": (0,), "is_full": (False,), "aims": ("any time",)}
@@ -50,13 +50,13 @@ def test_run_starts_when_a_holder_returns_with_its_claim():
 
 
 def keep_first_period(patch):
-    by_period, periods = schedules._by_period, {}
+    by_period, periods = run_rules.by_period, {}
 
-    def keeping(schedule, claim, time):
+    def keeping(schedule, claim, time, last):
         period = periods.setdefault(schedule.name, claim.period)
-        return by_period(schedule, attrs.evolve(claim, period=period), time)
+        return by_period(schedule, attrs.evolve(claim, period=period), time, last)
 
-    patch.setattr(schedules, "_by_period", keeping)
+    patch.setattr(run_rules, "by_period", keeping)
 
 
 def give_nothing_back(patch):
@@ -67,12 +67,14 @@ def give_nothing_back(patch):
 
 
 def make_up_nothing(patch):
-    by_cron = schedules._by_cron
+    by_calendar = run_rules.by_calendar
 
-    def skipping(schedule, claim, time):
-        return by_cron(schedule._replace(next=claim.following) if time > claim.instant + 2 else schedule, claim, time)
+    def skipping(schedule, claim, time, **facts):
+        if time > claim.instant + 2:
+            schedule = schedule._replace(next=claim.following)
+        return by_calendar(schedule, claim, time, **facts)
 
-    patch.setattr(schedules, "_by_cron", skipping)
+    patch.setattr(run_rules, "by_calendar", skipping)
 
 
 def leave_hung_call(patch):
