@@ -83,6 +83,7 @@ def examples(prefix):
     """One of each class that a limited client may send.  Every field that names something has the prefix."""
     key, lease, lock, queue, worker = (prefix + name for name in ("key", "lease", "lock", "queue", "process-1"))
     start, end, number = prefix + "a", prefix + "z", lease_id_in(prefix, 7)
+    group, last_runs = prefix + "group", v4.LastRunsV4(lock, 60.0, [(60.0, 60.0, 120.0)])
     commit = [v1.DeleteV1(key)], {key: b""}, lease, lease
     pages = v1.StoreListV1, v2.StoreQueuesV2, v2.StoreLocksV2, v3.StoreSchedulesV3, v3.StoreSizesV3
     return [
@@ -116,6 +117,10 @@ def examples(prefix):
         v3.StoreEndRunV3(lock, "run", outcomes.DONE, b"", 0.0, 0.0),
         v3.StoreRepairScheduleV3(lock, False),
         v3.StoreDueV3(lock),
+        v4.StoreLockGroupV4(group, LONG, b"\1", 0, 2, 0, [prefix + "shared"], [lock]),
+        v4.StoreGroupNewsV4(group, -1),
+        last_runs,
+        v4.StoreLastRunsV4([last_runs]),
         v1.StoreLengthV1(queue),
         v2.StoreJobsV2(queue, "", 100),
         v1.StoreTakeV1(lease, LONG, queue),
@@ -149,6 +154,8 @@ WHOLE_STORE = [
     v2.StoreAnnounceV2("n1", "http://n1"),
     v2.StoreRepairJobV2(STAMP, True),
     v3.StoreRestoredV3(),
+    v4.StoreRestoredV4(),
+    v4.StoreCalendarV4(1, LONG, 1.0),
     v4.StoreNamespacesV4(["shop"]),
     v4.StoreBlockV4("vault", True),
     v4.StoreUnblockV4("shop"),
@@ -164,6 +171,8 @@ def calls_with(part):
         commits = v2.StoreCommitV2([first], {}, "", ""), v2.StoreCommitV2(*fields)
         old = [v1.StoreCommitV1(*fields)] if type(part) in get_args(v1.ChangeV1) else []
         return [*old, commits[1], batch_of([*map(pack_commit, commits)])]
+    if isinstance(part, v4.LastRunsV4):
+        return [v4.StoreLastRunsV4([v4.LastRunsV4("shop/first", 0.0, []), part])]
     if not isinstance(part, Read | Write | Erase | Compare | Transaction):
         return [part]
     first = Read("shop/first")
@@ -191,6 +200,7 @@ async def fill(client, prefix):
         await client.propose(v2.StoreTakeV2(base + "taker", LONG, queue, True, 5, 0.0))
         await client.propose(v3.StoreWorkV3(worker, queue, LONG, 5, 0.0, value, 0, 1, False, [], [], []))
         await client.propose(v3.StoreClaimV3(lock, lease, "run", value, LONG))
+        await client.propose(v4.StoreLockGroupV4(base + "group", LONG, value, 0, 1, 0, [], [base + "shared"]))
         await client.propose(v2.StoreNumberedLeaseV2(number, int(LONG)))
         await client.propose(v2.StoreTransactV2(pack_operation(Write(key + SECRET, value, number))))
     return ids
@@ -222,7 +232,10 @@ def state_outside(machine):
             if id_[:4] != lease_id_in("shop/", 0).to_bytes(8)[:4]
         },
         "schedules": {name: each for name, each in state.schedules.by_name.items() if is_outside(name)},
-        "settings": (state.quota, dict(state.urls)),
+        "groups": {id_: attrs.astuple(each) for id_, each in state.groups.by_id.items() if is_outside(id_)},
+        "run histories": {name: each for name, each in state.schedules.histories.items() if is_outside(name)},
+        "told starts": {name: each for name, each in state.schedules.told_starts.items() if is_outside(name)},
+        "settings": (state.quota, dict(state.urls), state.schedules.calendar),
     }
 
 
@@ -232,6 +245,7 @@ class Requests:
         self.session, self.sequence, self.counts = None, 0, Counter()
         self.inside, self.outside = examples("shop/"), examples("vault/") + examples("/shop/") + WHOLE_STORE
         names = "", "key", "lease", "lock", "queue", "queue/failed", "failed", "taker", "process-1", "process-1.3", "z"
+        names += "group", "shared"
         texts = [prefix + name for prefix in ("shop/", "shop/", "vault/", "vault/", "/shop/", "shop") for name in names]
         texts += ["", "\0", "shop0", "shop0\0", "shop/../vault/key", "vault/process-shop/", "shop/-", AFTER_ALL_KEYS]
         numbers = [-1, *range(12), *(lease_id_in(each, 7) for each in ("vault/", "shop/")), lease_id_in("vault/", 8)]

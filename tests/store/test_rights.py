@@ -29,6 +29,7 @@ from trio_raft.store._client import namespace
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format import namespaces, operations, own
 from trio_raft.store._format.namespaces import OF_WHOLE_STORE, RULES
 from trio_raft.store._format.operations import AFTER_ALL_KEYS, Compare, Erase, Read, Transaction, pack_operation
@@ -49,6 +50,9 @@ HARMLESS = {
     v2.StoreEndLockV2: "token",
     v3.StoreClaimV3: "run period lead cron instant following last",
     v3.StoreEndRunV3: "run seconds",
+    v4.LastRunsV4: "started spans",
+    v4.StoreLockGroupV4: "number sequence seen",
+    v4.StoreGroupNewsV4: "seen",
     v2.StoreJobsV2: "start",
     v3.StoreSharesV3: "of_jobs job",
     v3.StoreWorkV3: "seen room takes_isolated renewed done returned",
@@ -68,7 +72,7 @@ DENIAL = "this client's certificate is limited to the namespace 'shop', and does
 
 def test_every_call_and_field_has_a_rule():
     """A class or field that is added later needs a rule, or a reason why it has none (A7)."""
-    sent = {*COMMANDS, *QUERIES, *get_args(v2.ChangeV2), *(kind for kind, _ in operations._KINDS)}
+    sent = {*COMMANDS, *QUERIES, *get_args(v2.ChangeV2), v4.LastRunsV4, *(kind for kind, _ in operations._KINDS)}
     carriers = {kind for kind in vars(own).values() if isinstance(kind, type) and attrs.has(kind)} - {own.LocalQuery}
     assert sent | carriers == {*RULES, *OF_WHOLE_STORE}
     assert RULES.keys().isdisjoint(OF_WHOLE_STORE)
