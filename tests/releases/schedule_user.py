@@ -15,12 +15,15 @@ class ScheduleUser(User):
     def __init__(self, store, nursery):
         super().__init__(store, nursery)
         self.starts, self.blocks, self.has_run = defaultdict(list), {}, trio.Event()
+        self.records = defaultdict(list)
 
     async def enter(self, name, rule):
         """Begin the block of a singleton."""
 
         async def job(lock):
             self.starts[name].append(time.time())
+            if hasattr(lock, "due"):  # Not in 0.4.0.
+                self.records[name].append([lock.due.timestamp(), lock.token])
             self.has_run.set()
 
         async def run(task_status):
@@ -43,6 +46,17 @@ class ScheduleUser(User):
             self.has_run = trio.Event()
             await self.has_run.wait()
         return self.starts[name]
+
+    async def dues_and_tokens(self):
+        """Of all runs, by name."""
+        return self.records
+
+    async def holder(self, name):
+        """Its process and its token; or None."""
+        return next(([each.value["pid"], each.token] for each in await self.store.holders(name)), None)
+
+    async def leases(self):
+        return (await self.store.usage()).leases
 
     async def wait_for_format(self, number):
         while await self.store_format() < number:  # noqa: ASYNC110

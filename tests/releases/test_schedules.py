@@ -13,7 +13,7 @@ from tests.releases.test_store_upgrade import StoreCluster
 from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft.store._format.schedules import OVERDUE_SECONDS
-from trio_raft.store._machine.schedules import tolerance
+from trio_raft.store._machine.run_rules import tolerance
 
 pytestmark = pytest.mark.processes
 
