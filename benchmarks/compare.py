@@ -9,9 +9,9 @@ Columns:
                              run in a separate client process
   others_percent             the part of the machine that other programs used meanwhile
   figure, lowest, highest    for clients: per_second divided by its_per_second within one round, or KiB; the median
-                             and the extremes. For store, fleet, workers and gateway-watchers: the column ours divided
-                             by the column its. For gateway: trio_raft's per_second divided by etcd's, or in a
-                             baseline's row by the baseline's
+                             and the extremes. For store, fleet, schedules, workers and gateway-watchers: the column
+                             ours divided by the column its. For gateway: trio_raft's per_second divided by etcd's, or
+                             in a baseline's row by the baseline's
   member_cpu_us              processor time per request of the member that the callers are connected to
 
 Compare only figures of one run on a quiet machine.
@@ -103,6 +103,7 @@ async def run(arguments: argparse.Namespace) -> int:
             watchers=arguments.watchers,
             stalled=arguments.stalled,
             jobs=arguments.jobs,
+            processes=arguments.processes,
         )
         await measure.measure(plan, results)
 
@@ -200,7 +201,7 @@ def read_arguments() -> argparse.Namespace:
         "--loads",
         metavar="NAME,...",
         help="; ".join(f"for {name}, among {', '.join(each.loads)}" for name, each in MEASURES.items() if each.loads)
-        + " (default: all)",
+        + " (default: all but limit)",
     )
     parser.add_argument(
         "--callers",
@@ -213,15 +214,15 @@ def read_arguments() -> argparse.Namespace:
         "--rounds",
         type=count,
         metavar="N",
-        help="number of rounds (default: 4, overview, fleet and workers 3, clients and crowd 5, failover 10, "
-        "certificates 21, store-size and store-jobs 1)",
+        help="number of rounds (default: 4, overview, fleet, schedules and workers 3, clients and crowd 5, "
+        "failover 10, certificates 21, store-size and store-jobs 1)",
     )
     parser.add_argument(
         "--seconds",
         type=positive,
         metavar="S",
-        help="time of each measurement (default: 2, clients, crowd, fleet, workers, store-size and store-jobs 1, "
-        "certificates 0.4)",
+        help="time of each measurement (default: 2, clients, crowd, fleet, schedules, workers, store-size and "
+        "store-jobs 1, certificates 0.4)",
     )
     parser.add_argument("--minutes", type=positive, default=60.0, metavar="M", help="store-steady only (default: 60)")
     parser.add_argument(
@@ -248,6 +249,9 @@ def read_arguments() -> argparse.Namespace:
         "--jobs", type=count, default=100_000, metavar="N", help="workers: jobs for the memory (default: 100000)"
     )
     parser.add_argument(
+        "--processes", type=count, default=20, metavar="N", help="schedules: those of the load limit (default: 20)"
+    )
+    parser.add_argument(
         "--baseline",
         type=Path,
         metavar="DIRECTORY",
@@ -265,6 +269,8 @@ def read_arguments() -> argparse.Namespace:
         parser.error(f"argument --baseline: only for {with_baseline}; it must contain the package trio_raft")
     if arguments.keys < 1:
         parser.error("argument --keys: must be a positive number")
+    if arguments.processes < 3:
+        parser.error("argument --processes: must be at least 3, because two of them end")
     builds = [build.name for build in arguments.hashicorp or ()]
     if len(set(builds)) < len(builds):
         parser.error("argument --hashicorp: each program needs a label of its own")

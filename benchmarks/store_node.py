@@ -24,6 +24,10 @@ async def serve(config: trio_raft.Config) -> None:
                     now = node.statistics()
                     written = {"entries": now.journal.entries, "batches": now.journal.batches}
                     return {**written, "term": now.term, "snapshots": now.snapshots.taken}
+                case "count leases":
+                    state = node.machine._state  # noqa: SLF001  # Nothing public counts the grants.
+                    leases = {"leases": state.leases.count, "granted": state.leases.granted}
+                    return {**leases, "waiters": state.leases.waiters, "schedules": len(state.schedules.by_name)}
                 case "clients":
                     return {"address": config.members[config.node_id]}
                 case "snapshot":

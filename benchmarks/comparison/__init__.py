@@ -10,7 +10,7 @@ In reading order:
 * ``outside``: clients in their own processes.
 * ``writes``: embedded writes, and the figures of any load.
 * ``clients``, ``store``, ``store_size``, ``store_steady``, ``fleet``, ``gateway``, ``gateway_watchers``,
-  ``workers``, ``nodes``, ``failover``: one measurement each.
+  ``workers``, ``schedules``, ``nodes``, ``failover``: one measurement each.
 * ``overview``: ``store`` and ``writes`` in one run and one table.
 * ``monitoring``: what scrapes cost, for ``throughput.py``.
 * ``measures``: the list of the measurements, with their defaults.

@@ -133,14 +133,15 @@ async def _measure_turn(plan: Plan, turn: Turn) -> None:
             await _measure_mirrors(plan, fleet)
 
 
-def _record(turn: Turn, figure: Figure, value: float, details: Row | None = None) -> None:
+def record(turn: Turn, figure: Figure, value: float, details: Row | None = None) -> None:
+    """Add one figure to the results, and print it."""
     turn.record({**(details or {}), "value": value}, load=figure.load)
     turn.report(f"{figure.load}: {value:,.2f}")
 
 
 async def _measure_rate(plan: Plan, client: Outside, figure: Figure, call: str, callers: int) -> None:
     figures = await client.measure(call, callers=callers, seconds=plan.seconds)
-    _record(client.turn, figure, float(figures["writes_per_second"] or 0), figures)
+    record(client.turn, figure, float(figures["writes_per_second"] or 0), figures)
 
 
 async def _measure_rates(plan: Plan, client: Outside) -> None:
@@ -174,7 +175,7 @@ async def _measure_start(turn: Turn) -> None:
 
     pairs = [(await milliseconds(IMPORT_TRIO), await milliseconds(FIRST_PUT)) for _ in range(STARTS)]
     for figure, times in zip((TRIO_MS, START_MS), zip(*pairs, strict=True), strict=True):
-        _record(turn, figure, statistics.median(times))
+        record(turn, figure, statistics.median(times))
 
 
 @asynccontextmanager
@@ -214,10 +215,10 @@ async def _measure_idle_time(fleets: Sequence[Outside], figure: Figure, clients:
     percent = {process: 100 * used / spent.seconds for process, used in spent.by_process.items()}
     of_clients = sum(map(percent.pop, generators))
     details: Row = {"clients_percent": of_clients, "others_percent": round(100 * spent.others_share, 1)}
-    _record(turn, figure, max(percent.values()), details)
+    record(turn, figure, max(percent.values()), details)
     if not isinstance(turn.system, Etcd):
         answers = [await fleet.child.ask(do="count current", within=EXTRA_SECONDS) for fleet in fleets]
-        _record(turn, _stale(figure), clients - sum(answer["current"] for answer in answers))
+        record(turn, _stale(figure), clients - sum(answer["current"] for answer in answers))
 
 
 async def _measure_mirrors(plan: Plan, fleet: Outside) -> None:
@@ -225,8 +226,8 @@ async def _measure_mirrors(plan: Plan, fleet: Outside) -> None:
     await _measure_idle_time([fleet], MIRRORS_CPU, MIRRORS, MIRROR_TURNS * plan.seconds)
     meter = Meter(_members(fleet.turn))
     figures = await fleet.measure_own("change", callers=1, seconds=2 * plan.seconds)
-    _record(fleet.turn, CHANGE_CPU, 1000 * sum(meter.read().by_process.values()) / int(figures["writes"] or 0), figures)
-    _record(fleet.turn, CHANGE_MS, float(figures["p50_ms"] or 0))
+    record(fleet.turn, CHANGE_CPU, 1000 * sum(meter.read().by_process.values()) / int(figures["writes"] or 0), figures)
+    record(fleet.turn, CHANGE_MS, float(figures["p50_ms"] or 0))
 
 
 async def _measure_idle_clients(plan: Plan, turn: Turn) -> None:
@@ -244,8 +245,8 @@ async def _measure_idle_clients(plan: Plan, turn: Turn) -> None:
             await _join(plan, fleets, clients - joined, with_jobs=True)
             joined = clients
             await _measure_idle_time(fleets, cpu, clients, IDLE_TURNS * plan.seconds)
-            _record(turn, size, mib := largest_mib())
-            _record(turn, growth, mib - empty)
+            record(turn, size, mib := largest_mib())
+            record(turn, growth, mib - empty)
 
 
 def summarise(rows: Sequence[Row]) -> list[Row]:
@@ -262,14 +263,15 @@ def summarise(rows: Sequence[Row]) -> list[Row]:
     table = []
     for figure in FIGURES:
         if (other := figure.beside) is None:
-            table.append(_with_goal(figure, row(figure, ETCD.name, values(ETCD.name, figure))))
+            table.append(with_goal(figure, row(figure, ETCD.name, values(ETCD.name, figure))))
         else:
-            table.append(_with_goal(figure, row(figure, other.load, values(STORE.name, other))))
+            table.append(with_goal(figure, row(figure, other.load, values(STORE.name, other))))
     changes = {figure.load: row(figure, BASELINE, values(BASELINE, figure)) for figure in FIGURES}
     return [each for each in table if each["rounds"]] + [each for each in changes.values() if each["beside"]]
 
 
-def _with_goal(figure: Figure, row: Row) -> Row:
+def with_goal(figure: Figure, row: Row) -> Row:
+    """The row with the goal of its figure and the verdict, if that has a goal."""
     if figure.least is not None:
         return at_least(figure.least, row)
     column, most = ("figure", figure.most) if figure.limit is None else ("ours", figure.limit)

@@ -36,6 +36,7 @@ class Plan:
     watchers: int = 480
     stalled: int = 100
     jobs: int = 100_000
+    processes: int = 20
 
     @property
     def warm_up_seconds(self) -> float:

@@ -229,8 +229,8 @@ SUBJECT = System("trio_raft", _python("throughput_node.py"))
 """All other systems are compared with this one."""
 
 STORE = System(SUBJECT.name, _python("store_node.py"))
-"""Stands for the subject where the store is measured. Its members answer ``leader``, ``usage``, ``clients`` and
-``snapshot``."""
+"""Stands for the subject where the store is measured. Its members answer ``leader``, ``usage``, ``count leases``,
+``clients`` and ``snapshot``."""
 
 SKELETON = System("skeleton", _python("skeleton.py"), remark="not Raft: the limit of pure Python")
 

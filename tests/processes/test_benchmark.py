@@ -27,6 +27,7 @@ from comparison import (
     gateway_watchers,
     interleaving,
     nodes,
+    schedules,
     store,
     store_size,
     store_steady,
@@ -122,6 +123,7 @@ def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
         *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates", "crowd"),
+        "schedules",
     }
 
 
@@ -138,6 +140,18 @@ async def test_crowd(table, monkeypatch):
     [row] = await table("crowd", "--loads=leader")
     assert (row["lost_leases"], row["elections"]) == (0, 1)
     assert row["moved_s"] > 0
+
+
+@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.parametrize("loads", ["idle", pytest.param("due,limit", marks=pytest.mark.soak)])
+async def test_schedules(table, monkeypatch, loads):
+    for name, value in {"PROCESSES": 2, "MANY": 20, "MOST": 30}.items():
+        monkeypatch.setattr(schedules, name, value)
+    rows = await table("schedules", f"--loads={loads}", "--processes=3")
+    idle = [figure.load for figure in schedules.FIGURES[:6]]
+    others = [figure.load for figure in schedules.FIGURES[6:]]
+    assert [row["load"] for row in rows] == (idle if loads == "idle" else others)
+    assert all(row["met"] == "yes" for row in rows if row.get("goal") == "ours ≤ 0")
 
 
 @pytest.mark.usefixtures("warm_starts")
