@@ -1,6 +1,7 @@
 """Periodic singletons in the simulator, with changed rules, wrong clocks, and faults aimed at due runs.
 
 A seed repeats its run.  The counts say how late runs have started, by what had last disturbed them.
+The even seeds play the scenes of ``calendars`` instead: wrong clocks, their corrections, and restores.
 
 python -m tests.store.schedules --seeds 0:500 --processes 2
 """
@@ -18,6 +19,7 @@ from unittest import mock
 import attrs
 import trio
 
+from tests.store.calendars import run_calendars
 from tests.store.driving import commit_v2, put
 from tests.store.promises import BrokenPromise
 from tests.store.schedule_bounds import TIMEOUTS, TTL, bounds_for, instant_after, is_cron
@@ -531,8 +533,12 @@ class Periodic:
             self.counts[f"starts after {after}, within {limit:5.2f} s"] += 1
 
 
-def run_seed(seed, **choices):
+def run_seed(seed):
     """Raises BrokenPromise and SimulationFailed.  Returns how often each thing happened."""
+    return run_faults(seed) if seed % 2 else run_calendars(seed)
+
+
+def run_faults(seed, **choices):
     periodic, propose, read = Periodic(seed, Choices(**choices)), Calls.propose, LogClock.read
     claim, end_run, repair = Schedules.claim, Schedules.end_run, Schedules.repair
     set_calendar = Schedules.set_calendar

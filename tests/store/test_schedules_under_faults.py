@@ -6,12 +6,18 @@ More seeds: ``python -m tests.store.schedules --seeds 0:500 --processes 2``.
 import attrs
 import pytest
 
+from tests.store.calendars import ALONE, CROWD, HOUR, PAIR, YEAR, run_calendars
 from tests.store.promises import BrokenPromise
-from tests.store.schedules import run_seed
+from tests.store.schedules import run_faults, run_seed
 from tests.support import outcomes
 from tests.support.extent import seeds
+from trio_raft._server.core import calendar_watch
+from trio_raft._server.core.calendar_watch import CalendarWatch
 from trio_raft.store._background.run import Run
-from trio_raft.store._machine import run_rules
+from trio_raft.store._client.last_runs import LastRuns
+from trio_raft.store._client.lock_group import Place
+from trio_raft.store._format.run_history import RunHistory
+from trio_raft.store._machine import run_rules, schedules
 from trio_raft.store._machine.schedules import Schedules
 
 CALM = {"behaviours": ("returns",), "strikes": (1,), "dates": (0,), "is_full": (False,), "aims": ("any time",)}
@@ -23,6 +29,16 @@ SCENES = {
     "hang": CALM | {"rules": ((2,),), "behaviours": ("hangs",), "strikes": (2,), "faults": ("start now",)},
 }
 
+PLAIN = {"sizes": (1,), "rules": (ALONE,), "own_leases": (False,), "first_errors": (0,), "lengths": (1,)}
+CALENDAR_SCENES = {
+    "boot hours ahead": PLAIN | {"scenes": ("joint_start",), "errors": (8 * HOUR,), "wrong_seconds": (20,)},
+    "wrong year": PLAIN | {"scenes": ("joint_start",), "errors": (YEAR,), "wrong_seconds": (100,)},
+    "same hours again": PLAIN | {"scenes": ("same_hours_again",)},
+    "glitch": PLAIN | {"scenes": ("glitch",), "errors": (8 * HOUR,)},
+    "restore": PLAIN | {"scenes": ("restore",), "rules": (PAIR,)},
+    "silent group": PLAIN | {"scenes": ("faults",), "rules": (CROWD,), "faults": ("silence",), "own_leases": (True,)},
+}
+
 
 @pytest.mark.parametrize("seed", [*seeds(2, 7), pytest.param(7, marks=pytest.mark.soak)])
 def test_seed_keeps_the_promises(seed):
@@ -31,18 +47,19 @@ def test_seed_keeps_the_promises(seed):
     assert counts["runs of cron"] + counts["runs of every"]
 
 
-def test_seed_repeats_its_run():
-    assert run_seed(3) == run_seed(3)
+@pytest.mark.parametrize("seed", [2, 3])
+def test_seed_repeats_its_run(seed):
+    assert run_seed(seed) == run_seed(seed)
 
 
 @pytest.mark.parametrize("scene", SCENES)
 def test_promises_hold_in_each_scene(scene):
-    assert run_seed(0, **SCENES[scene])
+    assert run_faults(0, **SCENES[scene])
 
 
 def test_run_starts_when_a_holder_returns_with_its_claim():
     """In one of the first seeds, the claim is granted just as its holder is cut off."""
-    runs = (run_seed(seed, **SCENES["lost claim"] | {"seconds": (25,)}) for seed in range(12))
+    runs = (run_faults(seed, **SCENES["lost claim"] | {"seconds": (25,)}) for seed in range(12))
     assert any(what.startswith("starts after a return") for counts in runs for what in counts)
 
 
@@ -100,9 +117,59 @@ def test_deliberate_fault_is_caught(plant, promise, scene, monkeypatch):
     broken = set()
     for seed in range(6):
         try:
-            run_seed(seed, **SCENES[scene])
+            run_faults(seed, **SCENES[scene])
         except BrokenPromise as error:
             broken |= error.promises
         if promise in broken:
             break
     assert promise in broken
+
+
+def correct_no_calendar(patch):
+    patch.setattr(CalendarWatch, "correction", lambda *_: None)
+
+
+def correct_calendar_at_once(patch):
+    patch.setattr(calendar_watch, "PATIENCE_SECONDS", 0.0)
+
+
+def remember_no_run(patch):
+    patch.setattr(RunHistory, "has_run", lambda *_: False)
+
+
+def remember_only_latest_run(patch):
+    patch.setattr(RunHistory, "without_far_future", lambda self, *_: self)
+    patch.setattr(RunHistory, "has_run", lambda self, instant, _: any(instant <= span.last for span in self.spans))
+
+
+def hold_nothing_back(patch):
+    patch.setattr(schedules, "RESTORE_SECONDS", 0.0)
+
+
+def tell_no_runs(patch):
+    patch.setattr(LastRuns, "tell", lambda _: None)
+
+
+def keep_lost_places(patch):
+    lose = Place.lose
+    patch.setattr(Place, "lose", lambda self: (self.is_left or not self.has_begun) and lose(self))
+
+
+@pytest.mark.parametrize(
+    ("plant", "promise", "scene", "seed"),
+    [
+        (correct_no_calendar, "true time", "boot hours ahead", 0),
+        (correct_calendar_at_once, "true time", "glitch", 0),
+        (remember_no_run, "once", "same hours again", 0),
+        (remember_only_latest_run, "true time", "wrong year", 0),
+        (hold_nothing_back, "once", "restore", 0),
+        (tell_no_runs, "once", "restore", 0),
+        (keep_lost_places, "no overlap", "silent group", 3),
+    ],
+)
+def test_seed_of_a_calendar_passes_until_a_fault_is_planted(plant, promise, scene, seed, monkeypatch):
+    assert run_calendars(seed, **CALENDAR_SCENES[scene])
+    plant(monkeypatch)
+    with pytest.raises(BrokenPromise) as caught:
+        run_calendars(seed, **CALENDAR_SCENES[scene])
+    assert promise in caught.value.promises
