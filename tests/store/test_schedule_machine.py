@@ -16,6 +16,7 @@ from trio_raft.store import StoreFull
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
+from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.schedules import Claim, schedule_in
 from trio_raft.store._machine import schedules
 
@@ -176,3 +177,21 @@ def test_a_cron_line_that_hangs_is_overdue_although_later_ones_claim_their_perio
         seen.append(overdue())
     driver.apply(v3.StoreEndRunV3("a", "hung", outcomes.DONE, b"", 0.0, 0.0))
     assert (seen, overdue()) == ([0, 0, 0, 1, 1], 0)
+
+
+@pytest.mark.parametrize(("wrong", "right"), [(1e8, 0.0), (0.0, -1e8)], ids=["calendar", "log time"])
+def test_run_by_cron_in_a_wrong_year_does_not_silence_a_later_period(wrong, right):
+    """``wrong`` and ``right`` are the calendar's offsets before and after the correction."""
+
+    def claim_instant():
+        instant = (driver.time + wrong) // 60 * 60
+        return claim(driver, "a", cron="* * * * *", instant=instant, following=instant + 60)
+
+    driver = Driver()
+    driver.advance(1e9)
+    driver.apply(v4.StoreCalendarV4(driver.term, wrong, 1.0))
+    claim_instant()
+    driver.advance(60)
+    assert claim_instant().due
+    driver.apply(v4.StoreCalendarV4(driver.term, right, 1.0))
+    assert claim(driver, "a", period=8.0).next == driver.time + 8

@@ -182,6 +182,9 @@ class Schedules:
             self.histories[claim.name] = self._history(claim.name)._replace(since=self._leases.time)
         if old is None:
             return self._new(claim)
+        if old.cron and not claim.cron:
+            # The calendar may have gone back since the last run.  A period must not count from the future.
+            old = old._replace(base=min(old.base, self.date))
         if seconds := self.time_of(claim) - self.time_of(old):
             return run_rules.shifted(old, seconds)
         return old
