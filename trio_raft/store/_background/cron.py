@@ -14,6 +14,7 @@ import bisect
 import math
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
+from functools import lru_cache
 from typing import NamedTuple
 
 from trio_raft.store._background import cron_text
@@ -62,9 +63,19 @@ class Cron:
             problem = f"never fires in {self.zone}: choose a day and a time that exist there"
             raise cron_text.refusal(expression, problem)
 
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Cron) and (self._expression, self.zone) == (other._expression, other.zone)
+
+    def __hash__(self) -> int:
+        return hash((self._expression, self.zone))
+
     def around(self, time: float) -> Around:
         """``time``: Unix seconds."""
-        now = math.floor(time)
+        return self._around(math.floor(time))
+
+    # Schedules with the same expression are due together, and change hands together.  The search is half of a claim.
+    @lru_cache(maxsize=1024)  # noqa: B019
+    def _around(self, now: int) -> Around:
         return Around(self._latest(now), self._following(now))
 
     # In a repeated hour, an earlier local time can lie ahead and a later one behind.  So each search begins at the
