@@ -2,7 +2,7 @@
 
 import itertools
 import threading
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
@@ -376,6 +376,21 @@ async def test_a_missed_run_does_not_hide_a_hung_one(raft_cluster, caplog):
             await trio.sleep(4)
     missed, hung = lines(caplog, "singleton")
     assert ("has missed a run" in missed, "has lasted 3 s" in hung) == (True, True)
+
+
+async def test_a_loop_over_many_blocks_lets_other_tasks_run(raft_cluster):
+    """Such as the one that renews the leases of this process."""
+
+    async def note_progress():
+        opened_by_then.append(len(names))
+
+    names, opened_by_then = [], []
+    async with one_store(raft_cluster) as store, trio.open_nursery() as nursery, AsyncExitStack() as blocks:
+        nursery.start_soon(note_progress)
+        while len(names) < 500:
+            names.append(f"bill/{len(names)}")
+            await blocks.enter_async_context(store.singleton(names[-1], Runs(), every="1d"))
+    assert opened_by_then[0] < 500
 
 
 async def test_a_time_limit_cancels_the_run_and_the_lock_moves_on(raft_cluster, caplog):

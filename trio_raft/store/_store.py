@@ -466,6 +466,7 @@ class Store(Generic[OwnT_co]):
 
         @asynccontextmanager
         async def run() -> AsyncIterator[None]:
+            await self._groups.pace()
             background = Background(self._holding, f"the singleton {name!r}")
             singleton = Singleton(
                 self._patient,

@@ -12,6 +12,9 @@ import trio
 from trio_raft.store._client.lock_group import LockGroup, Place
 from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases, Tries
 
+BLOCKS_IN_A_ROW = 200
+"""So many blocks of singletons begin before other tasks get a turn.  That takes some 50 ms."""
+
 
 class LockGroups:
     """See the top of this module."""
@@ -22,6 +25,13 @@ class LockGroups:
         self._waited = 0.0
         """Seconds for which the blocks that have ended in a row have waited for their releases."""
         self._last_left = -math.inf
+        self._blocks = 0
+
+    async def pace(self) -> None:
+        """Before a singleton's block.  A loop over thousands of them would otherwise hold up all renewals."""
+        self._blocks += 1
+        if self._blocks % BLOCKS_IN_A_ROW == 0:
+            await trio.lowlevel.checkpoint()
 
     @asynccontextmanager
     async def hold(self, name: str, ttl: float, holder: bytes) -> AsyncIterator[Place | None]:
