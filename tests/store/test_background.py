@@ -17,7 +17,7 @@ from tests.support.extent import extent, seeds
 from trio_raft.store import Delete, InvalidArgument, Job, Push, Put, StoreMachine, use_store
 from trio_raft.store._background import mirror, mirror_task
 from trio_raft.store._background.singleton import Singleton
-from trio_raft.store._machine import history, leases, schedules
+from trio_raft.store._machine import history, leases, run_rules
 from trio_raft.testing import running_cluster
 
 
@@ -500,9 +500,9 @@ async def give_up_at_first_error(self):
         await self._lead()
 
 
-def forget_other_holders(schedule, claim, time, by_period=schedules._by_period):
+def forget_other_holders(schedule, claim, time, last, by_period=run_rules.by_period):
     is_new = claim.lease != schedule.last.lease
-    return (schedule, time, 0.0) if is_new else by_period(schedule, claim, time)
+    return (schedule, time, 0.0) if is_new else by_period(schedule, claim, time, last)
 
 
 async def delete_a_key(cluster, application, other):
@@ -565,7 +565,7 @@ async def staged(situation, seed, clusters):
     [
         (mirror_task.MirrorTask, "_apply", keep_deleted_keys, delete_a_key, "some revision"),
         (mirror.Mirror, "is_current", True, write_behind_a_partition, "is_current"),
-        (schedules, "_by_period", forget_other_holders, deploy_as_a_period_begins, "once per period"),
+        (run_rules, "by_period", forget_other_holders, deploy_as_a_period_begins, "once per period"),
         (Singleton, "run", give_up_at_first_error, outlast_the_leases, "resumes"),
     ],
 )
