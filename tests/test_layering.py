@@ -32,7 +32,7 @@ USE_TRIOS_CLOCK = (
     "store/_background/call.py",
     *("_runtime/environment.py", "testing/_world/environment.py", "testing/_world/streams.py"),
     *("_bridge/thread.py", "_cli/store/lock.py", "store/_client/lease_renewer.py", "testing/_store/skipping.py"),
-    *("store/_client/deliveries.py", "store/_client/worker_session.py"),
+    *("store/_client/deliveries.py", "store/_client/lock_group.py", "store/_client/worker_session.py"),
 )
 
 # These catch every exception and raise it later: after all their tasks have ended, or in the task of their caller.

@@ -26,6 +26,10 @@ def work(*, seen=0, room=0, returned=()):
     return v3.StoreWorkV3("p-1", "q", 60.0, 1, 20.0, HOLDER, seen, room, True, [], [], [*returned])
 
 
+def group(lease, sequence, *, seen=0, left=(), entered=()):
+    return v4.StoreLockGroupV4(lease, 60.0, HOLDER, 0, sequence, seen, [*left], [*entered])
+
+
 COMMANDS = [
     commit_v2(*(v1.PushV1("q", bytes([each])) for each in range(5))),
     v4.StoreFormatV4(),
@@ -47,9 +51,19 @@ COMMANDS = [
     v4.StoreBlockV4("shop", end_leases=False),
     v4.StoreBlockV4("web", end_leases=True),
     v4.StoreUnblockV4("shop"),
+    group("first", 1, entered=["cron", "every", "ended"]),
+    v2.StoreLockV2("own", 60.0, "cron", 1, HOLDER, True),
+    group("second", 1, entered=["cron", "ended"]),
+    v3.StoreClaimV3("cron", "", "1", HOLDER, cron="* * * * * UTC", instant=960.0, following=1020.0),
+    v4.StoreCalendarV4(1, 30.0, 1 / 1.05),
+    v3.StoreClaimV3("cron", "", "2", HOLDER, cron="* * * * * UTC", instant=1020.0, following=1080.0),
+    v2.StoreEndLockV2("ended", stamp(8)),
+    group("first", 2, seen=1, left=["every"]),
+    v4.StoreRestoredV4(),
+    v4.StoreLastRunsV4([v4.LastRunsV4("cron", 0.0, [(600.0, 660.0, 720.0)]), v4.LastRunsV4("every", 990.0, [])]),
 ]
 """They change the format, and leave spent jobs, a pause without a spare attempt, errors that the quota has cut, a key
-in the reserve, and a block."""
+in the reserve, a block, lock groups with a place in each state, a corrected calendar, and a hold after a restore."""
 
 QUERIES = [
     *(v3.StoreJobV3(stamp(count)) for count in range(1, 6)),
@@ -57,6 +71,9 @@ QUERIES = [
     v4.StoreUsageV4("", 10),
     v4.StoreBlocksV4(),
     v4.StoreNumberedLeasesV4("shop/"),
+    v4.StoreGroupNewsV4("second", 0),
+    v2.StoreLocksV2("", "", 10),
+    v3.StoreSchedulesV3("", "", 10),
 ]
 
 COMMAND_CODEC, QUERY_CODEC = CommandCodec(v4.Command), CommandCodec(v4.Query)

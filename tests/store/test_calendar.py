@@ -1,4 +1,4 @@
-"""Cron follows the wall clocks of a majority, and no instant runs twice (X17)."""
+"""Cron follows the wall clocks of a majority, and no instant runs twice."""
 
 import random
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -72,6 +72,7 @@ def set_dates(cluster, date):
 
 @pytest.mark.parametrize("date", [8 * HOUR, YEAR, -5 * HOUR, -YEAR])
 async def test_cron_is_right_two_minutes_after_a_wrong_clock_was_corrected(raft_cluster, date):
+    """And stays so after a restart (X17)."""
     dues = Dues()
     async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
         await dues.expect_punctual_runs(1)
@@ -172,7 +173,7 @@ async def test_a_restore_repeats_no_run_whichever_process_gets_the_lock(
     rule,
     backup_has_schedule,
 ):
-    """The process that has made the run does not even have the block any more."""
+    """The process that has made the run does not even have the block any more (X17)."""
     dues = Dues()
     await trio.sleep((-EPOCH - 30) % HOUR)
     async with open_site() as site:

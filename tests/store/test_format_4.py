@@ -1,8 +1,10 @@
 """Store format 4: the switch, spare attempts only for deaths, and failures in a full store."""
 
+import io
 import logging
 from contextlib import suppress
 
+import msgpack
 import pytest
 import trio
 
@@ -93,7 +95,8 @@ def test_each_format_switches_as_it_would_to_format_3(before):
         each.apply(commit(put("b")))
         each.restore(each.saved())
     assert [each.machine.state_version for each in drivers] == [3, 4]
-    assert drivers[0].saved() == drivers[1].saved()
+    sections = [[*msgpack.Unpacker(io.BytesIO(each.saved()))] for each in drivers]
+    assert sections[0] == [section for section in sections[1] if section[0] != "calendar"]
 
 
 async def test_only_workers_and_takers_switch(raft_cluster):

@@ -1,4 +1,4 @@
-"""The singletons of a process share one lease, and their locks behave as any other (X16)."""
+"""The singletons of a process share one lease, and their locks behave as any other."""
 
 import random
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -41,6 +41,7 @@ async def waiting(store):
 
 @pytest.mark.parametrize("options", [{}, {"every": "1d"}, {"cron": "0 3 * * *"}])
 async def test_an_idle_process_has_one_lease_and_one_entry_for_each_renewal(raft_cluster, options):
+    """Whether it holds its locks or waits for them (X16)."""
     function = Runs(0 if options else FOR_EVER)
     async with two_stores(raft_cluster) as (cluster, store, other):
         async with singletons(store, function, 40, **options), singletons(other, function, 40, **options):
@@ -107,6 +108,7 @@ async def test_a_singleton_waits_in_one_line_with_plain_locks(raft_cluster):
 
 
 async def test_a_process_that_is_slow_to_take_a_lock_keeps_those_that_it_holds(raft_cluster):
+    """Although both have one lease (X16)."""
     held, awaited = Runs(FOR_EVER), Runs(FOR_EVER)
     async with two_stores(raft_cluster) as (cluster, store, other), AsyncExitStack() as blocks:
         async with other.lock("awaited"):

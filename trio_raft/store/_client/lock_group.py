@@ -229,8 +229,8 @@ class LockGroup:
             self._may_exist = False
         except (NoLeader, OutcomeUnknown):
             await trio.sleep(RETRY_SECONDS)
-        except trio.ClosedResourceError:
-            raise
+        except trio.ClosedResourceError as error:
+            self._note_refusal(error)
         except Exception as error:  # The ``check`` of a subclass may raise anything.
             if not isinstance(error, RaftError) and len(left) + len(entered) > 1:
                 self._most_bytes //= 2  # A member may have a smaller limit.
@@ -310,7 +310,7 @@ class LockGroup:
         place.has_news.set()
 
     def _note_refusal(self, error: Exception) -> None:
-        """Of the first command.  Usually a member runs an earlier version."""
+        """Of the first command, usually because a member runs an earlier version; or by a node that is closed."""
         if isinstance(error, StoreFull) or (isinstance(error, RaftError) and not isinstance(error, Rejected)):
             self._error = error
         for place in self.places.values():

@@ -1,6 +1,6 @@
 """What each command and query of the store does.
 
-``apply`` and ``query`` list them all.  A store begins in format 1, and never goes back::
+``apply``, ``_apply_rare`` and ``query`` list them all.  A store begins in format 1, and never goes back::
 
     to format   by
     2           any command of ``commands_v2.py``, even one that is refused
@@ -64,6 +64,23 @@ _EXPIRED = b"the lease expired: the worker died, hung or was cut off"
 _PACKED_ZERO = msgpack.packb(0)
 
 _Commit = v1.StoreCommitV1 | v2.StoreCommitV2
+
+_RareCommand = (
+    v1.StoreQuotaV1
+    | v2.StoreDeletePrefixV2
+    | v2.StoreRepairJobV2
+    | v2.StoreEndLockV2
+    | v3.StoreRepairJobV3
+    | v3.StoreRepairScheduleV3
+    | v3.StoreRestoredV3
+    | v4.StoreFormatV4
+    | v4.StoreNamespacesV4
+    | v4.StoreBlockV4
+    | v4.StoreUnblockV4
+    | v4.StoreCalendarV4
+    | v4.StoreRestoredV4
+    | v4.StoreLastRunsV4
+)
 
 
 class PlainStore(StateMachine[Command, Result]):
@@ -136,6 +153,15 @@ class PlainStore(StateMachine[Command, Result]):
                 result = self._claim(command)
             case v3.StoreEndRunV3():
                 state.schedules.end_run(command, self._write)
+            case _:
+                result = self._apply_rare(command, time)
+        return result
+
+    def _apply_rare(self, command: _RareCommand, time: float) -> Result:  # noqa: C901
+        state = self._state
+        result: Result = None
+        match command:
+            # Schedules
             case v3.StoreRepairScheduleV3():
                 state.schedules.repair(command, self._write)
             case v4.StoreCalendarV4():
