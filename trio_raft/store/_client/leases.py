@@ -13,7 +13,7 @@ import secrets
 import threading
 from datetime import datetime
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast
 
 from trio_raft import lease_clock
 from trio_raft.store._errors import LeaseLost
@@ -69,6 +69,10 @@ class Lease:
             self._was_taken_away = True
 
 
+class _Group(Protocol):
+    safe_until: float
+
+
 class Lock(Lease):
     """A lock that is held while its block runs."""
 
@@ -76,6 +80,12 @@ class Lock(Lease):
     """A fencing token: higher than that of each earlier holder."""
     due: datetime | None = None
     """In a singleton with ``cron`` or ``every``: the instant that this run is for, in the schedule's zone."""
+    _group: _Group | None = None
+    """If it shares a lease, that has the holder's deadline.  So a renewal need not visit thousands of locks."""
+
+    def _is_safe(self) -> bool:
+        safe_until = self._safe_until if self._group is None else self._group.safe_until
+        return not self.lost.is_set() and self._now() < safe_until
 
     def _for_run(self, due: datetime) -> "Lock":
         """The same lock.  A function may keep it, and must not see the instant of a later run."""

@@ -19,7 +19,7 @@ from contextlib import suppress
 import attrs
 import trio
 
-from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected, lease_clock
+from trio_raft import NoLeader, OutcomeUnknown, PermissionDenied, RaftError, Rejected, lease_clock
 from trio_raft._errors import is_in_doubt, twin_of
 from trio_raft.store._client.calls import RETRY_SECONDS, Calls
 from trio_raft.store._client.leases import Lock
@@ -31,19 +31,6 @@ from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.outcomes import JobOutcome
 from trio_raft.store._format.results import GroupResult, PlaceNews, unpack_group_result
-
-
-class SharedLock(Lock):
-    """It has the deadline of its group."""
-
-    def __init__(self, group: "LockGroup", news: PlaceNews) -> None:
-        super().__init__(group.ttl)
-        self._group = group
-        self.lease_id = v3.lease_of(group.id, news.number)
-        self.token = v1.as_text(news.token)
-
-    def _is_safe(self) -> bool:
-        return not self.lost.is_set() and self._now() < self._group.safe_until
 
 
 @attrs.define(eq=False)
@@ -306,12 +293,16 @@ class LockGroup:
             place.lose()
             return
         if place.lock is None:
-            place.lock = SharedLock(self, news)
+            place.lock = Lock(self.ttl)
+            place.lock.lease_id = v3.lease_of(self.id, news.number)
+            place.lock.token = v1.as_text(news.token)
+            place.lock._group = self  # noqa: SLF001
         place.has_news.set()
 
     def _note_refusal(self, error: Exception) -> None:
         """Of the first command, usually because a member runs an earlier version; or by a node that is closed."""
-        if isinstance(error, StoreFull) or (isinstance(error, RaftError) and not isinstance(error, Rejected)):
+        is_general = isinstance(error, StoreFull | PermissionDenied) or not isinstance(error, Rejected)
+        if isinstance(error, RaftError) and is_general:
             self._error = error
         for place in self.places.values():
             place.is_refused = True
