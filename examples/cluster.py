@@ -302,7 +302,7 @@ def can_show_live(arguments: argparse.Namespace) -> bool:
     if not has_terminal():
         return False
     if importlib.util.find_spec("rich") is None:
-        print("The live view needs rich: pip install 'trio_raft[demo]'. Continuing with plain lines.")
+        print("Continuing with plain lines. The live view needs the extra 'demo', or just: pip install rich")
         return False
     return True
 

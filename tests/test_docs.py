@@ -172,6 +172,13 @@ def test_links_lead_somewhere(page: Path) -> None:
         assert not heading or heading in [re.sub(r"[^\w -]", "", text).lower().replace(" ", "-") for text in headings]
 
 
+def test_nothing_installs_the_package_from_pypi() -> None:
+    """It is not there, so such a command fails."""
+    files = [*PAGES, *PACKAGE.rglob("*.py"), *(ROOT / "examples").rglob("*.py")]
+    command = re.compile(r"""pip install(?: [^\s#`]+)*? ['"]?trio[-_]raft(?![\w/-])(?!\S* @)""")
+    assert [file.name for file in files if command.search(file.read_text(encoding="utf-8"))] == []
+
+
 def test_only_one_table_has_commits() -> None:
     """The manual and the package name releases by their numbers; the table of upgrading.md gives each one's commit."""
     found = [

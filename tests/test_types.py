@@ -192,7 +192,7 @@ trio_raft.Timeouts(dial_timeout=timedelta(seconds=1), frame_timeout="5s")
 def test_checker_finds_exactly_the_wrong_lines(checker: str, arguments: list[str], tmp_path: Path) -> None:
     """A typo in the function of a read, a wrong command and a wrong result are type errors, and nothing else is."""
     if importlib.util.find_spec(checker) is None:
-        pytest.skip(f"{checker} is not installed: pip install 'trio_raft[dev]'")
+        pytest.skip(f"{checker} is not installed: pip install --editable '.[dev]'")
     program = tmp_path / "program.py"
     program.write_text(PROGRAM)
     # In this directory, pyright uses its standard rules, as in a new project.

@@ -567,6 +567,11 @@ def how_to_add(member: str, address: str) -> str:
     return f"Call add_member({member!r}, {address!r}), or run this on a member: {command}"
 
 
+def needs_extra(extra: str, packages: str) -> str:
+    """The command names the packages themselves: trio-raft is not on PyPI, and the user may have no clone."""
+    return f"needs the extra {extra!r}, or just: pip install {packages}"
+
+
 def error_text(error: BaseException) -> str:
     """One line for an event: the text of a RaftError, and the type and text of any other error."""
     text = text_of(error)

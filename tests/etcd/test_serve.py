@@ -82,7 +82,7 @@ def lone(tmp_path):
         (TOOL, {"ETCD": "127.0.0.1:0", "ETCD_URL": "http://0.0.0.0:1"}, "wildcard"),
         (TOOL, {"ETCD": "127.0.0.1:0", "ETCD_URL": "http://store.test:1", "TLS": "tls"}, "https://HOST:PORT"),
         (TOOL, {"ETCD": "127.0.0.1:0", "ETCD_HOSTS": "a.test,b.test:1"}, "without a scheme, a port or a wildcard"),
-        ((sys.executable, "-c", WITHOUT_EXTRA), {"ETCD": "127.0.0.1:0"}, "pip install 'trio-raft[etcd]'"),
+        ((sys.executable, "-c", WITHOUT_EXTRA), {"ETCD": "127.0.0.1:0"}, "pip install httptools"),
     ],
     ids=["beyond loopback", "in use", "no address", "only a URL", "path", "wildcard", "scheme", "host", "no extra"],
 )

@@ -209,4 +209,4 @@ def test_import_without_the_extra():
     program = "import sys; sys.modules['prometheus_client'] = None; import trio_raft.monitoring"
     errors = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False).stderr
     assert errors.count("Traceback") == 1
-    assert errors.endswith("needs prometheus-client: pip install 'trio-raft[monitoring]'\n")
+    assert errors.endswith("needs the extra 'monitoring', or just: pip install prometheus-client\n")

@@ -123,7 +123,7 @@ WITHOUT_EXTRA = "import runpy, sys; sys.modules['h11'] = None; runpy.run_module(
     [
         (PROGRAM, "127.0.0.1:{port}", "Address already in use; choose another address"),
         (PROGRAM, "{port}", "host:port"),
-        ((sys.executable, "-c", WITHOUT_EXTRA), "127.0.0.1:0", "pip install 'trio-raft[monitoring]'"),
+        ((sys.executable, "-c", WITHOUT_EXTRA), "127.0.0.1:0", "pip install h11 prometheus-client"),
     ],
     ids=["port in use", "no host", "no extra"],
 )

@@ -168,7 +168,7 @@ async def test_alone(raft_cluster):
 """,
     )
     assert code == 1
-    assert "raft_cluster needs pytest-trio: pip install 'trio_raft[test]'" in output
+    assert "raft_cluster needs the extra 'test', or just: pip install pytest-trio" in output
 
 
 @pytest.mark.parametrize("name", ["snapshots", "timeouts"])

@@ -204,5 +204,5 @@ def test_wrong_types():
 
 def test_missing_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "cronsim", None)
-    with pytest.raises(ModuleNotFoundError, match=r"pip install 'trio-raft\[cron\]'"):
+    with pytest.raises(ModuleNotFoundError, match=r"pip install cronsim$"):
         Cron("@daily", None)

@@ -331,4 +331,4 @@ def test_missing_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys
     monkeypatch.setitem(sys.modules, "cryptography", None)
     monkeypatch.delitem(sys.modules, "trio_raft._cli.offline.certificates")
     create(tmp_path / "tls", "n1=host", status=2)
-    assert "pip install 'trio-raft[tls]'" in capsys.readouterr().err
+    assert "needs the extra 'tls', or just: pip install cryptography" in capsys.readouterr().err

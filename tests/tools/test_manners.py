@@ -139,7 +139,7 @@ def test_a_real_shell_completes(capsys, tmp_path, shell, setup):
 def test_completion_names_its_extra(capsys, monkeypatch):
     monkeypatch.setitem(sys.modules, "shtab", None)
     assert run("completion bash") == 2
-    assert capsys.readouterr() == ("", "error: completion needs an extra: pip install 'trio-raft[completion]'\n")
+    assert capsys.readouterr() == ("", "error: completion needs the extra 'completion', or just: pip install shtab\n")
 
 
 # ------------------------------------------------------------------------------------ colour

@@ -6,6 +6,7 @@ from typing import Any, cast
 from trio_raft._cli.arguments import Verbs
 from trio_raft._cli.console import say_error, write_lines
 from trio_raft._cli.parser import Parser
+from trio_raft._errors import needs_extra
 
 
 def add_completion(verbs: Verbs) -> None:
@@ -14,7 +15,7 @@ def add_completion(verbs: Verbs) -> None:
         help="print a script that completes commands in bash or zsh",
         description="Print a script that completes commands, options and paths. Put the example for your shell into "
         "~/.bashrc, or into ~/.zshrc after compinit.",
-        epilog="Exit status: 0 success; 2 wrong arguments, or the extra trio-raft[completion] is not installed.",
+        epilog="Exit status: 0 success; 2 wrong arguments, or the extra 'completion' is not installed.",
     )
     parser.set_defaults(group="completion", json=False)
     parser.add_argument("shell", choices=("bash", "zsh"), help="the shell that will run the script")
@@ -24,7 +25,7 @@ def print_completion(parser: Parser, options: argparse.Namespace) -> int:
     try:
         import shtab  # noqa: PLC0415
     except ImportError:
-        say_error("ConfigurationError", "completion needs an extra: pip install 'trio-raft[completion]'", as_json=False)
+        say_error("ConfigurationError", f"completion {needs_extra('completion', 'shtab')}", as_json=False)
         return 2
     paths = {"DIR": shtab.DIRECTORY, "NEWDIR": shtab.DIRECTORY, "FILE": shtab.FILE, "DIR_OR_FILE": shtab.FILE}
     for command in parser.walk():

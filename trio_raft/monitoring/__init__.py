@@ -8,12 +8,13 @@ Needs the extra ``monitoring``.
 
 from importlib.util import find_spec
 
+from trio_raft._errors import needs_extra, show_public_names
+
 if find_spec("prometheus_client") is None:
     raise ModuleNotFoundError(
-        "trio_raft.monitoring needs prometheus-client: pip install 'trio-raft[monitoring]'", name="prometheus_client"
+        f"trio_raft.monitoring {needs_extra('monitoring', 'prometheus-client')}", name="prometheus_client"
     )
 
-from trio_raft._errors import show_public_names
 from trio_raft.monitoring._application import application
 from trio_raft.monitoring._collector import Collector
 

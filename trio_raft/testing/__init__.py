@@ -8,7 +8,7 @@ The simulation runs real ``trio_raft`` nodes: the same rules, log files and wire
 network, the disks and the clocks are simulated.  All nodes run in one Trio run on virtual time, so a test that waits
 60 seconds takes less than one.  One seed decides everything, so a failure can be repeated.
 
-A test (``pip install 'trio_raft[test]'``, no configuration)::
+A test (``pip install pytest-trio``, no configuration)::
 
     import trio_raft
 

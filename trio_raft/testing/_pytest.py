@@ -1,6 +1,6 @@
 """The pytest plugin: the fixtures ``raft_store``, ``raft_cluster`` and ``raft_seed``.
 
-pytest loads it wherever trio_raft is installed.  ``raft_cluster`` needs pytest-trio, which ``trio_raft[test]``
+pytest loads it wherever trio_raft is installed.  ``raft_cluster`` needs pytest-trio, which the extra ``test``
 installs.  A test with it runs on virtual time, and needs neither a marker nor a clock::
 
     async def test_failover(raft_cluster):
@@ -89,11 +89,12 @@ def raft_cluster(request: pytest.FixtureRequest, raft_seed: int | str) -> StartC
     """``async with raft_cluster(Machine) as cluster``: run a simulated cluster and check it at the end."""
     import attrs
 
+    from trio_raft._errors import needs_extra
     from trio_raft.testing._running_cluster import running_cluster
     from trio_raft.testing._world.settings import ClusterSettings, refuse_unknown
 
     if not request.config.pluginmanager.hasplugin("trio"):
-        pytest.fail("raft_cluster needs pytest-trio: pip install 'trio_raft[test]'", pytrace=False)
+        pytest.fail(f"raft_cluster {needs_extra('test', 'pytest-trio')}", pytrace=False)
     node_id = request.node.nodeid
     repeat = f"To repeat it: pytest {shlex.quote(node_id)} --raft-seed {shlex.quote(str(raft_seed))}"
 

@@ -19,7 +19,7 @@ from trio_raft._cli.offline.output import (
     snapshots_lines,
     survey_lines,
 )
-from trio_raft._errors import ConfigurationError, RecoveryRefused
+from trio_raft._errors import ConfigurationError, RecoveryRefused, needs_extra
 from trio_raft._recovery.directories import is_directory, is_there
 from trio_raft._recovery.log import entries_after, open_log
 from trio_raft._recovery.loss import LOSS
@@ -76,9 +76,7 @@ def certificates(options: argparse.Namespace) -> int:
         # Needs an optional package.
         from trio_raft._cli.offline.certificates import create_certificates  # noqa: PLC0415
     except ImportError as error:
-        raise ConfigurationError(
-            "", f"creating certificates needs the package cryptography ({error}): pip install 'trio-raft[tls]'"
-        ) from error
+        raise ConfigurationError("", f"{error}; creating certificates {needs_extra('tls', 'cryptography')}") from error
     addresses = dict(options.members)
     if len({*map(canonical_address, addresses.values())}) < len(options.members):
         raise ConfigurationError(

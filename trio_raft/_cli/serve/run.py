@@ -18,7 +18,7 @@ from trio_raft._cli.serve.arguments import LISTS
 from trio_raft._cli.serve.log import holding_warnings, logger, start_logging
 from trio_raft._cli.serve.settings import KINDS, TO_BE_A_MEMBER, Settings, read_settings
 from trio_raft._cli.serve.sockets import listening
-from trio_raft._errors import ConfigurationError, RaftError, Removed, StateMachineError
+from trio_raft._errors import ConfigurationError, RaftError, Removed, StateMachineError, needs_extra
 from trio_raft._log_text import log_text
 from trio_raft._runtime.platform import raise_open_file_limit
 from trio_raft.recovery import inspect_log
@@ -98,7 +98,7 @@ async def _run(settings: Settings) -> None:
 
 def _prepare_http(address: str, until_closed: ExitStack) -> Task:
     if not (find_spec("h11") and find_spec("prometheus_client")):
-        raise ConfigurationError("http", "needs an extra: pip install 'trio-raft[monitoring]'")
+        raise ConfigurationError("http", needs_extra("monitoring", "h11 prometheus-client"))
     from trio_raft._cli.serve.http import serve_http  # noqa: PLC0415
 
     sockets = until_closed.enter_context(listening(address, "http"))
@@ -109,7 +109,7 @@ def _prepare_etcd(settings: Settings, until_closed: ExitStack) -> Task:
     if settings.etcd is None:
         return lambda store: _withdraw_url(store, settings.config.node_id)
     if not find_spec("httptools"):
-        raise ConfigurationError("etcd", "needs an extra: pip install 'trio-raft[etcd]'")
+        raise ConfigurationError("etcd", needs_extra("etcd", "httptools"))
     from trio_raft._cli.serve.etcd import prepare  # noqa: PLC0415
 
     return prepare(settings.config, settings.etcd, settings.etcd_url, settings.etcd_hosts, until_closed)

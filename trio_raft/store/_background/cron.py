@@ -17,6 +17,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from functools import lru_cache
 from typing import NamedTuple
 
+from trio_raft._errors import needs_extra
 from trio_raft.store._background import cron_text
 
 FIRST_YEAR = 1969
@@ -50,7 +51,7 @@ class Cron:
         try:
             import cronsim  # noqa: PLC0415
         except ModuleNotFoundError:
-            raise ModuleNotFoundError("cron needs cronsim: pip install 'trio-raft[cron]'", name="cronsim") from None
+            raise ModuleNotFoundError(f"cron {needs_extra('cron', 'cronsim')}", name="cronsim") from None
         self._local_times = cronsim.CronSim
         minute, hour, *_ = self._expression.split()
         self._is_fixed_time = not minute.startswith("*") and not hour.startswith("*")

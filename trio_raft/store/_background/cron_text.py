@@ -11,6 +11,7 @@ from datetime import UTC, timedelta, tzinfo
 from typing import NamedTuple
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
+from trio_raft._errors import needs_extra
 from trio_raft.store._errors import InvalidArgument
 
 ALIASES = {
@@ -149,7 +150,7 @@ def zone_of(zone: object) -> tzinfo:
     if found is None:
         raise InvalidArgument(
             f"zone {_REPR.repr(name)} is unknown. Give an IANA name with its capitals, such as 'Europe/Berlin'; "
-            "a host without the time zone database needs pip install 'trio-raft[cron]'"
+            f"a host without the time zone database {needs_extra('cron', 'tzdata')}"
         )
     return found
 
