@@ -88,7 +88,7 @@ if x:
 
 .. reference:: trio_raft.testing
 
-   Operation
+   Operation running_cluster
 ```
 """
 
@@ -109,6 +109,8 @@ def test_a_page_is_built(tmp_path):
     assert re.findall(r"--indent:(\d+)ch", prose) == ["0", "4"]
     # The docstring of an attribute, in a class from a private module.
     assert "The private key of the certificate" in html
+    assert "AbstractAsyncContextManager" in html
+    assert "AsyncIterator" not in html
     missing = re.findall(r"(\S+) is on no page", ended.stderr)
     assert "trio_raft.Rejected" in missing
     assert "trio_raft.NoLeader" not in missing

@@ -4,6 +4,8 @@
 documents only those; ``:module:`` then adds the module's own docstring.
 """
 
+import contextlib
+import re
 from collections.abc import Iterator
 from typing import ClassVar
 
@@ -56,6 +58,15 @@ def _directive(name: str) -> str:
     return f".. {kind}:: {short}" + ("\n   :show-inheritance:" if has_public_base else "")
 
 
+def show_context_manager(
+    _app: Sphinx, _kind: str, _name: str, value: object, _options: object, parameters: str | None, returned: str | None
+) -> tuple[str | None, str] | None:
+    """``contextmanager`` keeps the annotations of its generator, but the call returns a context manager."""
+    if not returned or getattr(value, "__globals__", None) is not vars(contextlib):
+        return None
+    return parameters, re.sub(r"^[~\w.]*?(Async)?Iterator\[", r"~contextlib.Abstract\1ContextManager[", returned)
+
+
 def warn_of_missing_names(_app: Sphinx, env: BuildEnvironment) -> None:
     for name in sorted({homes()[name] for name in exports()} - env.domains.python_domain.objects.keys()):
         logging.getLogger(__name__).warning("%s is on no page in docs/api", name, type="api_pages")
@@ -63,5 +74,6 @@ def warn_of_missing_names(_app: Sphinx, env: BuildEnvironment) -> None:
 
 def setup(app: Sphinx) -> ExtensionMetadata:
     app.add_directive("reference", Reference)
+    app.connect("autodoc-process-signature", show_context_manager)
     app.connect("env-check-consistency", warn_of_missing_names)
     return {"parallel_read_safe": True}
