@@ -29,7 +29,7 @@ meaning = runpy.run_path(str(DOCS / "_ext" / "public_names.py"))["meaning"]
         ("trio_raft.aio.Node", "runbook", "aio.Node"),
         ("trio_raft.aio.LeaseLost", "runbook", "store.LeaseLost"),
         ("cluster_id", "settings", "Config.cluster_id"),
-        ("Put", "store", "store.Put"),
+        ("Put", "keys", "store.Put"),
         ("Put", "testing", "testing.Put"),
     ],
 )
@@ -41,11 +41,11 @@ def test_name_has_its_meaning(code, page, target):
 @pytest.mark.parametrize(
     ("code", "page"),
     [
-        *((word, "store") for word in ("name", "status", "lock", "recover", "list()", "bytes", "trio_raft")),
+        *((word, "keys") for word in ("name", "status", "lock", "recover", "list()", "bytes", "trio_raft")),
         ("trio-raft status", "status"),
         ("store.yaml", "deployment"),
-        ("threading.Lock", "store"),
-        ("max_clients=1", "store"),
+        ("threading.Lock", "keys"),
+        ("max_clients=1", "keys"),
         ("cluster_id", "etcd"),  # several classes have it
         ("Client", "upgrading"),  # trio_raft or trio_raft.testing
         ("Add(1)", "without-trio"),  # the tutorial's class

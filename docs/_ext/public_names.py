@@ -40,13 +40,17 @@ KNOWN_METHODS = ("Node", "Session", "StateMachine", "Store")
 KNOWN_ATTRIBUTES = ("Config", "Limits", "Snapshots", "StateMachine", "Timeouts")
 """The classes whose members the manual names alone.  Other members share their names with metrics and JSON keys."""
 
+STORE_PAGES = (
+    *("quickstart", "keys", "locks", "jobs", "schedules", "values", "namespaces", "outages", "store-testing"),
+    *("guarantees", "namespace-operations"),
+)
 SUBJECTS = {
+    **dict.fromkeys(STORE_PAGES, ("trio_raft.store.Store", "trio_raft.store")),
     "clients": ("trio_raft.Node", "trio_raft"),
     "leadership": ("trio_raft.Node",),
     "membership": ("trio_raft.Node",),
     "settings": ("trio_raft.Config", "trio_raft.Timeouts", "trio_raft.Limits", "trio_raft.Snapshots"),
     "state-machines": ("trio_raft.StateMachine",),
-    "store": ("trio_raft.store.Store", "trio_raft.store"),
     "testing": ("trio_raft.testing",),
 }
 """The classes and modules that a page prefers if a name is ambiguous."""
