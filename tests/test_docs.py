@@ -191,12 +191,12 @@ def test_only_one_table_has_commits() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_earlier_releases_have_two_pages(page: Path) -> None:
-    """Apart from the changelog, only upgrading.md and formats.md speak of earlier releases."""
+def test_earlier_releases_have_their_own_pages(page: Path) -> None:
+    """Apart from the changelog, only the pages on upgrades and formats speak of earlier releases."""
     numbers = "|".join(map(re.escape, releases()))
     mention = rf"(?<![\d.])(?:{numbers})(?!\.?\d)|\b(?:earlier|older|previous)\s+(?:release|versions?\s+of\s+trio_raft)"
     found = re.findall(mention, page.read_text(encoding="utf-8"), flags=re.IGNORECASE)
-    assert bool(found) == (page.name in ("CHANGELOG.md", "upgrading.md", "formats.md")), found
+    assert bool(found) == (page.name in ("CHANGELOG.md", "upgrading.md", "formats.md", "stored-layouts.md")), found
 
 
 def releases() -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""The store's formats stay as they are.  If a test here fails, keep the samples, and follow ``docs/formats.md``."""
+"""The store's formats stay as they are.  If a test fails, keep the samples, and follow ``docs/stored-layouts.md``."""
 
 import json
 import tarfile
