@@ -10,7 +10,8 @@ EXAMPLES = DOCS.parent / "examples"
 def test_the_page_prints_each_file_without_its_docstring():
     page = "".join((DOCS / name).read_text(encoding="utf-8") for name in ("recipes.md", "job-recipes.md"))
     shown = re.findall(r"\(\.\./examples/(\S+)\):\n\n```python\n(.*?)```", page, flags=re.DOTALL)
-    files = [EXAMPLES / "fastapi_store.py", *EXAMPLES.glob("recipes/**/[!_]*.py")]
+    only_linked = {EXAMPLES / "recipes" / "shop" / name for name in ("settings.py", "tests.py")}
+    files = {EXAMPLES / "fastapi_store.py", *EXAMPLES.glob("recipes/**/[!_]*.py")} - only_linked
     assert len(shown) == page.count("```python")
     assert {EXAMPLES / name: code for name, code in shown} == {
         file: file.read_text(encoding="utf-8").split('"""\n\n', 1)[1] for file in files

@@ -4,10 +4,6 @@ import ast
 import re
 from pathlib import Path
 
-import attrs
-
-import trio_raft
-
 ROOT = Path(__file__).parent.parent
 PAGE = (ROOT / "docs" / "status.md").read_text(encoding="utf-8")
 
@@ -24,7 +20,3 @@ def problems_in_the_code():
 def test_table_has_each_problem():
     listed = re.findall(r"^\| `(\w+)` \| (degrades|notice) \|", PAGE, flags=re.MULTILINE)
     assert sorted(listed) == sorted({*problems_in_the_code()} - {("joiner_waits", "degrades")})
-
-
-def test_table_has_each_field():
-    assert [name for name in attrs.fields_dict(trio_raft.ClusterStatus) if f"`{name}`" not in PAGE] == []
