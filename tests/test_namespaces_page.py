@@ -1,4 +1,4 @@
-"""The programs, commands and manifest of docs/namespaces.md work as printed."""
+"""The programs, commands and manifest of docs/namespace-operations.md work as printed."""
 
 import shutil
 
@@ -14,11 +14,10 @@ from tests.support.scenario import limits_with
 from trio_raft import TLS, Config, PermissionDenied, Timeouts, open_client, open_node
 
 
-def test_names_are_stored_with_the_prefix(raft_store):
-    [program] = blocks("namespaces", "Use a namespace")
+def test_shown_block_is_listed_and_lifted(raft_store, capsys):
+    [program] = blocks("namespace-operations", "Block a namespace")
     exec(program, {})
-    assert [item.key for item in raft_store.list().items] == ["shop/greeting"]
-    assert [queue.name for queue in raft_store.list_queues().items] == ["shop/mails"]
+    assert ("'web'" in capsys.readouterr().out, list(raft_store.blocked_namespaces())) == (True, [])
 
 
 def mounted(directory, issuer, secret):
@@ -27,7 +26,7 @@ def mounted(directory, issuer, secret):
 
 
 async def from_cert_manager(directory, issuer):
-    [manifest] = blocks("namespaces", "Limit a certificate", "yaml")
+    [manifest] = blocks("namespace-operations", "Limit a certificate", "yaml")
     issuer.issue(spec := yaml.safe_load(manifest)["spec"])
     return mounted(directory, issuer, spec["secretName"])
 
@@ -37,14 +36,14 @@ async def from_openssl(directory, issuer):
         pytest.skip("needs the command openssl")
     authority = issuer.secrets["store-authority"]
     project(directory, {"authority.pem": authority["tls.crt"], "authority.key": authority["tls.key"]})
-    commands = section("namespaces", "Limit a certificate").partition("**openssl**")[2].split("\n\n")[1]
+    commands = section("namespace-operations", "Limit a certificate").partition("**openssl**")[2].split("\n\n")[1]
     await trio.run_process(["sh", "-ec", commands], cwd=directory)
     return TLS.from_directory(directory)
 
 
 @pytest.mark.parametrize("issue", [from_openssl, from_cert_manager])
 async def test_shown_certificate_is_limited_by_the_shown_machine(tmp_path, issue):
-    [program] = blocks("namespaces", "Your own machine")
+    [program] = blocks("namespace-operations", "Your own machine")
     exec(program, names := {"__name__": "program"})
     count, counters, issuer, timeouts = names["Count"], names["Counters"], CertManager(), Timeouts(**TIMEOUTS)
     tls = await issue(tmp_path / "shop", issuer)

@@ -7,7 +7,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import pytest
 import trio
@@ -393,14 +392,6 @@ def test_a_store_of_a_module_reaches_each_test_store_in_turn():
             with MemoryStore() as test_store:
                 assert store.add("count") == test_store.get("count").value == 1
     assert [each for each in threading.enumerate() if type(each).__name__ in ("Host", "Guest")] == []
-
-
-@pytest.mark.parametrize("number", [1, 2])
-def test_the_examples_of_the_manual(raft_store, number):
-    manual = (Path(__file__).parents[2] / "docs" / "testing.md").read_text()
-    exec(manual.split("```python\n")[number].split("```")[0], names := {})
-    [test] = [each for name, each in names.items() if name.startswith("test_")]
-    test(raft_store)
 
 
 def test_raw_calls_work_and_their_leases_outlast_an_outage(raft_store):

@@ -1,6 +1,5 @@
 """The calls of the store with typed values, and with durations in each of their forms."""
 
-import re
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -12,7 +11,6 @@ import trio
 from tests.store.driving import one_store
 from tests.store.styles import PATIENCE, in_every_style
 from tests.store.test_behaviour import address, name, store, variant, variants  # noqa: F401
-from tests.support.manual import DOCS
 from trio_raft import ConfigurationError, Snapshots, Timeouts, sync
 from trio_raft.store import Add, Conflict, InvalidArgument, Push, Put
 
@@ -103,15 +101,6 @@ def test_the_shell_shows_and_writes_json(address, name):
         assert shell("get", name) == '{"to": "ann", "due": "2030-01-02"}\n'
         shell("put", name, '{"to": "bob", "due": "2031-02-03"}', "--type", "json")
         assert store.get(name, value_type=Mail).value == Mail("bob", date(2031, 2, 3))
-
-
-async def test_the_example_of_the_manual_runs(raft_cluster, capsys):
-    [code] = re.findall(r"```python\n(.*?)```", (DOCS / "values.md").read_text(), flags=re.DOTALL)
-    exec(code, names := {"__name__": __name__})
-    async with one_store(raft_cluster) as store:
-        await names["start_sale"](store)
-        assert (await store.get("sale")).value == {"percent": 20, "until": "2030-01-31"}
-    assert capsys.readouterr().out == "2030\n"
 
 
 # ---------------------------------------------------------------------------------------- durations
