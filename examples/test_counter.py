@@ -2,7 +2,9 @@ import trio_raft.testing
 from counter import Add, Counter
 
 
-async def test_counter_outlives_its_leader(raft_cluster: trio_raft.testing.StartCluster) -> None:
+async def test_counter_outlives_its_leader(
+    raft_cluster: trio_raft.testing.StartCluster,
+) -> None:
     """Cut the leader off: another one takes over, and no write is lost."""
     async with raft_cluster(Counter) as cluster:
         client, leader = cluster.client(), await cluster.wait_leader()

@@ -1,9 +1,7 @@
 """The README, the manual and help(trio_raft) agree with the code: their programs run, their tables are complete."""
 
-import contextlib
 import logging
 import re
-import runpy
 import signal
 import textwrap
 from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT, literal_eval
@@ -12,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import attrs
 import pytest
@@ -90,17 +88,6 @@ def _first_column(page, title):
     return set(re.findall(r"`([\w.]+)`", "".join(cells)))
 
 
-def test_saved_counter_comes_back() -> None:
-    """The two methods that the manual shows save the counter, and restore it."""
-    names: dict[str, Any] = {"__name__": "manual"}
-    exec(counter_of_three() + blocks("state-machines", "Snapshots")[0], names)
-    counter, other = names["SavedCounter"](), names["SavedCounter"]()
-    counter.value = 42
-    state = trio_raft.SavedState(trio_raft.LogIndex(1), trio_raft.Term(1), 1, iter(counter.snapshot()))
-    other.restore(state)
-    assert other.value == 42
-
-
 async def test_first_program_runs(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -125,74 +112,6 @@ async def test_first_program_runs(
     assert [line[:6] for line in others[3:]] == ["read: "] * 3
 
 
-async def test_transfer_example_runs(
-    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """The function that hands over runs as printed, on the first program's state machine (T1)."""
-    async with _shown_program("leadership", "Transfers", monkeypatch) as (names, nodes):
-        prepare = cast(Callable[[object], Awaitable[None]], names["prepare_maintenance"])
-        leader = await nodes[0].wait_leader()
-        for node in nodes:
-            assert await node.wait_leader() == leader
-        [old] = [node for node in nodes if node.node_id == leader]
-        await prepare(old)
-        assert capsys.readouterr().out == f"{old.leader} leads now\n"
-        assert old.leader != leader
-
-
-async def test_job_example_runs(
-    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """The job that the manual shows runs on one of three nodes, once a day."""
-    async with _shown_program("leadership", "Leader-only jobs", monkeypatch) as (names, nodes):
-        work = cast(Callable[[object], Awaitable[None]], names["work"])
-        async with trio.open_nursery() as nursery:
-            for node in nodes:
-                nursery.start_soon(work, node)
-            await trio.sleep(60)
-            nursery.cancel_scope.cancel()
-    assert re.fullmatch(r"cleaning up with token \(1, \d+\)\n", capsys.readouterr().out)
-
-
-async def test_client_example_runs(
-    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """The client that the manual shows adds to the counter of three nodes, and asks for its value."""
-    async with _shown_program("clients", "Clients", monkeypatch) as (names, _):
-        await cast(Callable[[], Awaitable[None]], names["use_counter"])()
-    assert capsys.readouterr().out == "added 1: the counter is 1\nasked: 1\n"
-
-
-async def test_waiting_query_example_runs(autojump_clock, monkeypatch):
-    """The query ends when the counter has reached ten."""
-    async with _shown_program("clients", "Queries that wait", monkeypatch) as (names, nodes):
-        await nodes[0].wait_leader()
-        with trio.move_on_after(5) as waited:
-            await names["wait_for_ten"](nodes[0])
-        assert waited.cancelled_caught
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(nodes[1].propose, names["Add"](12))
-            assert await names["wait_for_ten"](nodes[0]) == 12
-
-
-async def test_key_example_runs(autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The function with a key adds once, although it runs twice."""
-    async with _shown_program("clients", "Command keys", monkeypatch) as (names, nodes):
-        await nodes[0].wait_leader()
-        saved: dict[str, str] = {}
-        for _ in range(2):
-            async with nodes[0].session() as session:
-                await cast(Callable[..., Awaitable[None]], names["add_despite_crashes"])(session, saved)
-        assert saved["result"] == "1"
-        assert await nodes[0].read(lambda counter: counter.value) == 1
-
-
-async def test_session_example_runs(autojump_clock, monkeypatch):
-    """The function with a session adds on every member."""
-    async with _shown_program("clients", "Sessions", monkeypatch) as (names, nodes):
-        assert [await names["add_once"](node, 2) for node in nodes] == [2, 4, 6]
-
-
 async def test_events_example_runs(autojump_clock, monkeypatch, capsys):
     """The watcher prints the first leader."""
     async with _shown_program("errors-and-events", "Events", monkeypatch) as (names, nodes):
@@ -212,27 +131,15 @@ async def test_join_example_runs(autojump_clock, monkeypatch):
         assert nodes[0].members["n4"].role == "voter"
 
 
-async def test_fragments_run(raft_cluster):
-    """The holder stops before its lease ends, a view follows the changes, and only the leader passes the guard."""
-    example = runpy.run_path(str(ROOT / "examples" / "leases.py"))
-    view, send_invoices = Mock(), AsyncMock()
-
-    async def run(page, title, **names):
-        [source] = blocks(page, title)
-        await eval(compile(source, page, "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT), example | names)
-
-    async with raft_cluster(example["Leases"]) as cluster:
-        leader = await cluster.wait_leader()
-        async with leader.session() as session:
-            await run("leases", "How long a lease is safe", session=session, use_printer=trio.sleep_forever)
-        for seconds, calls in [(0.1, ["apply"]), (3, ["apply", "expire"])]:
-            view.reset_mock()
-            with trio.move_on_after(seconds):
-                await run("state-machines", "Following changes", node=leader, index=0, view=view, contextlib=contextlib)
-            assert [name for name, *_ in view.method_calls] == calls
+async def test_guard_of_the_leader_runs(raft_cluster):
+    """Only the leader passes the guard that upgrading.md shows."""
+    [source], send_invoices = blocks("upgrading", "From 0.1.0"), AsyncMock()
+    code = compile(source, "upgrading", "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    async with raft_cluster(store.StoreMachine) as cluster:
+        await cluster.wait_leader()
         for node in cluster.nodes.values():
-            await run("upgrading", "From 0.1.0", node=node, send_invoices=send_invoices)
-        send_invoices.assert_awaited_once()
+            await eval(code, {"trio_raft": trio_raft, "node": node, "send_invoices": send_invoices})
+    send_invoices.assert_awaited_once()
 
 
 @asynccontextmanager
@@ -242,7 +149,7 @@ async def _shown_program(
     """The names of the first program with the code of a section below it, and three nodes that run its machine."""
     [shown] = blocks(page, title)
     names = _run_in_memory(counter_of_three() + shown, monkeypatch)
-    machine = names.get("PublicCounter") or names.get("WatchedCounter") or names["Counter"]
+    machine = names["Counter"]
     members = cast(dict[str, str], names["MEMBERS"])
     async with AsyncExitStack() as stack:
         nodes: list[trio_raft.Node[Any]] = []
@@ -293,12 +200,12 @@ def _run_in_memory(program: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, o
 def test_kit_example_passes(tmp_path: Path) -> None:
     """The tutorial's tests pass, saved and run as it says."""
     [machine] = blocks("tutorial", "Test the state machine")
-    shown, added = blocks("tutorial", "Test under faults")
+    [shown] = blocks("tutorial", "Test under faults")
     (tmp_path / "counter.py").write_text(counter_of_three())
     (tmp_path / "test_machine.py").write_text(machine)
-    (tmp_path / "test_counter.py").write_text(shown + added)
+    (tmp_path / "test_counter.py").write_text(shown)
     code, output = run_pytest(tmp_path, "test_machine.py", "test_counter.py")
-    assert "3 passed" in output, output
+    assert "2 passed" in output, output
     assert "warning" not in output, output
     assert code == 0
     assert shown == (ROOT / "examples" / "test_counter.py").read_text()

@@ -22,7 +22,7 @@ from tests.processes.programs import (
     run_program,
     start_program,
 )
-from tests.support.manual import blocks, counter_of_three, section
+from tests.support.manual import blocks, counter_of_three
 from tests.support.namespaces import hosts, inside
 from tests.support.ports import held_ports
 
@@ -133,23 +133,10 @@ async def test_tutorial_with_three_nodes(tmp_path, port):
             assert await node.end_with(signal.SIGTERM) == 0
 
 
-async def test_manual_client_without_trio(tmp_path, port):
-    """The manual's SyncClient adds to the tutorial's counter."""
-    definitions, guard, run = blocks("tutorial", "One node")[0].partition("if __name__")
-    definitions = definitions.replace("Counter())", "PublicCounter())").replace("Config(", "Config(max_clients=1, ")
-    program = saved(definitions + blocks("clients", "Clients")[0] + guard + run, tmp_path, port)
-    async with start_program(program, "n1", directory=tmp_path) as node:
-        await node.wait_for_output("read: 1")
-        command = [sys.executable, "-c", "import counter; counter.use_counter_without_trio()"]
-        ended = await trio.run_process(command, cwd=tmp_path, env=environment(), capture_stdout=True)
-    assert ended.stdout == b"added 1: the counter is 2\n"
-
-
 async def test_tutorial_commands_for_several_machines(tmp_path: Path) -> None:
     """Five commands of the tutorial lead to three counters over TLS, here in three network namespaces (A1)."""
-    text = section("tutorial", "On several machines")
-    shown = [shlex.split(line, comments=True) for line in text.splitlines() if line.startswith("    ")]
-    install, certificates, *counters = shown
+    [shown] = blocks("tutorial", "On several machines", "sh")
+    install, certificates, *counters = map(shlex.split, shown.splitlines())
     assert (install, len(counters)) == (["pip", "install", ".[tls]"], 3)
     assert certificates[:2] == ["trio-raft", "certificates"]
     with hosts("10.0.0.1", "10.0.0.2", "10.0.0.3") as names:

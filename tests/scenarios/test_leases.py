@@ -1,4 +1,4 @@
-"""The bounds of docs/leases.md: how long a lease lasts, how old log time is, and that one job runs at a time."""
+"""The manual's bounds: how long a lease lasts, how old log time is, and that one job runs at a time."""
 
 from contextlib import suppress
 from itertools import combinations

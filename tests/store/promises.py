@@ -322,7 +322,7 @@ class _Run:
 
 
 def at_least(seconds: float) -> float:
-    """How long so much log time takes.  It may run fast, and a command's time is a little old (``docs/leases.md``)."""
+    """How long so much log time takes.  It may run fast, and a command's time is a little old."""
     return (seconds - RESOLUTION) / (1 + SLEW)
 
 

@@ -1,6 +1,5 @@
 """The program's own state machine and the store in one node."""
 
-import ast
 import asyncio
 import contextlib
 import datetime
@@ -17,7 +16,6 @@ import trio
 
 import trio_raft
 from tests.store.driving import SETTINGS, client_store
-from tests.support.manual import blocks, counter_of_three
 from trio_raft import (
     ConfigurationError,
     IncompatibleVersion,
@@ -591,11 +589,3 @@ def test_in_plain_python(config):
             assert store.query(AtLeast(total)) == Receipt(total, DAY)
             with pytest.raises(TimeoutError):
                 store.query(AtLeast(9), timeout=0.01)
-
-
-async def test_the_manual(config):
-    [block] = blocks("state-machines", "With the store in one node")
-    names = {"trio_raft": trio_raft, "config": config, "__name__": __name__}
-    exec(counter_of_three().partition("\nasync def ")[0], names)
-    await eval(compile(block, "manual", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
-    assert names["total"] == 5

@@ -21,3 +21,8 @@ def counter_of_three():
     """The tutorial's program, with the line that its second step changes."""
     [program], [members] = blocks("tutorial", "One node"), blocks("tutorial", "Three nodes")
     return re.sub(r"^MEMBERS = .*\n", members, program, flags=re.MULTILINE)
+
+
+def opening(page, language="python"):
+    """The first code block of a page: a guide's whole program, or with "text" its output."""
+    return re.findall(rf"```{language}\n(.*?)```", (DOCS / f"{page}.md").read_text(encoding="utf-8"), re.DOTALL)[0]

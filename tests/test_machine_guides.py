@@ -1,0 +1,257 @@
+"""The guides for authors of state machines: each opening program, and each example after it, runs as printed."""
+
+import inspect
+import re
+import sqlite3
+from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
+from decimal import Decimal
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+import trio
+
+import trio_raft
+from tests.simulation.test_fixtures import run_pytest
+from tests.support.manual import DOCS, blocks, opening
+from trio_raft.testing import ClusterSettings, OwnStorage
+from trio_raft.testing._world.environment import test_environment
+from trio_raft.testing._world.network import MemoryNetwork
+
+
+class Guide:
+    """The names that a page has defined so far, beginning with those of its opening program."""
+
+    def __init__(self, page):
+        self.page, self.names = page, {"__name__": "guide"}
+        exec(opening(page).removesuffix("trio.run(main)\n"), self.names)
+
+    def __getattr__(self, name):
+        return self.names[name]
+
+    async def run(self, title, number=0, **names):
+        """Run one example of a section, with these further names."""
+        self.names |= names
+        code = compile(blocks(self.page, title)[number], self.page, "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT)
+        if inspect.iscoroutine(running := eval(code, self.names)):
+            await running
+
+
+@pytest.fixture
+def in_memory(monkeypatch):
+    """`open_node` and `open_client` use a simulated network, log and clock."""
+    network = MemoryNetwork()
+    node = {"log_store": trio_raft.MemoryLogStore(), "transport": network.transport("n1")}
+    client = {"transport": network.transport("client")}
+    for number, (name, parts) in enumerate([("open_node", node), ("open_client", client)]):
+        opener = partial(getattr(trio_raft, name), environment=test_environment(number), **parts)
+        monkeypatch.setattr(trio_raft, name, opener)
+
+
+@pytest.mark.parametrize("page", ["state-machines", "commands", "clients", "leadership", "leases"])
+async def test_program_prints_what_the_page_shows(page, in_memory, autojump_clock, capsys):
+    assert opening(page).endswith("\ntrio.run(main)\n")
+    with trio.fail_after(10):
+        await Guide(page).main()
+    assert capsys.readouterr().out == opening(page, "text")
+
+
+def saved(machine, version):
+    return trio_raft.SavedState(trio_raft.LogIndex(1), trio_raft.Term(1), version, iter(machine.snapshot()))
+
+
+async def test_both_formats_of_snapshots_are_restored():
+    guide = Guide("state-machines")
+    await guide.run("Snapshots", 0)
+    await guide.run("Snapshots", 1)
+    old, new = guide.SavedSeats, guide.SavedSeats2
+    for writer, reader in [(old(), old()), (old(), new()), (new(), new())]:
+        writer.guests["A7"] = "ada"
+        reader.restore(saved(writer, writer.state_version))
+        assert reader.guests == {"A7": "ada"}
+
+
+async def test_seats_are_checked_compared_and_followed(raft_cluster, capsys):
+    guide = Guide("state-machines")
+    for title in ("Refusing early with `check`", "Comparing replicas"):
+        await guide.run(title)
+
+    class Both(guide.CheckedSeats, guide.ComparedSeats):
+        pass
+
+    async with raft_cluster(Both) as cluster:
+        node = await cluster.wait_leader()
+        with pytest.raises(trio_raft.Rejected, match="needs a name"):
+            await node.propose(guide.Book("A7", ""))
+        await node.propose(guide.Book("A7", "ada"))
+        with trio.move_on_after(1):
+            await guide.run("Following changes", node=node)
+        await guide.run("Comparing replicas", 1)
+    assert re.fullmatch(r"\d+ Book\(seat='A7', guest='ada'\)\n", capsys.readouterr().out)
+
+
+async def test_seats_in_a_thread(raft_cluster):
+    guide = Guide("state-machines")
+    await guide.run("Machines in a thread")
+    async with raft_cluster(guide.SlowSeats) as cluster:
+        assert await cluster.client().propose(guide.Book("A7", "ada")) == "ada has A7"
+
+
+async def test_stored_names_are_not_applied_again(raft_cluster):
+    guide = Guide("state-machines")
+    await guide.run("Machines with their own storage")
+    databases = []
+
+    def database():
+        databases.append(db := sqlite3.connect(":memory:"))
+        db.executescript("create table names (name); create table raft as select 0 as applied")
+        return db
+
+    async with raft_cluster(OwnStorage(guide.Names, database), size=1) as cluster:
+        await cluster.client().propose("ada")
+        await cluster.restart("n1")
+        node = await cluster.wait_leader()
+        assert await node.read(lambda names: names.db.execute("select * from names").fetchall()) == [("ada",)]
+    for db in databases:
+        db.close()
+
+
+async def test_seats_beside_the_store(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    await Guide("state-machines").run("With the store in one node")
+    assert capsys.readouterr().out == "ada\n"
+
+
+async def test_traps_of_commands(raft_cluster):
+    guide = Guide("commands")
+    await guide.run("Traps", 1)
+    await guide.run("Traps", 2)
+    async with raft_cluster(guide.CheckedAccount) as cluster:
+        node = await cluster.wait_leader()
+        with pytest.raises(TypeError):
+            await guide.run("Traps", 0, node=node)
+        with pytest.raises(trio_raft.Rejected, match="positive"):
+            await node.propose(guide.Withdraw(Decimal(-1)))
+
+
+async def test_changed_commands_can_be_encoded(raft_cluster):
+    guide = Guide("commands")
+    await guide.run("Changing a class", 0)
+    await guide.run("Changing a class", 1)
+
+    class Echo(trio_raft.StateMachine[guide.Command, guide.Command]):
+        def apply(self, entry):
+            return entry.command
+
+    async with raft_cluster(Echo) as cluster:
+        for command in (guide.Deposit(Decimal(1), "tip"), guide.DepositCents(100)):
+            assert await cluster.client().propose(command) == command
+
+
+async def test_calls_of_nodes_sessions_and_clients(in_memory, autojump_clock, capsys):
+    guide = Guide("clients")
+    async with trio_raft.open_node(guide.CONFIG, guide.Counter()) as node:
+        await node.wait_leader()
+        await guide.run("Calls on a node", 1, node=node)
+        await guide.run("Calls on a node", 0)
+        assert guide.totals[-1] == guide.latest == guide.local == 1000
+        await guide.run("Sessions")
+        assert guide.total == 1005
+        await guide.run("Clients")
+        assert guide.total == 1010
+        async with node.session() as session:
+            await guide.run("Traps", 0, client=session)
+        await guide.run("Traps", 1)
+        assert node.machine.value == 1012
+    await guide.run("Traps", 1)
+    assert capsys.readouterr().out == "not applied\n"
+
+
+async def test_query_waits_and_key_adds_once(raft_cluster):
+    guide = Guide("clients")
+    await guide.run("Queries that wait")
+    await guide.run("Command keys")
+    async with (
+        raft_cluster(guide.WatchedCounter, ClusterSettings(max_clients=1)) as cluster,
+        cluster.open_client() as client,
+    ):
+        stored = {}
+        for _ in range(2):
+            await guide.add_despite_crashes(client, stored)
+        assert (stored["result"], await client.query(0)) == ("1", 1)
+        with pytest.raises(trio.TooSlowError), trio.fail_after(5):
+            await client.query(10)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.propose, 11)
+            assert await client.query(10) == 12
+
+
+async def test_job_follows_a_transfer(raft_cluster, capsys):
+    """The job runs on one of three nodes, and after the transfer on the new leader (T1)."""
+    guide = Guide("leadership")
+    async with raft_cluster(guide.Empty) as cluster, trio.open_nursery() as nursery:
+        old = await cluster.wait_leader()
+        term = old.term
+        for node in cluster.nodes.values():
+            await guide.run("Leader-only jobs", nursery=nursery, node=node)
+        await trio.sleep(5)
+        await guide.run("Transfers", node=old)
+        await trio.sleep(5)
+        assert old.leader != old.node_id
+        assert sorted(capsys.readouterr().out.splitlines()) == [
+            f"cleaning up in term {term}",
+            f"cleaning up in term {term + 1}",
+            f"{old.leader} leads now",
+        ]
+        nursery.cancel_scope.cancel()
+
+
+async def test_invoices_carry_a_token(raft_cluster):
+    guide, billing = Guide("leadership"), AsyncMock(**{"unsent.return_value": ["first"]})
+    await guide.run("Traps", billing=billing)
+    async with raft_cluster(guide.Empty) as cluster, (await cluster.wait_leader()).leadership() as leadership:
+        await guide.send_invoices(leadership)
+        billing.send.assert_awaited_once_with("first", token=leadership.token)
+
+
+async def test_holder_stops_in_time_and_is_fenced(raft_cluster):
+    guide, use_printer = Guide("leases"), AsyncMock()
+    await guide.run("Fencing tokens")
+    spooler = guide.Spooler()
+
+    async def print_for_ever(_):
+        await trio.sleep_forever()
+
+    async with raft_cluster(guide.Printer, ClusterSettings(max_clients=1)) as cluster, cluster.open_client() as client:
+        node = await cluster.wait_leader()
+        async with node.session() as session:
+            await guide.run("How long a lease is safe", session=session, use_printer=print_for_ever)
+            assert node.machine.holder == "ada"
+            await guide.run("How long a lease is safe", 1, client=client)
+            await trio.sleep(5)
+            assert node.machine.holder == "ada"
+            first = guide.token
+            await guide.run("Traps", use_printer=use_printer)
+    spooler.accept(*use_printer.await_args.args)
+    with pytest.raises(PermissionError):
+        spooler.accept(first)
+
+
+async def test_many_leases_expire():
+    guide, machine = Guide("leases"), SimpleNamespace(ends={"a": 1.0, "b": 2.0})
+    await guide.run("Expiry")
+    for time, following in [(1.0, 2.0), (2.0, None)]:
+        guide.expire(machine, time)
+        assert guide.next_expiry(machine) == following
+
+
+@pytest.mark.slow
+def test_tests_of_the_manual_pass(tmp_path):
+    """All examples of testing.md, saved in one file."""
+    page = (DOCS / "testing.md").read_text(encoding="utf-8")
+    source = "\n\n".join(re.findall(r"```python\n(.*?)```", page, flags=re.DOTALL))
+    (tmp_path / "test_counter.py").write_text(source)
+    code, output = run_pytest(tmp_path)
+    assert (code, "5 passed" in output, "warning" in output) == (0, True, False), output
+    exec(source, {"__name__": "__main__"})
