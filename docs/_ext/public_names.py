@@ -48,6 +48,7 @@ SUBJECTS = {
     **dict.fromkeys(STORE_PAGES, ("trio_raft.store.Store", "trio_raft.store")),
     "clients": ("trio_raft.Node", "trio_raft"),
     "leadership": ("trio_raft.Node",),
+    "machine-guarantees": ("trio_raft.Node", "trio_raft.StateMachine", "trio_raft"),
     "membership": ("trio_raft.Node",),
     "settings": ("trio_raft.Config", "trio_raft.Timeouts", "trio_raft.Limits", "trio_raft.Snapshots"),
     "state-machines": ("trio_raft.StateMachine",),
