@@ -88,11 +88,15 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
     read from the instance for each command, so it may change with the state."""
 
     state_version: int = 1
-    """Version of the format that ``snapshot`` writes.  Raise it when the format changes.
+    """A positive integer.  Raise it when ``apply`` behaves differently, or ``snapshot`` writes another format.
 
-    ``restore`` gets the version of the snapshot.  A snapshot with a later version than the class's is refused with
-    IncompatibleVersion.  While an instance still writes an earlier format for other members, set its own
-    ``state_version`` to that one: a snapshot gets the value that the instance has when ``snapshot`` is called."""
+    Once all members have a higher one, the cluster switches to it at one entry, and ``Committed.version`` says so.
+    From then on, a node with an earlier class raises IncompatibleVersion.
+
+    A snapshot gets the value that the instance has when ``snapshot`` is called, and ``restore`` gets it back.  A member
+    refuses a leader's snapshot with a later version than its class's.  If you define ``switch_version``, the node keeps
+    the instance's value at the version in force.  Otherwise, an instance that starts with a lower value than its class
+    holds the switch back."""
 
     runs_in_thread: ClassVar[bool] = False
     """Set this to True if ``apply`` or reads may take longer than some hundredths of a second.
@@ -117,6 +121,17 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
         Raise ``trio_raft.Rejected`` to refuse a command; that is a result.  Any other exception stops the whole
         cluster, because every node applies the same entry and none may skip it.  So check a command before you change
         the state.
+        """
+
+    def switch_version(self, entry: "Committed[None]") -> None:
+        """The cluster switches from ``self.state_version`` to ``entry.version``: migrate the state.  Optional.
+
+        With this method, even an empty one, ``self.state_version`` is the version in force.  So ``snapshot`` can write
+        the format that all members read.  A new instance has version 1, and a switch may skip versions.
+
+        Called between two commands, at the same entry on every server, and again whenever that entry is replayed.  The
+        rules for ``apply`` apply here, too, but every exception stops the node.  A machine with its own storage stores
+        ``entry.index`` in the same transaction.  The parameter must have this name.
         """
 
     def check(self, command: CommandT) -> None:
@@ -167,7 +182,7 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         # A mixin's method of such a name is older than ours, and the node never calls ours.
-        for name in ("notify", "status_figures"):
+        for name in ("notify", "status_figures", "switch_version"):
             if getattr(cls, name, None) is getattr(StateMachine, name):
                 for base in reversed(cls.__mro__[cls.__mro__.index(StateMachine) + 1 :]):
                     if name in vars(base):
@@ -272,6 +287,10 @@ class Committed(Generic[CommandT]):
     This is the only clock that ``apply`` may use.  It follows the wall clocks of a majority, but never jumps: a lease
     that expires at ``time + seconds`` is safe for ``0.9 * seconds - 0.5`` after its command was sent
     (``docs/leases.md``)."""
+    version: int = 1
+    """The ``StateMachine.state_version`` that the cluster had agreed on at this entry; 1 before its first switch.
+
+    It is the same on every server, and in every replay.  Let it decide where ``apply`` has changed."""
 
     @property
     def token(self) -> tuple[int, int]:
@@ -528,6 +547,10 @@ class SnapshotMeta:
     """Does it have log format 2, which earlier releases refuse (``docs/formats.md``)?"""
     lineage: str = ""
     """Tells ``snapshot restore`` whose clients the new cluster may serve.  A store of your own need not keep it."""
+    version_in_force: int = 1
+    """``Committed.version`` at that position.  A store of your own must keep it, if the machine relies on that."""
+    guest_version: int = 1
+    """In a store with a machine of the program's own: the ``state_version`` that this one had."""
 
 
 @attrs.frozen
@@ -589,6 +612,13 @@ class SnapshotReceiver(abc.ABC):
         """The last entry that the snapshot covers, by the header in the received bytes.  None if that is not known.
 
         Before ``finish``, the node compares it with what the leader has announced.
+        """
+        return None
+
+    def received_meta(self) -> SnapshotMeta | None:
+        """The header in the received bytes.  None if that is not known.
+
+        The node refuses a snapshot that its machine cannot read.  Without this, it installs that one, and stops.
         """
         return None
 

@@ -13,7 +13,7 @@ from trio_raft._errors import ConfigurationError
 from trio_raft._settings.config import Snapshots
 from trio_raft._values.annotations import hints_of
 from trio_raft._values.hints import Hint
-from trio_raft.abc import StateMachine
+from trio_raft.abc import Committed, StateMachine
 
 Machine = StateMachine[Any, Any] | type[StateMachine[Any, Any]]
 """A state machine or its class."""
@@ -39,6 +39,21 @@ class Host:
     """Of the host's questions and answers.  They depend on the guest, so no annotation can say them."""
     guest_outcomes: ClassVar[tuple[Any, Any]]
     """The types of the guest's results and answers."""
+    latest_format: ClassVar[int]
+    """Of the host's own part of a snapshot."""
+
+    @property
+    @abstractmethod
+    def guest_version(self) -> int:
+        """The ``state_version`` of the guest's part of a snapshot that is taken now; 1 if it has none."""
+
+    @abstractmethod
+    def note_version(self, version: int) -> None:
+        """As ``set_version`` in ``_server/machine/versioning.py``."""
+
+    @abstractmethod
+    def switch_guest(self, entry: Committed[None]) -> None:
+        """As ``switch_version`` there."""
 
 
 class CalendarReading(NamedTuple):

@@ -23,6 +23,7 @@ from trio_raft._server.elections.transfer import run_transfers
 from trio_raft._server.jobs import watch_earlier_jobs
 from trio_raft._server.membership.reconfiguration import manage_members
 from trio_raft._server.replication.sending import start_followers
+from trio_raft._server.version_switch import VersionSwitch
 from trio_raft._types.entry import seconds_of
 from trio_raft._types.messages import ServerId
 from trio_raft.events import ClockSkew, ReplicationResumed, ReplicationStalled
@@ -55,12 +56,14 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
     second_look = excused = -math.inf
     tolerated_skew = REPORTED_SKEW
     calendar_watch = CalendarWatch()
+    version_switch = VersionSwitch(server, leadership)
     while server.leadership is leadership:
         now, contact = clock.now(), max(_quorum_contact(server, leadership), began)
         due = max(_lease_end(server, contact, is_new=contact == began), second_look)
         if now >= due:
             server.step_down(f"no majority answered for {now - _quorum_contact(server, leadership):.2f} s")
             return
+        version_switch.look()
         server.advance_log_time(leadership)
         _check_calendar(server, leadership, calendar_watch)
         if abs(skew := server.log_clock.skew) > tolerated_skew:

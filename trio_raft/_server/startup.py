@@ -10,14 +10,14 @@ unfinished files, and publishes an event about each.
 import logging
 import shlex
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import attrs
 
 from trio_raft._deprecated import open_log_store
-from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
+from trio_raft._errors import ConfigurationError, LogCorrupt, RaftError, Removed
 from trio_raft._rules.bootstrap import Bootstrap, incarnation_in
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import State
@@ -31,6 +31,7 @@ from trio_raft._server.core.quarantine import load_quarantine
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import SnapshotIO
 from trio_raft._server.core.snapshot_state import ServerSnapshots
+from trio_raft._server.core.versions import Switch, Versions
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.machine.machine_notes import MachineNotes
@@ -99,7 +100,8 @@ async def recover(
     ``after_restore`` makes the command with which a restored or recovered cluster begins.
 
     Raises the errors of ``SnapshotStore.open`` and ``LogStore.open``, SnapshotCorrupt if the log needs a snapshot that
-    is damaged, and ConfigurationError if the state machine does not fit the stored data.
+    is damaged, IncompatibleVersion if the machine is older than the cluster's version, and ConfigurationError if
+    the state machine does not fit the stored data.
 
     Cancelled, or after an error: the caller closes the stores.
     """
@@ -107,7 +109,8 @@ async def recover(
     run_blocking = environment.run_blocking
     found = await run_blocking(Worker.SNAPSHOT, stores.snapshots.open, identity)
     _check_restore(config, machine, found.newest)
-    recovered = await _open_log(config, stores, identity, found, environment)
+    recovered, switches = await _open_log(config, stores, identity, found, environment)
+    versions = _recovered_versions(machine, found.newest, switches)
     await _check_applied(config, machine, stores, recovered, found.newest, environment)
     bootstrap = _recovered_bootstrap(config, recovered)
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
@@ -166,6 +169,7 @@ async def recover(
         machine_thread=machine_thread,
         has_caught_up=recovered.commit_index > 0,
     )
+    server.versions = versions
     server.log_clock.note_entry(newest_time)
     _begin_restored_cluster(server, after_restore, newest_time)
     _recover_upgrade(server, recovered, found.newest)
@@ -303,10 +307,16 @@ def _publish_findings(
 
 async def _open_log(
     config: Config, stores: Stores, identity: StoreIdentity, found: SnapshotsFound, environment: Environment
-) -> Recovered:
+) -> tuple[Recovered, list[Switch]]:
     point = found.newest.position if found.newest is not None else None
     memory_bytes = min(config.limits.log_memory_bytes, TAIL_MEMORY_BYTES)
-    open_log = partial(open_log_store, stores.log, identity, memory_bytes=memory_bytes, snapshot=point)
+
+    def open_log() -> tuple[Recovered, list[Switch]]:
+        recovered = open_log_store(stores.log, identity, memory_bytes=memory_bytes, snapshot=point)
+        with suppress(RaftError):  # Without the notes, older code stops when it reaches the switch.
+            return recovered, [Switch(*note) for note in version_notes(stores, recovered.incarnation).read()]
+        return recovered, []
+
     try:
         return await environment.run_blocking(Worker.JOURNAL, open_log)
     except LogCorrupt as error:
@@ -314,6 +324,21 @@ async def _open_log(
             # Perhaps the log only lacks the entries that the damaged snapshot covers.  Then the snapshot is the cause.
             raise found.damaged[0] from error
         raise
+
+
+def version_notes(stores: Stores, incarnation: Incarnation) -> Notes:
+    return Notes(stores.log, "versions", incarnation)
+
+
+def _recovered_versions(machine: MachineInfo, snapshot: StoredSnapshot | None, switches: list[Switch]) -> Versions:
+    """Raises IncompatibleVersion if the cluster has switched to a later version than the machine's."""
+    versions = Versions()
+    versions.code = machine.code
+    versions.note(switches)
+    if snapshot is not None:
+        versions.note([Switch(snapshot.position.index, snapshot.meta.version_in_force)])
+    machine.code.require_version(versions.newest)
+    return versions
 
 
 def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapshot | None) -> None:

@@ -340,10 +340,14 @@ class _Receiver(SnapshotReceiver):
 
     @property
     def position(self) -> LogPosition | None:
+        meta = self.received_meta()
+        return meta.position if meta else None
+
+    def received_meta(self) -> SnapshotMeta | None:
         parser = SnapshotParser(hashed=False)
         with suppress(BadSnapshot, NewerSnapshot):  # ``finish`` raises them.
             parser.feed(bytes(self._data))
-        return parser.meta.position if parser.meta else None
+        return parser.meta
 
     def write(self, data: bytes) -> None:
         _check(self._session)

@@ -34,7 +34,14 @@ from typing import Any, cast
 import attrs
 import msgpack
 
-from trio_raft._types.configuration import LINEAGE_MARK, MAX_MEMBERS, configuration_from_plain, configuration_to_plain
+from trio_raft._types.configuration import (
+    GUEST_VERSION_MARK,
+    LINEAGE_MARK,
+    MAX_MEMBERS,
+    VERSION_MARK,
+    configuration_from_plain,
+    configuration_to_plain,
+)
 from trio_raft._types.entry import LogIndex, LogTime, Term
 from trio_raft._types.messages import Incarnation
 from trio_raft.abc import LogPosition, SnapshotMeta
@@ -180,6 +187,9 @@ def footer_checksum(size: int) -> int:
 
 def _meta_to_plain(meta: SnapshotMeta) -> Mapping[str, object]:
     marks = {LINEAGE_MARK: Incarnation(meta.lineage)} if meta.lineage else {}
+    for mark, version in (VERSION_MARK, meta.version_in_force), (GUEST_VERSION_MARK, meta.guest_version):
+        if version != 1:
+            marks[mark] = Incarnation(str(version))
     marked = attrs.evolve(meta.configuration, incarnations={**marks, **meta.configuration.incarnations})
     plain = {
         "cluster_id": meta.cluster_id,
@@ -207,6 +217,7 @@ def decode_meta(plain: bytes) -> SnapshotMeta:
 def _meta_from_plain(plain: object) -> SnapshotMeta:
     fields = _fields(plain, "cluster_id", "index", "term", "configuration", "state_version")
     configuration = configuration_from_plain(fields["configuration"])
+    marks = fields["configuration"].get("incarnations", {})
     position = LogPosition(LogIndex(_number(fields["index"])), Term(_number(fields["term"])))
     return SnapshotMeta(
         cluster_id=_text(fields["cluster_id"]),
@@ -215,7 +226,9 @@ def _meta_from_plain(plain: object) -> SnapshotMeta:
         state_version=_number(fields["state_version"]),
         time=LogTime(_number(fields.get("time", 0))),
         has_sessions=bool(_number(fields.get("sessions", 0))),
-        lineage=_text(fields["configuration"].get("incarnations", {}).get(LINEAGE_MARK, "")),
+        lineage=_text(marks.get(LINEAGE_MARK, "")),
+        version_in_force=_number(int(marks.get(VERSION_MARK, 1))),
+        guest_version=_number(int(marks.get(GUEST_VERSION_MARK, 1))),
     )
 
 

@@ -312,6 +312,9 @@ class _Receiver(SnapshotReceiver):
     def position(self) -> LogPosition | None:
         return self._parser.meta.position if self._parser.meta else None
 
+    def received_meta(self) -> SnapshotMeta | None:
+        return self._parser.meta
+
     def write(self, data: bytes) -> None:
         if self._problem is None:
             try:

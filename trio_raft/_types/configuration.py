@@ -140,6 +140,10 @@ _from_plain = make_dict_structure_fn(Configuration, _CONVERTER, _cattrs_forbid_e
 LINEAGE_MARK = ServerId("(lineage of the cluster)")
 """``SnapshotMeta.lineage`` is stored as this extra key of ``incarnations``, like a spare."""
 
+VERSION_MARK = ServerId("(version in force)")
+GUEST_VERSION_MARK = ServerId("(version of the guest)")
+"""Likewise ``SnapshotMeta.version_in_force`` and ``guest_version``, unless they are 1."""
+
 
 def _spare_mark(learner: ServerId) -> ServerId:
     """A spare is stored as an extra key of ``incarnations``.  Earlier versions ignore that, but refuse a new field."""
@@ -160,7 +164,8 @@ def configuration_from_plain(plain: object) -> Configuration:
     if not configuration.voters:
         raise ValueError("a configuration needs at least one voter")
     incarnations = dict(configuration.incarnations)
-    incarnations.pop(LINEAGE_MARK, None)  # An earlier version may have copied it into an entry.
+    for mark in LINEAGE_MARK, VERSION_MARK, GUEST_VERSION_MARK:
+        incarnations.pop(mark, None)  # An earlier version may have copied it into an entry.
     spares = tuple(each for each in configuration.learners if incarnations.get(_spare_mark(each)) == "spare")
     for spare in spares:
         del incarnations[_spare_mark(spare)]

@@ -365,6 +365,8 @@ class HeartbeatReply:
     leader has asked for it."""
     clock: float = 0.0
     """Seconds since 1970, as the sender's clock shows them (C2); 0 if it does not say."""
+    state_version: int = 1
+    """The latest that the cluster may switch to, as far as the sender is concerned (C6)."""
 
 
 @attrs.frozen
@@ -698,6 +700,11 @@ class StatusReply:
     has_just_started: bool = False
     """So recently that the leader may not have dialled it again."""
     usage: tuple[ClientUsage, ...] = ()
+    state_version: int = 1
+    """As in HeartbeatReply."""
+    version_in_force: int = 1
+    """At ``last_applied``."""
+    store_format: int = 0
 
 
 @attrs.frozen

@@ -38,6 +38,8 @@ class MemberStatus:
     """It is unreachable, and its port refuses connections or its host name is unknown.  False if it may be cut off."""
     usage: tuple[ClientUsage, ...] = ()
     """The connections and watches of its clients.  Empty if it serves none, or its version does not say."""
+    state_version: int | None = None
+    """The latest ``StateMachine.state_version`` that it agrees to; 1 if it runs an earlier release than 0.6.0."""
 
 
 @attrs.frozen
@@ -60,6 +62,10 @@ class ClusterStatus:
     """The count of that histogram.  Both grow from the leader's start: compare only those of one leader."""
     figures: tuple[Figure, ...] = ()
     """What ``StateMachine.status_figures`` returns on the member with the newest state."""
+    state_version: int = 1
+    """The version in force: see ``Committed.version``.  In a store, that of the program's own machine."""
+    store_format: int | None = None
+    """None if the machine is no store."""
 
 
 @attrs.frozen

@@ -29,6 +29,7 @@ def status_lines(status: Plain) -> Iterator[str]:
     if users := [*_user_rows(status)]:
         yield from _table([("RESOURCE", "MEMBER", "VALUE", "LIMIT", "LARGEST NAMESPACES"), *users])
         yield ""
+    yield from _version_lines(status)
     if status["health"] != "unavailable":
         count = status["tolerates"]
         yield f"The cluster tolerates {count or 'no'} more failure{'' if count == 1 else 's'}."
@@ -37,6 +38,15 @@ def status_lines(status: Plain) -> Iterator[str]:
         word, colour = ("problem", RED) if each["degrades"] else ("notice", YELLOW)
         yield coloured("", word, colour, f" [{each['code']}] {who}{each['text']}")
         yield f"  remedy: {each['remedy']}"
+
+
+def _version_lines(status: Plain) -> Iterator[str]:
+    """A node of 0.5.0 sends neither.  A machine that never had another version gets no line."""
+    if store_format := status.get("store_format"):
+        yield f"The store has format {store_format}."
+    in_force = status.get("state_version", 1)
+    if max([in_force, *(each.get("state_version") or 1 for each in status["members"])]) > 1:
+        yield f"The state machine's version in force is {in_force}."
 
 
 def _status_row(member: Plain) -> Sequence[str]:

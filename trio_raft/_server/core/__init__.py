@@ -4,6 +4,6 @@ Reading order: ``server``, ``proposals``, ``standing``, ``journal``, ``leadershi
 ``slow_disk``, ``pace``, ``leader_link`` with ``late_commands``, ``election_timer``, ``log_time``, ``command_check``,
 ``machine_thread``, ``change_lot``, ``waiters``, ``roster``, ``reply_queue``, ``snapshot_state``, ``log_sizes``,
 ``snapshot_io``, ``peers``, ``addresses``, ``member_facts`` with ``features``, ``member_limits`` and
-``member_vocabularies``, ``rivals``, ``quarantine``, ``notes``, ``candidacy``, ``digests``, ``counts``, ``statistics``;
-and for a store ``blocks``, ``housekeeping`` and ``calendar_watch``.
+``member_vocabularies``, ``rivals``, ``quarantine``, ``notes``, ``candidacy``, ``digests``, ``counts``, ``statistics``,
+``versions``; and for a store ``blocks``, ``housekeeping`` and ``calendar_watch``.
 """

@@ -149,6 +149,8 @@ class Follower:
     """Since when a server with its id and another data directory asks for its place; seconds on the leader's clock."""
     process: str = ""
     """Boot id of the process that answers the heartbeats; empty while there is no connection for them."""
+    state_version: int = 0
+    """What that process announces; 0 until it has answered."""
     pipeline_boot_id: str = ""
     """Identifies the process at the other end of the replication connection."""
     pipeline_scope: trio.CancelScope | None = None

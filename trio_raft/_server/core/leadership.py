@@ -144,6 +144,8 @@ class Leadership:
     """The transfer of this leadership that is in progress."""
     transfer_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where the task for transfers waits for the next one."""
+    awaits_versions: bool = False
+    """Do commands wait, because a new cluster may be about to switch its version (``version_switch.py``)?"""
     needs_lease: bool = False
     """Has a lease read ever asked for the promises of the voters?"""
     lease_until: float = NEVER

@@ -64,6 +64,7 @@ from trio_raft._server.core.roster import Roster
 from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._server.core.standbys import Standbys
 from trio_raft._server.core.standing import Standing
+from trio_raft._server.core.versions import FIRST_VERSION, Versions
 from trio_raft._server.core.waiters import Waiters
 from trio_raft._settings.config import Config
 from trio_raft._transport.handshake import Handshake
@@ -172,6 +173,7 @@ class Server:
         self.late_commands = LateCommands(environment.clock, config.timeouts)
         self.sessions, self.features = Sessions(), MemberFeatures(config.node_id)
         self.member_limits, self.digests, self.counts = MemberLimits(), Digests(), Counts()
+        self.versions = Versions()
         self.stalls = Stalls(environment.clock, config.timeouts.loop_blocked_threshold)
         trusted_for = config.timeouts.heartbeat_timeout
         self.log_clock = LogClock(config.node_id, environment.clock, self.features, trusted_for=trusted_for)
@@ -271,6 +273,7 @@ class Server:
     def _begin_leadership(self, term: Term) -> None:
         pace = Pace(self.environment.clock, self.config, PERIOD_OF_LOG)
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
+        leadership.awaits_versions = not self.state.commit_index and self.versions.code.announced > FIRST_VERSION
         self.logs_agree = {}
         self.counts.leader_changes += 1
         self.knows_log_time(leadership)
@@ -522,7 +525,8 @@ class Server:
                 # After a restart in an earlier term, a late message of that term could end the promise (Q2).
                 promise = 0.0
         clock = self.environment.clock.wall_time()
-        return HeartbeatReply(self.state.current_term, request.round, self.standing.may_vote, promise, clock)
+        version = self.versions.code.announced
+        return HeartbeatReply(self.state.current_term, request.round, self.standing.may_vote, promise, clock, version)
 
     def answer_vote(self, request: RequestVote, process: str = "") -> tuple[RequestVoteReply, int]:
         """The reply to a RequestVote, and the journal position that it must wait for; 0 for a pre-vote.

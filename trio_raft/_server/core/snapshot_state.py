@@ -137,7 +137,7 @@ class ServerSnapshots:
         """The threshold for that time.  Only a store has one."""
         self._sizes = LogSizes()
         self._wanted = LogIndex(0)
-        """A follower needs a snapshot that covers this entry."""
+        """A follower, or a switch of the version, needs a snapshot that covers this entry."""
         self.compaction_pending = False
         """Must ``compact`` be called again, to remove more entries?"""
         self.snapshot_lot = trio.lowlevel.ParkingLot()
@@ -175,7 +175,7 @@ class ServerSnapshots:
     def want(self, index: LogIndex) -> None:
         """Take a snapshot once this entry is applied, unless one covers it."""
         if self.supported:
-            self._wanted = index
+            self._wanted = max(self._wanted, index)
             self.snapshot_lot.unpark_all()
 
     def note_applied(self, entries: int, size: int, seconds: float) -> None:

@@ -1,4 +1,5 @@
 """Committed entries reach the program.
 
-Reading order: ``apply``, ``expiry``, ``hooks``, ``lifetime``, ``machine_notes``, ``changes``, ``history``.
+Reading order: ``apply``, ``expiry``, ``hooks``, ``lifetime``, ``versioning``, ``switches``,
+``machine_notes``, ``changes``, ``history``.
 """

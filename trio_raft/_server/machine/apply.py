@@ -41,12 +41,16 @@ from trio_raft._runtime.environment import Worker
 from trio_raft._runtime.topics import applying
 from trio_raft._server.core.digests import FRESH_SECONDS, MARK
 from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
+from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
+from trio_raft._server.core.versions import switch_in
 from trio_raft._server.machine.expiry import Expiry
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import defines_digest, machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
+from trio_raft._server.machine.switches import Switches
+from trio_raft._server.machine.versioning import set_version
 from trio_raft._types.entry import (
     LogIndex,
     LogPosition,
@@ -99,6 +103,7 @@ class Applier(Generic[CommandT, ResultT]):
         *,
         history: MachineHistory | None = None,
         notes: MachineNotes | None = None,
+        switch_notes: Notes | None = None,
     ) -> None:
         """``notes`` are present if the machine has its own storage."""
         self._server = server
@@ -119,6 +124,7 @@ class Applier(Generic[CommandT, ResultT]):
         if notes is not None:
             self._apply = self._apply_unless_stored
         self._has_digest = defines_digest(machine)
+        self._switches = Switches(server, machine, switch_notes, self._stored_through)
         self._seconds = 0.0
         """The log time of the last applied entry, in seconds since 1970."""
         self._expires_at = math.inf
@@ -177,7 +183,7 @@ class Applier(Generic[CommandT, ResultT]):
     def _apply_few(self, last: LogIndex) -> None:
         server, log = self._server, self._server.state.log
         first = LogIndex(server.state.last_applied + 1)
-        if last - first >= APPLIED_AT_ONCE or self._rest or server.snapshots.restore_due:
+        if last - first >= APPLIED_AT_ONCE or self._rest or server.snapshots.restore_due or self._switches.ahead:
             return
         term = log.term_at(first)
         records = log.records(first, last, max_bytes=server.config.limits.max_batch_bytes)
@@ -194,6 +200,8 @@ class Applier(Generic[CommandT, ResultT]):
                 await self._restore()
             elif server.state.last_applied >= server.applicable_index:
                 await server.apply_lot.park()
+            elif self._switches.ahead:
+                await self._switches.prepare()
             elif self._rest:
                 # The next call may be as slow.  First let heartbeats be sent and answered (K1).
                 await server.environment.clock.sleep(self._rest)
@@ -216,6 +224,7 @@ class Applier(Generic[CommandT, ResultT]):
         server, snapshot = self._server, self._server.snapshots.newest
         if snapshot is None:
             raise RaftInternalError(f"there is no snapshot {server.snapshots.restore_index} to restore")
+        server.versions.code.require_version(snapshot.meta.version_in_force)
         work, began = server.snapshots.io, server.environment.clock.now()
         thread, index = server.machine_thread, snapshot.position.index
         restore = partial(restore_machine, self._machine, work.store, snapshot, stored_through=self._stored_through)
@@ -227,6 +236,7 @@ class Applier(Generic[CommandT, ResultT]):
                 if server.snapshots.newest is snapshot:
                     raise
                 return
+            self._switches.note_restored(snapshot.meta)
             if thread is None:
                 self._continue_at(snapshot.position)
             else:
@@ -283,7 +293,7 @@ class Applier(Generic[CommandT, ResultT]):
         if self._notes is not None:
             self._notes.begin_batch(index, LogIndex(index + len(records)))
         indexes = cast("Sequence[LogIndex]", range(index + 1, index + 1 + len(records)))
-        sessions, decode = server.sessions, self._decode
+        sessions, decode, version = server.sessions, self._decode, self._switches.version
         series = sessions.series_in(records) if self._notes is None else None
         apply: Callable[[Committed[Any]], Any] = (
             self._apply if series is None else self._apply_and_collect(series.outcomes)
@@ -302,15 +312,20 @@ class Applier(Generic[CommandT, ResultT]):
                     result: Any = (
                         self._apply_in_session(index, term, record, wanted=ticket is not None or bool(links))
                         if data is None
-                        else apply(Committed(index, term, data if decode is None else decode(data), self._seconds))
+                        else apply(
+                            Committed(index, term, data if decode is None else decode(data), self._seconds, version)
+                        )
                     )
                 except Exception as error:
                     settle(ticket, index, term, record, None, error)
                 else:
                     if ticket is not None or links:
                         settle(ticket, index, term, record, result, None)
+            elif self._apply_no_command(index, term, record, time):
+                version = self._switches.version
             else:
-                self._note_no_command(index, record, time)
+                index = LogIndex(index - 1)  # noqa: PLW2901
+                break
             now = stopwatch()
             if now - began > shortest and self._is_slow(index, now - before, since_began=now - began):
                 break
@@ -351,11 +366,13 @@ class Applier(Generic[CommandT, ResultT]):
                     break
                 if data is not None:
                     command: Any = data if self._decode is None else self._decode(data)
-                    result = self._apply(Committed(LogIndex(index), term, command, self._seconds))
+                    result = self._apply(
+                        Committed(LogIndex(index), term, command, self._seconds, self._switches.version)
+                    )
                 elif is_in_session(record):
                     result = self._apply_in_session(LogIndex(index), term, record, wanted=True)
-                else:
-                    self._note_no_command(LogIndex(index), record, time)
+                elif not self._apply_no_command(LogIndex(index), term, record, time):
+                    break
             except Exception as error:
                 problem = error
             outcomes.append((result, problem))
@@ -380,7 +397,21 @@ class Applier(Generic[CommandT, ResultT]):
 
     # ------------------------------------------------------------------------------------ what both loops share
 
-    def _note_no_command(self, index: LogIndex, record: bytes, time: LogTime) -> None:
+    def _apply_no_command(self, index: LogIndex, term: Term, record: bytes, time: LogTime) -> bool:
+        """False if the entry is a switch of the version, which the task must prepare first."""
+        version = switch_in(record)
+        if version <= self._switches.version:
+            self._capture_at_mark(index, record, time)
+            return True
+        if not self._switches.apply(Committed(index, term, None, self._seconds, version)):
+            return False
+        if self._expiry is not None and index > self._stored_through:
+            self._expiry.note_restored(LogPosition(index, term))
+            self._expiry.after_command(index, term, self._seconds)
+        self._finish_stored(index, term)
+        return True
+
+    def _capture_at_mark(self, index: LogIndex, record: bytes, time: LogTime) -> None:
         """At a fresh mark, capture the state for a digest."""
         if self._has_digest and no_op_data_in(record) == MARK and index > self._stored_through:
             now = self._time_in_thread if self._server.machine_thread else sum(self._server.log_clock.last_known())
@@ -403,6 +434,8 @@ class Applier(Generic[CommandT, ResultT]):
         if server.leadership is not None:
             server.leadership.pace.note_passed(size)
         server.note_applied(LogIndex(server.state.last_applied + len(applied)))
+        if self._switches.is_just_applied:
+            self._switches.follow_up()
 
     def _settle(
         self,
@@ -459,7 +492,7 @@ class Applier(Generic[CommandT, ResultT]):
             value: Any = data if self._decode is None else self._decode(data)
             result, of_none = None, self._outcomes.of_none
             try:
-                result = self._apply(Committed(index, term, value, self._seconds))
+                result = self._apply(Committed(index, term, value, self._seconds, self._switches.version))
             except Rejected as error:
                 outcome = self._outcomes.encode_rejection(error)
             else:
@@ -601,6 +634,7 @@ def restore_machine(
                 raise SnapshotCorrupt(Path(snapshot.name), offset=0, problem=str(error)) from error
         sessions.time = snapshot.meta.time
         if point.index > stored_through:
+            set_version(machine, snapshot.meta.version_in_force)
             machine.restore(SavedState(point.index, point.term, version, pieces))
         return sessions
     except (IncompatibleVersion, SnapshotCorrupt, StorageError):

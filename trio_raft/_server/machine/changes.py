@@ -17,6 +17,7 @@ from trio_raft._calls.session_table import Sessions
 from trio_raft._errors import LogCompacted, NoLeader
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import why_no_leader
+from trio_raft._server.core.versions import Switch, switch_in
 from trio_raft._server.machine.history import Expired, MachineHistory
 from trio_raft._types.entry import (
     LogIndex,
@@ -108,12 +109,15 @@ class ChangeFeed(Generic[ChangeT]):
                 self._rebuild_sessions()
                 return
         self._records.popleft()
+        if data is None and (version := switch_in(record)):
+            self._server.versions.note([Switch(index, version)])  # A snapshot may have passed over it.
         if index > self._done_through:
             self._done_through = index
             self._found.extend(before)
             try:
                 if data is not None and was_applied:
-                    self._found.append(Committed(index, term, self._decode(data), seconds_of(time_in(record))))
+                    time, version = seconds_of(time_in(record)), self._server.versions.at(index)
+                    self._found.append(Committed(index, term, self._decode(data), time, version))
             finally:
                 # A command that cannot be decoded raises once, so that the reader can go on.
                 self._found.extend(after)

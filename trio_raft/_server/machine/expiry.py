@@ -71,7 +71,7 @@ class Expiry:
                 raise StorageError(error.path, "writing", "the disk is full", advice="Free some space") from error
 
     def note_restored(self, position: LogPosition) -> None:
-        """The state was replaced by this snapshot."""
+        """The state was replaced by this snapshot, or migrated at this entry."""
         self._changed_at = position.index
 
     def next_time(self) -> float:

@@ -31,6 +31,7 @@ class Hooks:
     """Both ``next_expiry`` and ``expire``."""
     node_closed: bool
     status_figures: bool
+    switch_version: bool
 
 
 _ANY_ARGUMENTS = inspect.Signature(
@@ -88,6 +89,9 @@ def _find_hooks(machine: StateMachine[Any, Any]) -> Hooks:
         node_closed=_can_call(machine, "node_closed"),
         # Nothing relies on this one, so it is not called in doubt.
         status_figures=_can_call(machine, "status_figures", 0.0) and _first_is_named(machine, "status_figures", "time"),
+        # An older method of this name may change the state.
+        switch_version=_can_call(machine, "switch_version", None)
+        and _first_is_named(machine, "switch_version", "entry"),
     )
     pair = "both next_expiry(self) and expire(self, time)"
     for name, is_called, form in (
@@ -96,6 +100,7 @@ def _find_hooks(machine: StateMachine[Any, Any]) -> Hooks:
         ("expire", hooks.expiry, pair),
         ("node_closed", hooks.node_closed, "node_closed(self)"),
         ("status_figures", hooks.status_figures, "status_figures(self, time)"),
+        ("switch_version", hooks.switch_version, "switch_version(self, entry)"),
     ):
         if _overrides(machine, name) and not is_called:
             _warn(machine, name, f"is never called by the node. If it should be, define {form}")

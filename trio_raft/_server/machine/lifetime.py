@@ -11,7 +11,9 @@ from trio_raft._calls.machine_types import Host
 from trio_raft._errors import ConfigurationError, StateMachineError, error_text
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
+from trio_raft._server.core.versions import Code
 from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.versioning import code_of
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import (
     StateMachine,
@@ -33,6 +35,7 @@ class MachineInfo:
     """``StateMachine.next_expiry`` of that state."""
     restores_only: bool = False
     """Does it take no snapshots, but restore those that exist?"""
+    code: Code = attrs.field(factory=Code)
 
     @property
     def restores(self) -> bool:
@@ -41,8 +44,9 @@ class MachineInfo:
 
 async def ask_machine(machine: StateMachine[Any, Any], environment: Environment) -> MachineInfo:
     """What recovery must know about the machine.  Raises what the machine raises."""
+    code = code_of(machine)
     if not machine.runs_in_thread:
-        return _info(machine, machine.applied_index())
+        return _info(machine, machine.applied_index(), code)
     try:
         applied = await environment.run_blocking(Worker.MACHINE, machine.applied_index)
     except Exception as error:
@@ -50,12 +54,12 @@ async def ask_machine(machine: StateMachine[Any, Any], environment: Environment)
             raise
         # Earlier releases asked on the event loop, so a machine may use a connection from ``__init__`` just for this.
         applied = machine.applied_index()
-    return await environment.run_blocking(Worker.MACHINE, _info, machine, applied)
+    return await environment.run_blocking(Worker.MACHINE, _info, machine, applied, code)
 
 
-def _info(machine: StateMachine[Any, Any], applied: LogIndex | None) -> MachineInfo:
+def _info(machine: StateMachine[Any, Any], applied: LogIndex | None, code: Code) -> MachineInfo:
     next_expiry = math.inf if applied is None else next_expiry_of(machine)
-    return MachineInfo(defines_snapshots(machine), applied, next_expiry, _restores_only(machine))
+    return MachineInfo(defines_snapshots(machine), applied, next_expiry, _restores_only(machine), code)
 
 
 def defines_snapshots(machine: StateMachine[Any, Any]) -> bool:

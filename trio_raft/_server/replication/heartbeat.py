@@ -80,6 +80,7 @@ class HeartbeatTask:
                 problem = error.reason
             finally:
                 self._follower.process = ""
+                self._follower.state_version = 0
             if self._leads():
                 if silent_since is None and self._is_member():
                     silent_since = self._progress.last_contact
@@ -116,6 +117,7 @@ class HeartbeatTask:
             server.adopt_term(reply.term, self._follower.id)
             return False
         self._follower.ready = reply.ready
+        self._follower.state_version = reply.state_version
         if reply.ready:
             self._note_contact(request, reply, sent_at)
             self._follower.answered_at = lease_begins

@@ -11,6 +11,9 @@ A server receives one snapshot at a time, over any connection.  If a connection 
 are kept.  When a leader offers the same snapshot again (same index, term, digest and size), the transfer continues
 (N3).
 
+A snapshot that the machine cannot read is refused as soon as its header has arrived.  The server then keeps its data
+and its vote, and stays behind until it is upgraded (C6).
+
 The term may change before the install.  That is safe: a snapshot covers only committed entries, and those never change.
 The install step itself checks that this server is a follower, what it has committed (N2), and what its log holds (N1).
 
@@ -21,7 +24,7 @@ the reason for the failure.
 import attrs
 import trio
 
-from trio_raft._errors import ProtocolError, RaftError, RaftInternalError
+from trio_raft._errors import IncompatibleVersion, ProtocolError, RaftError, RaftInternalError
 from trio_raft._rules import install_snapshot
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Worker
@@ -69,6 +72,10 @@ class SnapshotInstaller:
         """When the last byte was written; None while bytes are missing."""
         self._problem = ""
         """Why receiving this snapshot failed.  The next status request for it is answered with this, once."""
+        self._unreadable: _SnapshotKey | None = None
+        """The last snapshot that was too new.  It is refused without its bytes from then on."""
+        self._is_readable = False
+        """Has the header of the one that is being received shown that?"""
         self._install_lot = trio.lowlevel.ParkingLot()
         """Where ``run`` waits while bytes are missing."""
 
@@ -103,6 +110,9 @@ class SnapshotInstaller:
         if not install_snapshot.is_needed(server.state, request):
             return await self._acknowledge_covered(request)
         key = _SnapshotKey(request.last_included_index, request.last_included_term, request.digest, request.total)
+        if key == self._unreadable and server.versions.refused is not None:
+            _, why = server.versions.refused
+            return self._reply(SnapshotStatus.REFUSED, reason=why)
         if not request.data:
             self._transfer_id = request.transfer
             if self._problem and key == self._key:
@@ -179,6 +189,7 @@ class SnapshotInstaller:
             self._note_problem(key, error)
             return
         self._receiver, self._key, self._problem = receiver, key, ""
+        self._is_readable = False
         self._snapshots.receiving = SnapshotTransfer(
             request.last_included_index, total=request.total, done=0, began=self._clock.now()
         )
@@ -188,6 +199,7 @@ class SnapshotInstaller:
     async def _write(self, receiver: SnapshotReceiver, data: bytes, key: _SnapshotKey) -> bool:
         try:
             await self._io.run(Worker.SNAPSHOT, receiver.write, data)
+            self._check_header(receiver, key)
         except RaftInternalError:
             raise
         except RaftError as error:
@@ -199,6 +211,19 @@ class SnapshotInstaller:
             self.abandon()
             raise
         return True
+
+    def _check_header(self, receiver: SnapshotReceiver, key: _SnapshotKey) -> None:
+        """Raises IncompatibleVersion."""
+        meta = None if self._is_readable else receiver.received_meta()
+        if meta is None:
+            return
+        try:
+            self._server.versions.code.require_readable(meta)
+        except IncompatibleVersion as error:
+            self._unreadable = key
+            self._server.versions.refused = key.index, str(error)
+            raise
+        self._is_readable = True
 
     async def _discard_received(self) -> None:
         self.abandon()

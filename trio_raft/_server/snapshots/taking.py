@@ -26,6 +26,7 @@ from typing import Any
 import attrs
 import trio
 
+from trio_raft._calls.machine_types import Host
 from trio_raft._calls.session_table import encode_sessions
 from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable, error_text
 from trio_raft._log_text import foreign_log_text, log_text, with_log_text
@@ -243,6 +244,7 @@ class SnapshotTaker:
         """The header for a snapshot of the current state, with the configuration in force there (N6)."""
         state = self._server.state
         configuration = state.configuration_at(state.last_applied)
+        whole: object = self._machine
         # The first configuration tells the lineage itself.
         lineage = self._server.standing.bootstrap.lineage if configuration.index else None
         return SnapshotMeta(
@@ -254,6 +256,8 @@ class SnapshotTaker:
             has_sessions=bool(self._server.sessions),
             upgraded=self._server.features.is_upgraded,
             lineage=str(lineage or ""),
+            version_in_force=self._server.versions.at(state.last_applied),
+            guest_version=whole.guest_version if isinstance(whole, Host) else 1,
         )
 
     def _capture(self) -> Iterator[bytes]:

@@ -41,7 +41,7 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
     members = [_row(each, answers, leader, led, patience) for each in answers.members.values()]
     problems = [problem for each in members for problem in _of_member(each, answers, timeouts.heartbeat_timeout)]
     problems += [problem for _, report in sorted(answers.reports.items()) for problem in report.problems]
-    problems += [*_of_cluster(answers), *_diverged(answers)]
+    problems += [*_of_cluster(answers), *_holding_back(answers), *_diverged(answers)]
     working = {each.id for each in members if each.role != "unreachable"}
     working -= {member for member, report in answers.reports.items() if not report.votes}
     has_quorum = _spare(answers, working) >= 0
@@ -71,6 +71,8 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
         led.commit_seconds if led else None,
         led.commits_timed if led else None,
         figures,
+        _version_in_force(answers),
+        max(each.store_format for each in answers.reports.values()) or None,
     )
 
 
@@ -126,6 +128,7 @@ def _row(
         version=report.version,
         certificate_expires=report.certificate_expires or None,
         usage=report.usage,
+        state_version=report.state_version,
     )
 
 
@@ -187,6 +190,29 @@ def _of_cluster(answers: Answers) -> Iterator[Problem]:
     if len(versions := sorted({each.version for each in answers.reports.values()})) > 1:
         text = f"the members run the versions {', '.join(versions)}"
         yield Problem("mixed_versions", ServerId(""), text, "Finish the upgrade", degrades=False)
+
+
+def _version_in_force(answers: Answers) -> int:
+    return max(each.version_in_force for each in answers.reports.values())
+
+
+def _holding_back(answers: Answers) -> Iterator[Problem]:
+    """The members for which a switch to a higher version waits."""
+    in_force = _version_in_force(answers)
+    highest = max(each.state_version for each in answers.reports.values())
+    if highest <= in_force:
+        return
+    for member in answers.members:
+        report = answers.reports.get(member)
+        if report is None:
+            cause, remedy = "does not answer", "Start it with the new code, or remove it"
+        elif report.state_version <= in_force:
+            cause = f"agrees only to version {report.state_version}, with trio_raft {report.version}"
+            remedy = "Start it with the new code and trio_raft 0.6 or later. After the switch, no member can go back"
+        else:
+            continue
+        text = f"the cluster stays at state version {in_force}, not {highest}, because this member {cause}"
+        yield Problem("version_held_back", member, text, remedy, degrades=False)
 
 
 def _diverged(answers: Answers) -> Iterator[Problem]:

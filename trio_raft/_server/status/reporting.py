@@ -52,6 +52,8 @@ class Reporter:
     """Why the files of ``Config.tls`` cannot be loaded; empty if they can."""
     figures: Figures | None = None
     """None if the machine reports none."""
+    store_format: Callable[[], int] = int
+    """Gives 0 if the machine is no store."""
     _began: float = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -124,6 +126,9 @@ class Reporter:
             commits_timed=sum(server.counts.commit.counts),
             figures=figures,
             usage=server.roster.usage(),
+            state_version=server.versions.code.announced,
+            version_in_force=server.versions.at(state.last_applied),
+            store_format=self.store_format(),
             has_just_started=clock.now() < self._began + server.config.timeouts.heartbeat_timeout,
         )
         if not _fits(reply):
@@ -235,8 +240,11 @@ class Reporter:
 
     def _machine(self) -> Iterator[Problem]:
         """A problem that only an event shows lasts for a while, or until an event that ends it."""
-        hub = self.server.events
-        if failed := hub.last(
+        hub, refused = self.server.events, self.server.versions.refused
+        if refused is not None and refused[0] > self.server.state.commit_index:
+            text = f"it stays behind, because it cannot read the leader's snapshot: {refused[1]}"
+            yield self._own("upgrade_needed", text, "Start it with the code that the leader runs. It still votes")
+        elif failed := hub.last(
             events.SnapshotFailed, within=90.0, unless=(events.SnapshotTaken, events.SnapshotInstalled)
         ):
             yield self._own(

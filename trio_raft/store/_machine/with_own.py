@@ -26,12 +26,17 @@ _STORE = object()
 class StoreWithOwn(PlainStore, Host):
     """A node reads types and hooks from the class, so each class of own machines gets a subclass (``machine.py``)."""
 
+    latest_format = PlainStore.state_version
+
     def __init__(self, machine: Any = None) -> None:
         PlainStore.__init__(self)
         self.own = machine
         self._guest = Guest(machine)
         self._has_begun = False
         """Has the own machine had a command?"""
+        self._version = 1
+        """In force at the snapshot that is being restored."""
+        self._guest.set_version(1)
 
     def notify(self, topic: Hashable) -> None:
         super().notify((_STORE, topic))
@@ -58,8 +63,10 @@ class StoreWithOwn(PlainStore, Host):
             self._check_holding(envelope.holding)
         if not self._has_begun:
             self._has_begun = True
+            if entry.version > 1:
+                self.switch_guest(Committed(entry.index, entry.term, None, entry.time, entry.version))
             self._expire_own(entry.time, entry.index - 1, entry.term)
-        result = self.own.apply(Committed(entry.index, entry.term, envelope.command, entry.time))
+        result = self.own.apply(Committed(entry.index, entry.term, envelope.command, entry.time, entry.version))
         return [self._guest.results.encode(result)]
 
     def query(self, question: Any) -> Any:
@@ -80,6 +87,21 @@ class StoreWithOwn(PlainStore, Host):
     def node_closed(self) -> None:
         if self._guest.has_node_closed:
             self.own.node_closed()
+
+    # ------------------------------------------------------------------------------------ versions
+
+    @property
+    def guest_version(self) -> int:
+        version: int = self.own.state_version
+        return version if self._has_begun else 1
+
+    def note_version(self, version: int) -> None:
+        self._version = version
+
+    def switch_guest(self, entry: Committed[None]) -> None:
+        """Before its first command, the own machine stays at version 1.  It catches up with that command."""
+        if self._has_begun:
+            self._guest.switch_version(entry)
 
     # ------------------------------------------------------------------------------------ expiry
 
@@ -136,6 +158,7 @@ class StoreWithOwn(PlainStore, Host):
                 f"snapshot and restore, as in the version of the program that took the snapshot",
             )
         _check_version(name, version, self._guest.latest_version, name)
+        self._guest.set_version(self._version)
         self.own.restore(attrs.evolve(state, version=version, pieces=items))
         self._has_begun = True
 

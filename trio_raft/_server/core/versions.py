@@ -1,0 +1,94 @@
+"""The version of the program's state machine that is in force at each entry of the log (C6).
+
+It is 1 until the first *switch*: a no-op entry whose data names a higher one.  ``version_switch.py`` appends it, and
+the apply task carries it out.  To earlier releases it is an ordinary no-op entry.
+
+A server finds the switches in its log when it applies them.  A snapshot has the version in force at its last entry.
+Notes keep the switches, too, so that older code is refused at its start, and readers of the log know earlier versions.
+"""
+
+import math
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import attrs
+
+from trio_raft._errors import IncompatibleVersion
+from trio_raft._types.entry import LogIndex, no_op_data_in
+from trio_raft.abc import SnapshotMeta
+
+FIRST_VERSION = 1
+
+_SWITCH = b"version "
+"""Followed by the number.  So the data is longer than that of a placeholder."""
+
+
+def switch_to(version: int) -> bytes:
+    """The data of the entry."""
+    return _SWITCH + b"%d" % version
+
+
+def switch_in(record: bytes) -> int:
+    """The version to which this entry switches; 0 for any other entry."""
+    data = no_op_data_in(record)
+    return int(data.removeprefix(_SWITCH)) if data.startswith(_SWITCH) else 0
+
+
+@attrs.frozen
+class Code:
+    """What this server's machine can do.  In a store, that is the program's own machine beside it."""
+
+    name: str = "the state machine"
+    announced: int = FIRST_VERSION
+    """The cluster may switch to this version."""
+    latest: float = math.inf
+    """It can apply the entries of this version, and read its snapshots.  A plain store has no such limit."""
+    latest_format: float = math.inf
+    """Of a snapshot as a whole.  In a store, that is the store format."""
+
+    def require_version(self, version: int) -> None:
+        """Raises IncompatibleVersion."""
+        if version > self.latest:
+            raise IncompatibleVersion("the cluster's state", found=version, supported=int(self.latest), code=self.name)
+
+    def require_readable(self, meta: SnapshotMeta) -> None:
+        """Raises IncompatibleVersion."""
+        self.require_version(meta.version_in_force)
+        what = f"the snapshot up to index {meta.position.index}"
+        if meta.guest_version > self.latest:
+            raise IncompatibleVersion(what, found=meta.guest_version, supported=int(self.latest), code=self.name)
+        if meta.state_version > self.latest_format:
+            code = self.name if self.latest == self.latest_format else "trio_raft"
+            raise IncompatibleVersion(what, found=meta.state_version, supported=int(self.latest_format), code=code)
+
+
+class Switch(NamedTuple):
+    index: LogIndex  # type: ignore[assignment]  # It hides a method of tuple.
+    version: int
+
+
+class Versions:
+    """Of one server."""
+
+    def __init__(self) -> None:
+        self.code = Code()
+        self.switches: list[Switch] = []
+        """Committed ones, in order.  One that only a snapshot has shown has the snapshot's index."""
+        self.refused: tuple[LogIndex, str] | None = None
+        """The last snapshot from a leader that the code cannot read, and the error's text."""
+
+    @property
+    def newest(self) -> int:
+        return self.switches[-1].version if self.switches else FIRST_VERSION
+
+    def at(self, index: int) -> int:
+        """The version in force after this entry."""
+        return max((each.version for each in self.switches if each.index <= index), default=FIRST_VERSION)
+
+    def note(self, switches: Iterable[Switch]) -> None:
+        """Those that are known already, or raise no version, are left out."""
+        kept: list[Switch] = []
+        for each in sorted([*self.switches, *switches]):
+            if each.version > (kept[-1].version if kept else FIRST_VERSION):
+                kept.append(each)
+        self.switches = kept

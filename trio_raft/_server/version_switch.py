@@ -1,0 +1,66 @@
+"""The leader switches the cluster to the lowest version that its members announce (C6, ``core/versions.py``).
+
+Each reply to a heartbeat announces one.  A member that is down may come back with older code, so only those count that
+answer now.  A member of an earlier release announces the first version.
+
+    the leader                                  and then
+    finds that all announce a higher version    waits until each has answered once more
+    has these answers                           appends the switch
+    knows of no committed entry                 holds commands back until all have answered, or for heartbeat_timeout
+
+So a new cluster applies its first command in the version of its code.
+
+A switch to the version in force has no effect.  Each leader appends one all the same: a member that has run an earlier
+release in between has passed over the first.
+"""
+
+import math
+
+from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.versions import FIRST_VERSION, switch_to
+
+
+class VersionSwitch:
+    """Of one leadership."""
+
+    def __init__(self, server: Server, leadership: Leadership) -> None:
+        self._server = server
+        self._leadership = leadership
+        self._clock = server.environment.clock
+        self._began = self._clock.now()
+        self._agreed = FIRST_VERSION
+        self._agreed_since = -math.inf
+        self._is_appended = False
+        """The switch to ``_agreed``."""
+
+    def look(self) -> None:
+        """Call this once per heartbeat interval."""
+        server, leadership = self._server, self._leadership
+        if server.versions.code.announced == FIRST_VERSION:
+            return
+        announced = [follower.state_version for follower in leadership.followers.values()]
+        self._note_agreed(min([server.versions.code.announced, *announced]))
+        if self._is_due():
+            server.append_no_op(leadership, switch_to(self._agreed))
+            self._is_appended = True
+        is_late = self._clock.now() >= self._began + server.config.timeouts.heartbeat_timeout
+        if leadership.awaits_versions and (self._is_appended or self._agreed == FIRST_VERSION or is_late):
+            leadership.awaits_versions = False
+            server.proposals.admit_waiting(leadership)
+
+    def _note_agreed(self, version: int) -> None:
+        """0 while a follower does not answer."""
+        if version != self._agreed:
+            self._agreed = version
+            self._agreed_since = self._clock.now()
+            self._is_appended = False
+
+    def _is_due(self) -> bool:
+        server, leadership = self._server, self._leadership
+        if self._agreed <= FIRST_VERSION or self._is_appended:
+            return False
+        if leadership.transfer is not None or server.journal.full is not None or not server.knows_log_time(leadership):
+            return False
+        contacts = [follower.progress.last_contact for follower in leadership.followers.values()]
+        return leadership.awaits_versions or all(contact >= self._agreed_since for contact in contacts)
