@@ -109,6 +109,8 @@ async def recover(
     run_blocking = environment.run_blocking
     found = await run_blocking(Worker.SNAPSHOT, stores.snapshots.open, identity)
     _check_restore(config, machine, found.newest)
+    if found.newest is not None:
+        machine.code.require_version(found.newest.meta.version_in_force)  # Before the log is tidied.
     recovered, switches = await _open_log(config, stores, identity, found, environment)
     versions = _recovered_versions(machine, found.newest, switches)
     await _check_applied(config, machine, stores, recovered, found.newest, environment)

@@ -1,4 +1,4 @@
-"""The leader switches the cluster to the lowest version that its members announce (C6, ``core/versions.py``).
+"""The leader switches the cluster to the lowest version that its members announce (C7, ``core/versions.py``).
 
 Each reply to a heartbeat announces one.  A member that is down may come back with older code, so only those count that
 answer now.  A member of an earlier release announces the first version.

@@ -366,7 +366,7 @@ class HeartbeatReply:
     clock: float = 0.0
     """Seconds since 1970, as the sender's clock shows them (C2); 0 if it does not say."""
     state_version: int = 1
-    """The latest that the cluster may switch to, as far as the sender is concerned (C6)."""
+    """The latest that the cluster may switch to, as far as the sender is concerned (C7)."""
 
 
 @attrs.frozen

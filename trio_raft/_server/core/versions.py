@@ -1,4 +1,4 @@
-"""The version of the program's state machine that is in force at each entry of the log (C6).
+"""The version of the program's state machine that is in force at each entry of the log (C7).
 
 It is 1 until the first *switch*: a no-op entry whose data names a higher one.  ``version_switch.py`` appends it, and
 the apply task carries it out.  To earlier releases it is an ordinary no-op entry.

@@ -279,7 +279,7 @@ class Applier(Generic[CommandT, ResultT]):
         return self._records_from_disk[start : start + last - first + 1], term
 
     @trio.lowlevel.enable_ki_protection
-    def _apply_batch(self, records: list[bytes], term: Term) -> None:
+    def _apply_batch(self, records: list[bytes], term: Term) -> None:  # noqa: C901  # A call costs each entry.
         """Apply the entries after ``last_applied``.  All of them are of this term.  May end early (TURN_SECONDS)."""
         server, stopwatch, settle = self._server, self._stopwatch, self._settle
         tickets = server.leadership.tickets if server.leadership is not None else None
@@ -366,9 +366,8 @@ class Applier(Generic[CommandT, ResultT]):
                     break
                 if data is not None:
                     command: Any = data if self._decode is None else self._decode(data)
-                    result = self._apply(
-                        Committed(LogIndex(index), term, command, self._seconds, self._switches.version)
-                    )
+                    entry = Committed(LogIndex(index), term, command, self._seconds, self._switches.version)
+                    result = self._apply(entry)
                 elif is_in_session(record):
                     result = self._apply_in_session(LogIndex(index), term, record, wanted=True)
                 elif not self._apply_no_command(LogIndex(index), term, record, time):

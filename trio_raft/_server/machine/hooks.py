@@ -82,16 +82,15 @@ def expire_of(machine: StateMachine[Any, Any]) -> Callable[[float, LogIndex, Ter
 
 
 def _find_hooks(machine: StateMachine[Any, Any]) -> Hooks:
+    can_switch = _can_call(machine, "switch_version", None)
     hooks = Hooks(
         check=_can_call(machine, "check", None) and _takes(machine, "check", "command"),
         # ``expire_of`` looks at further parameters.
         expiry=_can_call(machine, "next_expiry") and _takes(machine, "expire", "time"),
         node_closed=_can_call(machine, "node_closed"),
-        # Nothing relies on this one, so it is not called in doubt.
+        # These two are not called in doubt: nothing relies on the first, and the second may change the state.
         status_figures=_can_call(machine, "status_figures", 0.0) and _first_is_named(machine, "status_figures", "time"),
-        # An older method of this name may change the state.
-        switch_version=_can_call(machine, "switch_version", None)
-        and _first_is_named(machine, "switch_version", "entry"),
+        switch_version=can_switch and _first_is_named(machine, "switch_version", "entry"),
     )
     pair = "both next_expiry(self) and expire(self, time)"
     for name, is_called, form in (

@@ -1,4 +1,4 @@
-"""Carrying out the switches of the version, for the apply task (C6, ``core/versions.py``).
+"""Carrying out the switches of the version, for the apply task (C7, ``core/versions.py``).
 
     a switch is     shown by              then
     ahead           ``ahead``             the batch has ended before it, and the task calls ``prepare``
@@ -88,7 +88,5 @@ class Switches:
         server.waiters.wake_all()
         settings = snapshots.settings
         is_automatic = bool(settings.threshold_entries or settings.threshold_bytes or settings.interval)
-        meta = None if snapshots.newest is None else snapshots.newest.meta
-        is_in_snapshot = meta is not None and self.version in (meta.guest_version, meta.version_in_force)
-        if is_automatic and not is_in_snapshot and self._prepared and self._prepared.index > FOUNDING_ENTRIES:
+        if is_automatic and self._prepared is not None and self._prepared.index > FOUNDING_ENTRIES:
             snapshots.want(self._prepared.index)

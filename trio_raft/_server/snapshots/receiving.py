@@ -12,7 +12,7 @@ are kept.  When a leader offers the same snapshot again (same index, term, diges
 (N3).
 
 A snapshot that the machine cannot read is refused as soon as its header has arrived.  The server then keeps its data
-and its vote, and stays behind until it is upgraded (C6).
+and its vote, and stays behind until it is upgraded (C7).
 
 The term may change before the install.  That is safe: a snapshot covers only committed entries, and those never change.
 The install step itself checks that this server is a follower, what it has committed (N2), and what its log holds (N1).
