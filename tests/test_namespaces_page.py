@@ -45,7 +45,7 @@ async def from_openssl(directory, issuer):
 async def test_shown_certificate_is_limited_by_the_shown_machine(tmp_path, issue):
     [program] = blocks("namespace-operations", "Your own machine")
     exec(program, names := {"__name__": "program"})
-    count, counters, issuer, timeouts = names["Count"], names["Counters"], CertManager(), Timeouts(**TIMEOUTS)
+    counters, issuer, timeouts = names["Counters"], CertManager(), Timeouts(**TIMEOUTS)
     tls = await issue(tmp_path / "shop", issuer)
     with held_ports(1) as [port], trio.fail_after(60):
         members = {"store-0": f"127.0.0.1:{port}"}
@@ -63,8 +63,8 @@ async def test_shown_certificate_is_limited_by_the_shown_machine(tmp_path, issue
             open_node(config, counters()),
             open_client(members, "counters", counters, tls=tls, timeouts=timeouts) as client,
         ):
-            assert (await client.propose(count("shop/ann")), await client.query("shop/ann")) == (1, 1)
+            assert (await client.propose("shop/ann"), await client.query("shop/ann")) == (1, 1)
             with pytest.raises(PermissionDenied, match="limited to the namespace 'shop'"):
-                await client.propose(count("shop2/ann"))
+                await client.propose("shop2/ann")
             with pytest.raises(PermissionDenied):
                 await client.query("shop2/ann")
