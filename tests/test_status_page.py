@@ -4,8 +4,9 @@ import ast
 import re
 from pathlib import Path
 
+from tests.support.manual import section
+
 ROOT = Path(__file__).parent.parent
-PAGE = (ROOT / "docs" / "status.md").read_text(encoding="utf-8")
 
 
 def problems_in_the_code():
@@ -18,5 +19,10 @@ def problems_in_the_code():
 
 
 def test_table_has_each_problem():
-    listed = re.findall(r"^\| `(\w+)` \| (degrades|notice) \|", PAGE, flags=re.MULTILINE)
+    tables = section("status", "Problems").split("| only a notice |")
+    listed = [
+        (code, effect)
+        for effect, table in zip(("degrades", "notice"), tables, strict=True)
+        for code in re.findall(r"^\| `(\w+)` \|", table, flags=re.MULTILINE)
+    ]
     assert sorted(listed) == sorted({*problems_in_the_code()} - {("joiner_waits", "degrades")})

@@ -188,7 +188,7 @@ async def test_manual_and_files_name_the_metrics(raft_cluster):
     metrics = re.findall(r"^# HELP trio_raft_(\w+) (.*)\n# TYPE \w+ (\w+)$", text, re.MULTILINE)
     table = re.findall(r"^\| `(\w+)` \| (gauge|counter|histogram) \| (.*) \|$", MANUAL.read_text(), re.MULTILINE)
     assert table == [(name, kind, meaning) for name, meaning, kind in metrics if not name.startswith("store_")]
-    of_store = re.findall(r"^\| `(store_\w+)` \|", MANUAL.read_text(), re.MULTILINE)
+    of_store = re.findall(r"(?:^\||`,) `(store_\w+)(?=`)", MANUAL.read_text(), re.MULTILINE)
     assert of_store == [name for name, _, _ in metrics if name.startswith("store_")]
     for file in ("alerts.yml", "dashboard.json"):
         used = set(re.findall(r"(?<!name: )trio_raft_(\w+?)(?:_bucket|_sum)?\b", (PACKAGE / file).read_text()))
