@@ -291,3 +291,10 @@ def test_a_history_is_bounded_and_forgets_no_run(seed):
             made.add(instant)
         assert len(history.spans) <= MOST_SPANS + 1
         assert all(history.has_run(each, 0) for each in made)
+
+
+def test_a_year_that_is_too_early_repeats_no_run_although_another_was_made_hours_ahead():
+    now, ahead = EPOCH, EPOCH + 8 * HOUR
+    history = RunHistory(spans=(Span(now, now, now + HOUR), Span(ahead, ahead, ahead + HOUR)))
+    history = history.without_far_future(date=now - 365 * 24 * HOUR, log_time=now)
+    assert [history.has_run(each, now + 60) for each in (now, now + HOUR, ahead)] == [True, False, True]

@@ -34,13 +34,13 @@ class RunHistory(NamedTuple):
     """In order, and apart."""
     since: float = 0.0
     """The log time at which the schedule got its expression."""
-    forgotten: float = 0.0
-    """The last instant that was more than a week ahead.  Perhaps it is the present time that is wrong."""
+    forgotten: tuple[float, ...] = ()
+    """The last instant of each span that was more than a week ahead.  Perhaps it is the present time that is wrong."""
     forgotten_until: float = 0.0
-    """Until this log time, that instant still counts as run."""
+    """Until this log time, those instants still count as run."""
 
     def has_run(self, instant: float, log_time: float) -> bool:
-        if instant == self.forgotten and log_time < self.forgotten_until:
+        if instant in self.forgotten and log_time < self.forgotten_until:
             return True
         return any(span.first <= instant <= span.last for span in self.spans)
 
@@ -85,7 +85,8 @@ class RunHistory(NamedTuple):
             return self
         if far[0].first <= date:
             near.append(Span(far[0].first, last=date, following=date))
-        return self._replace(spans=tuple(near), forgotten=far[-1].last, forgotten_until=log_time + WEEK)
+        forgotten = tuple(span.last for span in far)
+        return self._replace(spans=tuple(near), forgotten=forgotten, forgotten_until=log_time + WEEK)
 
 
 def _join(earlier: Span, later: Span) -> Span:
@@ -97,4 +98,4 @@ def _join(earlier: Span, later: Span) -> Span:
 def history_in(fields: Sequence[Any]) -> RunHistory:
     """From its unpacked fields."""
     plain = RunHistory(*fields)
-    return plain._replace(spans=tuple(Span(*span) for span in plain.spans))
+    return plain._replace(spans=tuple(Span(*span) for span in plain.spans), forgotten=tuple(plain.forgotten))
