@@ -188,6 +188,20 @@ async def test_a_small_limit_on_commands_takes_more_of_them(raft_cluster):
         assert (len(function.starts), (await other.usage()).leases) == (30, 1)
 
 
+@pytest.mark.parametrize(("namespace", "limit"), [("n" * 63, 16384), (None, 1024)])
+async def test_a_name_that_is_refused_costs_no_other_singleton_its_lock(raft_cluster, caplog, namespace, limit):
+    earlier, later, refused = Runs(FOR_EVER), Runs(FOR_EVER), Runs(FOR_EVER)
+    settings = attrs.evolve(SETTINGS, limits=limits_with(max_command_bytes=limit))
+    async with raft_cluster(StoreMachine, settings, size=1) as cluster, cluster.open_client() as client:
+        async with use_store(client, namespace=namespace) as store, store.singleton("earlier", earlier):
+            await trio.sleep(1)
+            async with store.singleton("x" * 1000, refused), store.singleton("later", later):
+                await trio.sleep(15)
+                assert [len(each.starts) for each in (earlier, later, refused)] == [1, 1, 0]
+                assert (earlier.ends, (await store.usage()).leases) == ([], 1)
+                assert ["xxx" in line for line in lines(caplog, "singleton")] == [True]
+
+
 @asynccontextmanager
 async def two_stores_with(raft_cluster, settings):
     async with raft_cluster(StoreMachine, settings, size=1) as cluster:

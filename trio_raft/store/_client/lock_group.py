@@ -24,7 +24,7 @@ from trio_raft._errors import is_in_doubt, twin_of
 from trio_raft.store._client.calls import RETRY_SECONDS, Calls
 from trio_raft.store._client.leases import Lock
 from trio_raft.store._client.renewers import MOST_REFRESHES, Renewers, safe_seconds
-from trio_raft.store._errors import LeaseLost, StoreFull
+from trio_raft.store._errors import InvalidArgument, LeaseLost, StoreFull
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
@@ -44,6 +44,8 @@ class Place:
     lock: Lock | None = None
     is_refused: bool = False
     """Then its lock needs a lease of its own."""
+    may_exist: bool = False
+    """Has a command entered it, or is that in doubt?"""
     has_begun: bool = False
     is_left: bool = False
     has_news: trio.Event = attrs.field(factory=trio.Event)
@@ -54,6 +56,10 @@ class Place:
         if self.lock is not None:
             self.lock.lost.set()
         self.block.cancel()
+
+    def refuse(self) -> None:
+        self.is_refused = True
+        self.lose()
 
 
 class LockGroup:
@@ -70,8 +76,8 @@ class LockGroup:
         """By name, until a command may leave them."""
         self._entering: dict[Place, None] = {}
         self._leaving: dict[Place, None] = {}
-        self._most_bytes = v4.GROUP_BYTES
-        """Of the names in one command."""
+        self._most_changes = v1.MOST_ITEMS
+        """In one command."""
 
         self.is_open = True
         self.is_left = False
@@ -214,19 +220,33 @@ class LockGroup:
         except LeaseLost:
             self._has_ended = True
             self._may_exist = False
-        except (NoLeader, OutcomeUnknown):
+        except NoLeader:
+            await trio.sleep(RETRY_SECONDS)
+        except OutcomeUnknown:
+            for place in entered:
+                place.may_exist = True
             await trio.sleep(RETRY_SECONDS)
         except trio.ClosedResourceError as error:
             self._note_refusal(error)
         except Exception as error:  # The ``check`` of a subclass may raise anything.
-            if not isinstance(error, RaftError) and len(left) + len(entered) > 1:
-                self._most_bytes //= 2  # A member may have a smaller limit.
-            elif self._number:
-                await trio.sleep(RETRY_SECONDS)
-            else:
-                self._note_refusal(error)
+            await self._take_error(error, left, entered)
         else:
             self._take_result(result, left, entered)
+
+    async def _take_error(self, error: Exception, left: list[Place], entered: list[Place]) -> None:
+        """A name may be invalid, or too long for a member's limit.  It must not cost the others their lease."""
+        may_be_about_names = type(error) is InvalidArgument or not isinstance(error, RaftError)
+        changes = len(left) + len(entered)
+        if may_be_about_names and changes > 1:
+            self._most_changes = changes // 2
+        elif not self._number:
+            self._note_refusal(error)
+        elif may_be_about_names and entered:
+            self._most_changes = v1.MOST_ITEMS
+            self._entering.pop(entered[0], None)
+            entered[0].refuse()
+        else:
+            await trio.sleep(RETRY_SECONDS)
 
     def _next_changes(self) -> tuple[list[Place], list[Place]]:
         """As many as fit.  No place is entered before an earlier one of the same name is left."""
@@ -235,7 +255,7 @@ class LockGroup:
         size = 0
         for waiting, taken in (self._leaving, left), (self._entering, entered):
             for place in waiting:
-                if size > self._most_bytes or len(left) + len(entered) == v1.MOST_ITEMS:
+                if size > v4.GROUP_BYTES or len(left) + len(entered) == self._most_changes:
                     return left, entered
                 size += len((self._calls.prefix + place.name).encode())
                 taken.append(place)
@@ -243,7 +263,7 @@ class LockGroup:
 
     async def _confirm(self, left: list[Place], entered: list[Place]) -> GroupResult:
         self._sequence += 1
-        names = [place.name for place in left], [place.name for place in entered]
+        names = [place.name for place in left if place.may_exist], [place.name for place in entered]
         command = v4.StoreLockGroupV4(self.id, self.ttl, self._holder, self._number, self._sequence, self._seen, *names)
         sent = trio.current_time()
         sent_for_lease = self._now()
@@ -276,9 +296,9 @@ class LockGroup:
         refused = set(result.refused)
         for place in entered:
             self._entering.pop(place, None)
+            place.may_exist = True
             if place.name in refused:
-                place.is_refused = True
-                place.lose()
+                place.refuse()
         for news in result.news:
             self._take_news(news)
         self._confirmed.unpark_all()
