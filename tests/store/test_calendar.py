@@ -102,6 +102,17 @@ async def test_a_joint_restart_while_log_time_is_behind_starts_no_early_run(raft
     assert all(-0.6 < delay < 15 for delay in dues.delays), dues.delays
 
 
+async def test_a_long_outage_while_log_time_is_ahead_starts_no_early_run(raft_cluster):
+    dues = Dues()
+    async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
+        set_dates(cluster, -60)
+        await trio.sleep(60)
+        await boot(cluster, 8 * HOUR)  # As if they had been off for so long.
+        await trio.sleep(60)
+    assert dues.instants[-1] > EPOCH + 8 * HOUR
+    assert min(dues.delays) > -8 * HOUR - 0.6
+
+
 async def test_a_first_schedule_makes_up_no_instant_from_before_it(raft_cluster):
     dues = Dues()
     async with raft_cluster(StoreMachine, SLOW, size=1) as cluster:

@@ -4,7 +4,8 @@ Log time never goes back, and meets corrected clocks only slowly.  So the leader
 (``_server/core/calendar_watch.py``).  While all clocks were always right, the two times are equal.
 
 Log time steps forward to the wall clocks when all members restart.  A calendar that was ahead of it would step beyond
-them.  So in a later term such a calendar is *in doubt*, and no cron run starts until the leader has set it again.
+them, and so would one that runs faster.  In a later term such a calendar is *in doubt*, and no cron run starts until
+the leader has set it again.
 
 House rule: snapshots hold this tuple field by field.
 """
@@ -12,6 +13,9 @@ House rule: snapshots hold this tuple field by field.
 from typing import NamedTuple
 
 _ROUNDING = 0.001
+
+_GAIN_WHILE_WAITING = 2.0
+"""Seconds.  Its rate takes the calendar at most so far ahead while the leader waits whether the clocks stay back."""
 
 
 class Calendar(NamedTuple):
@@ -41,7 +45,8 @@ class Calendar(NamedTuple):
             return date
         return self.set_at + (date - self.set_at - self.offset) / self.rate + _ROUNDING
 
-    def in_term(self, term: int) -> "Calendar":
-        if self.offset > 0 and term != self.term:
+    def in_term(self, term: int, log_time: float) -> "Calendar":
+        is_ahead = self.offset > 0 or self.offset_at(log_time) > _GAIN_WHILE_WAITING
+        if is_ahead and term != self.term:
             return self._replace(is_in_doubt=True)
         return self

@@ -70,7 +70,7 @@ class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
         calendar = schedules.calendar
         if calendar.is_log_time and not schedules.has_cron:
             return None
-        return CalendarReading(calendar.offset_at(time), calendar.rate, calendar.in_term(term).is_in_doubt)
+        return CalendarReading(calendar.offset_at(time), calendar.rate, calendar.in_term(term, time).is_in_doubt)
 
     def _calendar_command(self, term: int, offset: float, rate: float) -> object:
         return v4.StoreCalendarV4(term, offset, rate)

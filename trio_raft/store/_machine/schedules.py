@@ -290,7 +290,7 @@ class Schedules:
         return schedule._replace(next=max(schedule.next, since + self.calendar.offset))
 
     def _look_at_term(self) -> None:
-        self.calendar = self.calendar.in_term(self._leases.term)
+        self.calendar = self.calendar.in_term(self._leases.term, self._leases.time)
         self._note_next_expiry()
 
     def _history(self, name: str) -> RunHistory:
