@@ -248,6 +248,15 @@ def test_the_hours_that_a_wrong_clock_has_passed_get_their_runs():
     assert (job.set_clocks(0), job.live(6)) == (3, [4, 5, None, None, 8, 9])
 
 
+def test_they_get_them_also_after_many_longer_outages():
+    job = Hourly()
+    for _ in range(MOST_SPANS):
+        job.live(1)
+        job.driver.advance(11 * HOUR)
+    assert (job.live(1), job.set_clocks(4 * HOUR), job.set_clocks(0)) == ([97], 101, None)
+    assert job.live(5) == [98, 99, 100, None, 102]
+
+
 def test_a_run_in_a_wrong_year_is_made_again_at_its_true_time():
     job = Hourly()
     assert (job.live(1), job.set_clocks(YEAR), job.set_clocks(0), job.live(1)) == ([1], 8761, None, [2])

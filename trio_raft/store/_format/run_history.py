@@ -12,7 +12,10 @@ from math import inf, nextafter
 from typing import Any, NamedTuple
 
 MOST_SPANS = 8
-"""Instead of one more, the two closest are joined.  The instants between them then count as run."""
+"""Instead of one more, the two closest of the earlier half are joined.  The instants between them then count as run.
+
+A later gap may be one that a wrong clock has left, and that the calendar is about to pass again.
+"""
 
 WEEK = 7 * 86400.0
 """A run that lies further ahead was made in a wrong month or year.  It must not silence its schedule until then."""
@@ -59,7 +62,7 @@ class RunHistory(NamedTuple):
             else:
                 joined.append(span)
         while len(joined) > MOST_SPANS:
-            gaps = [later.first - earlier.last for earlier, later in pairwise(joined)]
+            gaps = [later.first - earlier.last for earlier, later in pairwise(joined[: MOST_SPANS // 2 + 1])]
             place = gaps.index(min(gaps))
             joined[place : place + 2] = [_join(joined[place], joined[place + 1])]
         return self._replace(spans=tuple(joined))
