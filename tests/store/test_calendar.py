@@ -102,6 +102,17 @@ async def test_a_joint_restart_while_log_time_is_behind_starts_no_early_run(raft
     assert all(-0.6 < delay < 15 for delay in dues.delays), dues.delays
 
 
+async def test_a_long_outage_while_log_time_is_ahead_starts_no_early_run(raft_cluster):
+    dues = Dues()
+    async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
+        set_dates(cluster, -60)
+        await trio.sleep(60)
+        await boot(cluster, 8 * HOUR)  # As if they had been off for so long.
+        await trio.sleep(60)
+    assert dues.instants[-1] > EPOCH + 8 * HOUR
+    assert min(dues.delays) > -8 * HOUR - 0.6
+
+
 async def test_a_first_schedule_makes_up_no_instant_from_before_it(raft_cluster):
     dues = Dues()
     async with raft_cluster(StoreMachine, SLOW, size=1) as cluster:
@@ -237,6 +248,15 @@ def test_the_hours_that_a_wrong_clock_has_passed_get_their_runs():
     assert (job.set_clocks(0), job.live(6)) == (3, [4, 5, None, None, 8, 9])
 
 
+def test_they_get_them_also_after_many_longer_outages():
+    job = Hourly()
+    for _ in range(MOST_SPANS):
+        job.live(1)
+        job.driver.advance(11 * HOUR)
+    assert (job.live(1), job.set_clocks(4 * HOUR), job.set_clocks(0)) == ([97], 101, None)
+    assert job.live(5) == [98, 99, 100, None, 102]
+
+
 def test_a_run_in_a_wrong_year_is_made_again_at_its_true_time():
     job = Hourly()
     assert (job.live(1), job.set_clocks(YEAR), job.set_clocks(0), job.live(1)) == ([1], 8761, None, [2])
@@ -291,3 +311,10 @@ def test_a_history_is_bounded_and_forgets_no_run(seed):
             made.add(instant)
         assert len(history.spans) <= MOST_SPANS + 1
         assert all(history.has_run(each, 0) for each in made)
+
+
+def test_a_year_that_is_too_early_repeats_no_run_although_another_was_made_hours_ahead():
+    now, ahead = EPOCH, EPOCH + 8 * HOUR
+    history = RunHistory(spans=(Span(now, now, now + HOUR), Span(ahead, ahead, ahead + HOUR)))
+    history = history.without_far_future(date=now - 365 * 24 * HOUR, log_time=now)
+    assert [history.has_run(each, now + 60) for each in (now, now + HOUR, ahead)] == [True, False, True]

@@ -12,7 +12,10 @@ from math import inf, nextafter
 from typing import Any, NamedTuple
 
 MOST_SPANS = 8
-"""Instead of one more, the two closest are joined.  The instants between them then count as run."""
+"""Instead of one more, the two closest of the earlier half are joined.  The instants between them then count as run.
+
+A later gap may be one that a wrong clock has left, and that the calendar is about to pass again.
+"""
 
 WEEK = 7 * 86400.0
 """A run that lies further ahead was made in a wrong month or year.  It must not silence its schedule until then."""
@@ -34,13 +37,13 @@ class RunHistory(NamedTuple):
     """In order, and apart."""
     since: float = 0.0
     """The log time at which the schedule got its expression."""
-    forgotten: float = 0.0
-    """The last instant that was more than a week ahead.  Perhaps it is the present time that is wrong."""
+    forgotten: tuple[float, ...] = ()
+    """The last instant of each span that was more than a week ahead.  Perhaps it is the present time that is wrong."""
     forgotten_until: float = 0.0
-    """Until this log time, that instant still counts as run."""
+    """Until this log time, those instants still count as run."""
 
     def has_run(self, instant: float, log_time: float) -> bool:
-        if instant == self.forgotten and log_time < self.forgotten_until:
+        if instant in self.forgotten and log_time < self.forgotten_until:
             return True
         return any(span.first <= instant <= span.last for span in self.spans)
 
@@ -59,7 +62,7 @@ class RunHistory(NamedTuple):
             else:
                 joined.append(span)
         while len(joined) > MOST_SPANS:
-            gaps = [later.first - earlier.last for earlier, later in pairwise(joined)]
+            gaps = [later.first - earlier.last for earlier, later in pairwise(joined[: MOST_SPANS // 2 + 1])]
             place = gaps.index(min(gaps))
             joined[place : place + 2] = [_join(joined[place], joined[place + 1])]
         return self._replace(spans=tuple(joined))
@@ -85,7 +88,8 @@ class RunHistory(NamedTuple):
             return self
         if far[0].first <= date:
             near.append(Span(far[0].first, last=date, following=date))
-        return self._replace(spans=tuple(near), forgotten=far[-1].last, forgotten_until=log_time + WEEK)
+        forgotten = tuple(span.last for span in far)
+        return self._replace(spans=tuple(near), forgotten=forgotten, forgotten_until=log_time + WEEK)
 
 
 def _join(earlier: Span, later: Span) -> Span:
@@ -97,4 +101,4 @@ def _join(earlier: Span, later: Span) -> Span:
 def history_in(fields: Sequence[Any]) -> RunHistory:
     """From its unpacked fields."""
     plain = RunHistory(*fields)
-    return plain._replace(spans=tuple(Span(*span) for span in plain.spans))
+    return plain._replace(spans=tuple(Span(*span) for span in plain.spans), forgotten=tuple(plain.forgotten))
