@@ -3,14 +3,15 @@
 It runs before the command of an entry whose time has reached ``next_expiry``, and after a command that has set an
 expiry in the past.
 
-House rule: ``expire`` gets only an index that is safe to store.  A machine that stored the index of a command still to
-come, and then crashed, would lose that command (S8).
+House rule: ``expire`` gets only an index that is safe to store.  A machine that stored the index of a command or a
+switch still to come, and then crashed, would lose that command or that migration (S8).
 """
 
 import math
 from typing import Any
 
 from trio_raft._errors import Rejected, StateMachineError, StorageError, StorageFull
+from trio_raft._server.core.versions import switch_in
 from trio_raft._server.machine.history import ExpiryPlace, MachineHistory
 from trio_raft._server.machine.hooks import expire_of
 from trio_raft._server.machine.lifetime import machine_failure
@@ -82,7 +83,7 @@ class Expiry:
     def _covered(self, index: LogIndex, term: Term, record: bytes) -> LogPosition:
         """The last entry that the state includes after an expiry at the beginning of this one."""
         [command] = commands_in([record])
-        if command is None and not is_in_session(record):
+        if command is None and not is_in_session(record) and not switch_in(record):
             return LogPosition(index, term)
         return self.before_batch if index - 1 == self.before_batch.index else LogPosition(LogIndex(index - 1), term)
 

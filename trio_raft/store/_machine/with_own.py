@@ -35,7 +35,7 @@ class StoreWithOwn(PlainStore, Host):
         self._has_begun = False
         """Has the own machine had a command?"""
         self._version = 1
-        """In force at the snapshot that is being restored."""
+        """The version in force."""
         self._guest.set_version(1)
 
     def notify(self, topic: Hashable) -> None:
@@ -100,6 +100,7 @@ class StoreWithOwn(PlainStore, Host):
 
     def switch_guest(self, entry: Committed[None]) -> None:
         """Before its first command, the own machine stays at version 1.  It catches up with that command."""
+        self._version = entry.version
         if self._has_begun:
             self._guest.switch_version(entry)
 

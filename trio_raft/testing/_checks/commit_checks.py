@@ -137,6 +137,12 @@ class CommitChecks(LifeChecks):
                 seen=f"entry {entry.index}:{entry.term}, where the log has {slot}"
                 + (f"; skipped: {', '.join(map(str, skipped))}" if skipped else ""),
             )
+        if entry.version != slot.version:
+            self._fail(
+                "An entry has the same version on every member, and in every replay (C7)",
+                expected=f"version {slot.version} at entry {slot}",
+                seen=f"version {entry.version}",
+            )
         self._life.last_received = entry.index
         self.sessions.not_applied(between)
         self.sessions.before_apply(slot)

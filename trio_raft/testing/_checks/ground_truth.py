@@ -17,6 +17,7 @@ from typing import Protocol
 import attrs
 
 from trio_raft._server.core.server import Server
+from trio_raft._server.core.versions import FIRST_VERSION, switch_in
 from trio_raft._types.configuration import Configuration, decode_configuration
 from trio_raft._types.entry import Entry, EntryKind, seconds_of, time_in
 from trio_raft._types.messages import Incarnation, ServerId
@@ -43,6 +44,8 @@ class Slot:
     """The last configuration up to this entry; None if that is the first one, which has no entry."""
     named: "frozenset[Identity]" = frozenset()
     """The members of all configurations up to this entry, without the first one."""
+    version: int = FIRST_VERSION
+    """The version in force after this entry."""
     commands: tuple[tuple[object, object, str], ...] = ()
     """(command type, command, repr) from the first state machine of each command type that received it.  The repr is
     kept because a machine may change the object."""
@@ -63,6 +66,11 @@ class Slot:
     def is_applied(self) -> bool:
         """Whether state machines receive it.  For a command in a session: whether one has received it so far."""
         return self.kind is EntryKind.COMMAND or bool(self.commands)
+
+    @property
+    def is_switch(self) -> bool:
+        """Whether the cluster switches to a higher version here."""
+        return self.previous is not None and self.version > self.previous.version
 
     @property
     def configuration_index(self) -> int:
@@ -220,6 +228,7 @@ class GroundTruth:
             previous.bytes_through + len(entry.record),
             configuration,
             named,
+            max(previous.version, switch_in(entry.record)),
         )
         self._slots[entry.index, entry.term] = slot
         return slot

@@ -232,10 +232,11 @@ class SnapshotChecks(LifeChecks):
         life.last_received = slot.index
 
     def _last_change(self, machine: type[StateMachine[Any, Any]], index: int) -> int:
-        """The index of the last entry up to this one that may have changed the state: a command, or a later time."""
+        """The index of the last entry up to this one that may have changed the state: a command, a switch of the
+        version, or a later time."""
         expires = machine.next_expiry is not cast("type[StateMachine[Any, Any]]", StateMachine).next_expiry
         slot: Slot | None = self._truth.committed[index]
-        while slot is not None and slot.index and not slot.is_applied:
+        while slot is not None and slot.index and not slot.is_applied and not slot.is_switch:
             if expires and slot.previous is not None and slot.time != slot.previous.time:
                 break
             slot = slot.previous

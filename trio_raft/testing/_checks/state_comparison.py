@@ -14,8 +14,10 @@ from typing import Any
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
 from trio_raft._errors import Rejected, error_text
+from trio_raft._server.core.versions import FIRST_VERSION, switch_in
 from trio_raft._server.machine.hooks import expire_of
 from trio_raft._server.machine.lifetime import next_expiry_of
+from trio_raft._server.machine.versioning import set_version, switch_version
 from trio_raft._types.entry import EntryKind, LogIndex, Term, command_in, is_in_session
 from trio_raft.abc import Committed, SavedState, StateMachine
 from trio_raft.testing._checks.ground_truth import CapturedState, Slot
@@ -93,6 +95,7 @@ def difference(
         return ""
     for machine, captured in pairs:
         try:
+            set_version(machine, slot.version)
             restore_state(machine, [captured.state], version=captured.version, index=slot.index, term=slot.term)
         except Exception as error:
             return f"a state on which restore() raises {error_text(error)}"
@@ -114,6 +117,7 @@ def late_difference(make_machine: MakeMachine, captured: CapturedState, committe
         return ""
     replay = Replay(machine, committed)
     try:
+        set_version(machine, committed[index].version)
         restore_state(machine, [captured.state], version=captured.version, index=index)
         version = machine.state_version
         at_once, pieces = b"".join(machine.snapshot()), machine.snapshot()
@@ -132,7 +136,7 @@ def late_difference(make_machine: MakeMachine, captured: CapturedState, committe
 
 
 class Replay:
-    """A state machine that receives the committed commands, starting with the first one."""
+    """A state machine that receives the committed commands and switches of the version, starting with the first one."""
 
     def __init__(self, machine: AnyMachine, committed: Sequence[Slot]) -> None:
         """``committed``: all committed entries by index, with the root at index 0."""
@@ -140,6 +144,8 @@ class Replay:
         self._committed = committed
         self._decode = CommandCodec[Any](command_type(machine)).decode
         self._reached = 0
+        self._version = FIRST_VERSION
+        set_version(machine, FIRST_VERSION)
 
     def advance(self, index: int) -> AnyMachine:
         """Apply commands up to ``index``, which must not decrease from call to call, and return the machine."""
@@ -148,17 +154,24 @@ class Replay:
         return self.machine
 
     def repeat(self, index: int) -> None:
-        """Apply the last few commands up to ``index`` once more."""
+        """Apply the last few commands up to ``index`` once more, in the version that is in force there."""
+        self._version = self._committed[index].version
         self._apply(self._committed[max(1, index + 1 - REPEATED_ENTRIES) : index + 1])
 
     def _apply(self, slots: Sequence[Slot]) -> None:
         for slot in slots:
             has_command = slot.kind is EntryKind.COMMAND or is_in_session(slot.record)
-            self._expire(slot.time, covered=self._committed[slot.index - 1] if has_command else slot)
+            is_to_come = has_command or bool(switch_in(slot.record))
+            self._expire(slot.time, covered=self._committed[slot.index - 1] if is_to_come else slot)
+            index, term = LogIndex(slot.index), Term(slot.term)
+            if slot.version > self._version:
+                self._version = slot.version
+                switch_version(self.machine, Committed(index, term, None, slot.time, self._version))
+                self._expire(slot.time, covered=slot)
             if slot.is_applied:
                 command = self._decode(command_in(slot.record))
                 with contextlib.suppress(Rejected):
-                    self.machine.apply(Committed(LogIndex(slot.index), Term(slot.term), command, slot.time))
+                    self.machine.apply(Committed(index, term, command, slot.time, self._version))
                 self._expire(slot.time, covered=slot)
 
     def _expire(self, time: float, *, covered: Slot) -> None:
