@@ -10,7 +10,7 @@ import trio
 
 from tests.support.extent import extent
 from tests.support.scenario import SETTINGS, running_scenario
-from trio_raft import DiskSlow, Snapshots, TransferAbandoned
+from trio_raft import DiskSlow, Limits, Snapshots, TransferAbandoned
 from trio_raft._server.elections import transfer
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings, Latency, running_cluster
@@ -276,6 +276,30 @@ async def test_commit_index_does_not_delay_writes(autojump_clock):
         assert max(await write_for(cluster, 10)) < 1.6
         await trio.sleep(8)
         assert cluster.on_disk(leader.node_id).commit_index == leader.commit_index
+
+
+async def test_a_new_member_that_is_always_a_little_behind_saves_its_commit_index(autojump_clock):
+    """The writes never pause, so its disk never has all that the leader has committed."""
+
+    async def write(node):
+        for number in count():
+            await node.submit(b"%d" % number)
+            await trio.sleep(0.02)
+
+    async with running_scenario(heals=False, limits=Limits()) as cluster:
+        leader = await cluster.elected()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write, leader)
+            new = await cluster.start_new()
+            set_disks(cluster, 0.1, new)
+            await leader.add_member(new, f"{new}:1")
+            await trio.sleep(2)
+            applied = await cluster.nodes[new].read(lambda machine: len(machine.applied), consistency="stale")
+            await trio.sleep(1)
+            nursery.cancel_scope.cancel()
+        await cluster.kill(*cluster.ids)
+        await cluster.start(new)
+        assert 0 < applied <= await cluster.nodes[new].read(lambda machine: len(machine.applied), consistency="stale")
 
 
 async def test_short_spells_change_nothing(autojump_clock):

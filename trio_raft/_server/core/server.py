@@ -474,8 +474,7 @@ class Server:
         if state.configuration is not configuration:
             self._note_configuration()
         if self.standing.caught_up_at is None:
-            self.standing.leader_commit = request.leader_commit
-            self.standing.check_caught_up()
+            self.standing.note_leader_commit(request.leader_commit)
         if state.commit_index != commit_before:
             self._commit_or_disk_moved()
         reply = answer.reply

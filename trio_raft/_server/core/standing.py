@@ -4,8 +4,8 @@
 * A server that *lost data* receives entries, but neither votes nor acknowledges until it has them all again (R6).
 * A server is *quarantined* if its data contradicts the cluster's.  It runs on, but serves nothing (O3, O4).
 * A server that was *removed* stops, and starts again only if the cluster adds it again (M6).
-* A server has *caught up* once its data directory has held all that a leader had committed.  Until then, its state says
-  nothing about the cluster's.
+* A server has *caught up* once its data directory has held all that a leader had committed when it first reached this
+  server.  Until then, its state says nothing about the cluster's.
 
 All of this survives a restart: quarantine as a note (``quarantine.py``), catching up as a saved commit index, and the
 rest in the record of ``Bootstrap``.
@@ -73,8 +73,19 @@ class Standing:
         """When this process began its last successful handshake with another server, which vouches for its settings."""
         self.caught_up_at = LogIndex(0) if has_caught_up else None
         """The entry with which this server caught up; 0 if that was before this start, and None if it has not."""
-        self.leader_commit = math.inf
-        """The commit index that a leader told last.  It is kept only until this server has caught up."""
+        self._goal = math.inf
+        """The first commit index that the leader of ``_goal_term`` told.  A server that is always a little behind would
+        never reach the latest one."""
+        self._goal_term = Term(0)
+
+    def note_leader_commit(self, index: LogIndex) -> None:
+        """The leader of the current term tells its commit index, and this server has not caught up."""
+        term = self._server.state.current_term
+        if term != self._goal_term:
+            # The last leader may have been deposed long before it told its index.
+            self._goal = index
+            self._goal_term = term
+        self.check_caught_up()
 
     def check_caught_up(self) -> None:
         """Call this until the server has caught up, whenever its own or the leader's commit index may have moved."""
@@ -82,7 +93,8 @@ class Standing:
         index = server.applicable_index
         # A new leader knows how far the log is committed only when it has committed an entry of its own term.
         is_current = index > 0 and state.log.term_at(index) == state.current_term
-        if is_current and (state.role is Role.LEADER or index >= self.leader_commit):
+        has_reached_goal = self._goal_term == state.current_term and index >= self._goal
+        if is_current and (state.role is Role.LEADER or has_reached_goal):
             self.caught_up_at = index
             server.save_commit_index(at_once=True)
 
