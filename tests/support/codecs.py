@@ -17,7 +17,7 @@ def share_store_codecs():
     command_codec.Shapes = _shapes
 
 
-def _shapes(kind, *, exact):
+def _shapes(kind, **options):
     parts = get_args(kind)
     is_of_store = parts and all(getattr(part, "__module__", "").startswith("trio_raft.store.") for part in parts)
-    return (_shared_shapes if is_of_store else Shapes)(kind, exact=exact)
+    return (_shared_shapes if is_of_store else Shapes)(kind, **options)

@@ -32,6 +32,7 @@ from trio_raft._values.classes import are_alike
 from trio_raft._values.hints import name_of
 from trio_raft._values.plain import OTHER_PROGRAM, UNLIMITED, Budget, OtherCode
 from trio_raft._values.records import OTHER_ATTRIBUTES, Misfit
+from trio_raft._values.results import why_unreadable
 from trio_raft._values.shapes import Shapes
 from trio_raft._values.strict import Structure, require
 from trio_raft._values.unpacking import unpack_within
@@ -59,8 +60,8 @@ class CommandCodec(Generic[T]):
     """Encodes and decodes the commands of one state machine.  Raises TypeError for a type that it does not know."""
 
     def __init__(self, kind: Any, *, is_lenient: bool = False) -> None:
-        """``is_lenient``: see ``Budget``."""
-        shapes = Shapes(kind, exact=False)
+        """``is_lenient``: for results.  See ``Budget`` for their encoding, and ``_values/results.py`` for decoding."""
+        shapes = Shapes(kind, exact=False, is_lenient=is_lenient)
         self._is_lenient = is_lenient
         self.is_identity = kind is bytes
         """True if commands are bytes, which encoding and decoding do not change."""
@@ -164,7 +165,7 @@ class CommandCodec(Generic[T]):
     def prepare_decoding(self) -> Structure:
         """Build the decoder of the exact form.  That takes milliseconds, so a node does it before it serves (K1)."""
         if self._structure_exact is None:
-            self._structure_exact = Shapes(self._kind, exact=True).root.structure
+            self._structure_exact = Shapes(self._kind, exact=True, is_lenient=self._is_lenient).root.structure
         return self._structure_exact
 
     def _decode(self, data: bytes) -> T:
@@ -183,6 +184,8 @@ class CommandCodec(Generic[T]):
                 _check_depth(plain)
             value: T = structure(plain, None)
         except Exception as error:
+            if self._is_lenient:
+                raise ValueError(why_unreadable(error, name_of(self._kind))) from error
             for leaf in leaves(error):
                 if isinstance(leaf, OtherCode):
                     raise with_log_text(ValueError(str(leaf))) from error

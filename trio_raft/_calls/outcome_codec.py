@@ -35,7 +35,11 @@ _RESULT, _REJECTED, _NOT_ENCODED = b"\0", b"\1", b"\2"
 
 _EXACT_TWICE = 2 * EXACT
 
-_JSON = CommandCodec[Any](Any)
+_OTHER_VERSION = (
+    "Another version of the state machine's types wrote it: upgrade this program, or else the servers if they are older"
+)
+
+_JSON = CommandCodec[Any](Any, is_lenient=True)
 
 
 class OutcomeCodec(Generic[ResultT]):
@@ -121,24 +125,33 @@ class OutcomeCodec(Generic[ResultT]):
         """Return the result, or raise the Rejected.  Raises TypeError if the result has not the declared type."""
         kind, data = outcome[:1], outcome[1:]
         if kind == _RESULT:
-            if self._codec.is_extended and data.startswith(_EXACT_TWICE):
-                data = data[len(EXACT) :]
-            may_be_json = self._codec.is_extended and not data.startswith(EXACT)
-            if may_be_json:
-                # First, because a list such as ["date", "2030-01-01"] also reads as a member of a union.
-                with suppress(TypeError, ValueError):
-                    self._codec.encode(result := _JSON.decode(data))
-                    return cast("ResultT", result)
-            try:
-                return self._codec.decode(data)
-            except ValueError as error:
-                if may_be_json:
-                    with suppress(ValueError):
-                        return cast("ResultT", _JSON.decode(data))
-                raise TypeError(f"{self.subject} cannot be read here: {error}") from error
+            return self._decode_result(data)
         if kind == _REJECTED:
             raise decode_rejection(data)
         raise TypeError(data.decode())
+
+    def _decode_result(self, data: bytes) -> ResultT:
+        """One new field may have made the writer's type extended or loose, while this one is neither."""
+        codec = self._codec
+        if data.startswith(_EXACT_TWICE) and (codec.is_extended or codec.has_classes):
+            data = data[len(EXACT) :]
+        may_be_json = codec.is_extended and not data.startswith(EXACT)
+        if may_be_json:
+            # First, because a list such as ["date", "2030-01-01"] also reads as a member of a union.
+            with suppress(TypeError, ValueError):
+                return self._json_of_declared_type(data)
+        try:
+            return codec.decode(data)
+        except ValueError as error:
+            with suppress(TypeError, ValueError):
+                return cast("ResultT", _JSON.decode(data)) if may_be_json else self._json_of_declared_type(data)
+            raise TypeError(f"{self.subject} cannot be read here: {error}. {_OTHER_VERSION}") from error
+
+    def _json_of_declared_type(self, data: bytes) -> ResultT:
+        """Raises TypeError and ValueError."""
+        result: ResultT = _JSON.decode(data)
+        self._codec.encode(result)
+        return result
 
 
 def is_result(outcome: bytes) -> bool:

@@ -60,7 +60,8 @@ def decode_rejection(data: bytes) -> Rejected:
     module, name, names, packed = whole
     if (kind := find_class(module, name, Rejected)) is None:
         return Rejected(*args)
-    structure, values = untyped_shape(functools.cache(find_class)).structure, list[Any]()
+    structure = untyped_shape(functools.cache(find_class), is_lenient=True).structure
+    values: list[Any] = []
     for plain in map(msgpack.unpackb, packed):
         try:
             values.append(structure(plain, None))

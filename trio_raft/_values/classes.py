@@ -72,6 +72,23 @@ def declared_fields(kind: Any) -> list[Field]:
     return [_dataclass_field(kind, field) for field in dataclasses.fields(kind)]
 
 
+@functools.lru_cache(1024)
+def field_names(kind: Any) -> frozenset[str]:
+    """The names of the fields of a record.  They need no annotations."""
+    if hasattr(kind, "__attrs_attrs__"):
+        return frozenset(field.name for field in attrs.fields(kind))
+    if is_model(kind):
+        return frozenset(kind.model_fields)
+    if is_named_tuple(kind):
+        return frozenset(kind._fields)
+    return frozenset(field.name for field in dataclasses.fields(kind))
+
+
+def can_hold(kind: type, name: str) -> bool:
+    """Has an instance room for an attribute of this name?"""
+    return bool(kind.__dictoffset__) or name in slots_of(kind)
+
+
 def _constant(value: Any) -> Callable[[dict[str, Any]], Any]:
     return lambda _: value
 

@@ -243,7 +243,12 @@ def enum_shape(kind: type[enum.Enum]) -> Shape:
                 raise ValueError(f"{member!r} is not a declared member of {kind.__name__}")
             return [member._name_]  # In a list, so that it is never taken for a value if the enum changes.
 
-        return attrs.evolve(_scalar(kind, list, name_of, lambda names: kind[names[0]]), is_key=False)
+        def member_of(names: list[str]) -> enum.Enum:
+            if names[0] not in kind.__members__:
+                raise ValueError(f"{reprlib.repr(names[0])} is not a member of {kind.__name__}")
+            return kind[names[0]]
+
+        return attrs.evolve(_scalar(kind, list, name_of, member_of), is_key=False)
     declared, is_flag = {member.value for member in kind}, issubclass(kind, enum.Flag)
 
     def encode(value: Any, budget: Budget) -> Any:

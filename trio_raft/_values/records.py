@@ -1,7 +1,7 @@
 """The shapes of classes with fields.  An instance is a map of its constructor's fields by name.
 
 Decoding refuses fields that this version does not know: if a node with older code ignored them, its state would
-silently differ from the others'.  It stops instead, until it is upgraded.
+silently differ from the others'.  It stops instead, until it is upgraded.  Results differ (``results.py``).
 """
 
 import logging
@@ -24,7 +24,7 @@ from trio_raft._values.classes import (
 from trio_raft._values.defaults import varying_defaults
 from trio_raft._values.plain import CONVERTER, UPGRADE, Budget, Encode, Exhausted, OtherCode, Shape, Weigh, weightless
 from trio_raft._values.strict import Structure, require
-from trio_raft._values.untyped import attribute_shape, weigh_untyped
+from trio_raft._values.untyped import weigh_untyped
 
 OTHER_ATTRIBUTES = None
 """The key under which the exact form has the attributes that the constructor does not take.  No dict has this key."""
@@ -32,7 +32,7 @@ OTHER_ATTRIBUTES = None
 _REBUILT = 0
 """Among the other attributes, the key for the names of those that only the constructor can make."""
 
-_MODEL_STATE = b""
+MODEL_STATE = b""
 """The key for what a pydantic model has besides its fields."""
 
 _MODEL_SLOTS = ("__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
@@ -118,9 +118,9 @@ def _free(name: str) -> str:
     return f"{name}__" if name in ("attrs", "cl", "converter", "typevar_map") else name
 
 
-def exact_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
+def exact_shape(kind: Any, fields: list[Field], parts: Parts, untyped: Shape) -> Shape:
     """A class whose constructor does more than store its arguments.  All its attributes are sent, and put back."""
-    encode_fields, untyped = _fields_encoder(kind, fields, parts), attribute_shape(kind)
+    encode_fields = _fields_encoder(kind, fields, parts)
     given = frozenset(field.name for field in fields if field.parameter)
     slots, cached, content = slots_of(kind), cached_names(kind), content_base(kind)
     may_have_others = kind.__dictoffset__ or slots ^ given or content
@@ -153,11 +153,11 @@ def exact_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
                 plain.setdefault(OTHER_ATTRIBUTES, {})[_REBUILT] = rebuilt
         return plain
 
-    return Shape(encode, _exact_structure(kind, fields, parts), weigh=_weigher(parts, steps=1))
+    return Shape(encode, _exact_structure(kind, fields, parts, untyped), weigh=_weigher(parts, steps=1))
 
 
-def _exact_structure(kind: Any, fields: list[Field], parts: Parts) -> Structure:
-    read, restore, untyped = _reader(kind, fields, parts), restorer(kind), attribute_shape(kind)
+def _exact_structure(kind: Any, fields: list[Field], parts: Parts, untyped: Shape) -> Structure:
+    read, restore = _reader(kind, fields, parts), restorer(kind)
     given = {field.name: field.parameter for field in fields if field.parameter}
     derived = [field for field in fields if not field.parameter and field.default]
 
@@ -209,10 +209,10 @@ def named_tuple_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
     return Shape(encode if kind.__dictoffset__ else encode_fields, lambda value, _: restore(read(value)), weigh=weigh)
 
 
-def model_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
+def model_shape(kind: Any, fields: list[Field], parts: Parts, untyped: Shape) -> Shape:
     """A pydantic model.  Its validators, serializers and aliases are not used."""
     encode_fields, read = _fields_encoder(kind, fields, parts, steps=8), _reader(kind, fields, parts)
-    untyped, others_of = attribute_shape(kind), finder_of_others(kind, [*parts, *_MODEL_SLOTS])
+    others_of = finder_of_others(kind, [*parts, *_MODEL_SLOTS])
     restore, has_extra = restorer(kind), kind.model_config.get("extra") == "allow"
 
     def encode(value: Any, budget: Budget) -> Any:
@@ -223,14 +223,14 @@ def model_shape(kind: Any, fields: list[Field], parts: Parts) -> Shape:
         others = sorted(parts.keys() - value.model_fields_set), value.__pydantic_extra__, value.__pydantic_private__
         if any(others):
             try:
-                plain[_MODEL_STATE] = untyped.encode(others, budget)
+                plain[MODEL_STATE] = untyped.encode(others, budget)
             except (TypeError, ValueError) as error:
                 raise Misfit(error, kind, "(private and extra attributes)") from None
         return plain
 
     def structure(value: Any, _: Any) -> Any:
         require(value, dict)
-        unset, extra, private = untyped.structure(value.pop(_MODEL_STATE, None), None) or ((), None, None)
+        unset, extra, private = untyped.structure(value.pop(MODEL_STATE, None), None) or ((), None, None)
         state = read(value)
         state["__pydantic_fields_set__"] = {*value, *(extra or ())} - set(unset)
         if not kind.__pydantic_root_model__:
@@ -304,11 +304,11 @@ def _weigher(parts: Parts, *, steps: int) -> Weigh:
                     (weigh_untyped if type(key) is bytes else weighers.get(key, weightless))(item, budget)
 
     heavy = {name: each for name, each in weighers.items() if each is not weightless}
-    heavy |= {OTHER_ATTRIBUTES: weigh_others, _MODEL_STATE: weigh_untyped}
+    heavy |= {OTHER_ATTRIBUTES: weigh_others, MODEL_STATE: weigh_untyped}
 
     def weigh(plain: Any, budget: Budget) -> None:
         if plain.__class__ is dict:
-            budget.spend(0, steps + len(plain) - (_MODEL_STATE in plain))
+            budget.spend(0, steps + len(plain) - (MODEL_STATE in plain))
             for name in plain:
                 if name in heavy:
                     heavy[name](plain[name], budget)

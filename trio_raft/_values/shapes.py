@@ -11,7 +11,7 @@ from typing import Any, Literal, get_args
 
 import attrs
 
-from trio_raft._values import classes, records
+from trio_raft._values import classes, records, results
 from trio_raft._values.containers import Alternative, mapping_shape, sequence_shape, tuple_shape, union_shape
 from trio_raft._values.hints import Hint, Resolver, name_of
 from trio_raft._values.library import library_shape
@@ -25,6 +25,7 @@ from trio_raft._values.plain import (
     has_plain_values,
     literal_shape,
 )
+from trio_raft._values.untyped import attribute_shape
 
 _JSON_CLASSES = (Any, object, types.NoneType, str, int, float, bool, list, dict)
 """``Any`` includes these, so they add nothing to a union with it."""
@@ -33,13 +34,14 @@ _JSON_CLASSES = (Any, object, types.NoneType, str, int, float, bool, list, dict)
 class Shapes(Resolver):
     """Makes the shapes of one type and of its parts.  Raises TypeError."""
 
-    def __init__(self, kind: Any, *, exact: bool) -> None:
-        """``exact``: decode without constructors.  It does not matter for encoding."""
+    def __init__(self, kind: Any, *, exact: bool, is_lenient: bool = False) -> None:
+        """``exact``: decode without constructors.  ``is_lenient``: decode results.  Neither matters for encoding."""
         super().__init__()
         self.is_recursive = False
         self.has_classes = False
         self.has_flags = False
         self._exact = exact
+        self._is_lenient = is_lenient
         self._made: list[tuple[tuple[Hint, bool], list[Shape]]] = []
         """By hint and ``takes_loose``.  No dict, because annotations need not be hashable.  The inner list is empty
         while the shape is being made."""
@@ -65,7 +67,12 @@ class Shapes(Resolver):
                 members.append(Alternative(kind.__name__, kind, literal_shape(values, self._single(Hint(kind)))))
         # A single class of commands is a union of one, so that it gets its name.
         is_named = is_root and (classes.is_record(hints[0].origin) or classes.is_typed_dict(hints[0].origin))
-        return union_shape(members) if is_named or len(members) > 1 else members[0].shape
+        if is_named or len(members) > 1:
+            return union_shape(members)
+        [only] = members
+        if self._is_lenient and only.kind not in PRIMITIVES:
+            return results.also_from_union(only.name, only.shape)
+        return only.shape
 
     def _member(self, hint: Hint) -> Alternative:
         shape, kind = self._once(hint), dict if hint.origin is Mapping else hint.origin
@@ -150,10 +157,22 @@ class Shapes(Resolver):
                 self.takes_loose = took_loose
             if not field.parameter:
                 self.is_extended = was_extended  # Earlier versions do not look at this field.
-        if classes.is_model(kind) or classes.is_named_tuple(kind):
+        shape = self._record_of(kind, fields, parts)
+        if not self._is_lenient:
+            return shape
+        known = [field.name for field in fields if field.parameter]
+        required = [field.name for field in fields if field.parameter and not field.default]
+        return results.without_new_fields(kind, shape, known=known, required=required)
+
+    def _record_of(self, kind: Any, fields: list[classes.Field], parts: records.Parts) -> Shape:
+        untyped = attribute_shape(kind, is_lenient=self._is_lenient)
+        if classes.is_model(kind):
             self.is_extended = True
-            return (records.model_shape if classes.is_model(kind) else records.named_tuple_shape)(kind, fields, parts)
-        exact = records.exact_shape(kind, fields, parts)
+            return records.model_shape(kind, fields, parts, untyped)
+        if classes.is_named_tuple(kind):
+            self.is_extended = True
+            return records.named_tuple_shape(kind, fields, parts)
+        exact = records.exact_shape(kind, fields, parts, untyped)
         if classes.only_stores(kind):
             # Given all fields, this constructor runs no code of the program, and is the fastest way.
             if_changed = exact.structure if self._exact else None
@@ -167,4 +186,8 @@ class Shapes(Resolver):
         self.is_extended = self.has_classes = True
         keys = hint.typed_keys()
         required = [name for name, key in keys.items() if hint.requires(name, key)]
-        return records.typed_dict_shape(hint.origin, {name: self._of(key) for name, key in keys.items()}, required)
+        shape = records.typed_dict_shape(hint.origin, {name: self._of(key) for name, key in keys.items()}, required)
+        # Outside the exact form, such a result is plain JSON, which arrives whole, also with undeclared keys.
+        if self._is_lenient and self._exact:
+            return results.without_new_fields(hint.origin, shape, known=keys, required=required)
+        return shape

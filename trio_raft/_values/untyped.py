@@ -10,12 +10,22 @@ import enum
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import msgpack
 
 from trio_raft._errors import Rejected, fields_of, made_from
-from trio_raft._values.classes import class_name, content_base, is_record, restorer, state_of, type_of
+from trio_raft._values.classes import (
+    can_hold,
+    class_name,
+    content_base,
+    field_names,
+    is_record,
+    restorer,
+    state_of,
+    type_of,
+)
 from trio_raft._values.library import LIBRARY, STORED_AS, library_shape
 from trio_raft._values.plain import JSON_DEPTH, PRIMITIVES, SCALARS, Budget, Encode, Shape, check_fold
 from trio_raft._values.strict import Structure, require
@@ -48,9 +58,16 @@ _COMPOSERS = {kind.__name__: compose for kind, (_, compose) in _COMPOSED.items()
 Find = Callable[[str, str], Any]
 
 
-def untyped_shape(find: Find) -> Shape:
-    """``find`` returns the class for a module and a name; None if that is not permitted."""
-    return Shape(_encoder(find), _decoder(find), weigh=weigh_untyped)
+class ClassNotLoaded(ValueError):
+    """A value names a class that this program does not have."""
+
+
+def untyped_shape(find: Find, *, is_lenient: bool = False) -> Shape:
+    """``find`` returns the class for a module and a name; None if that is not permitted.
+
+    ``is_lenient``: for results.  A record ignores what a newer version has added to its class.
+    """
+    return Shape(_encoder(find), _decoder(find, is_lenient=is_lenient), weigh=weigh_untyped)
 
 
 def _encoder(find: Find) -> Encode:
@@ -108,7 +125,7 @@ def _is_named(kind: Any) -> bool:
     return is_whole_record or issubclass(kind, enum.Enum) or _is_error(kind) or library_shape(kind) is not None
 
 
-def _decoder(find: Find) -> Structure:
+def _decoder(find: Find, *, is_lenient: bool) -> Structure:
     def structure(value: Any, _: Any, depth: int = 0) -> Any:
         _check_depth(depth)
         if type(value) in PRIMITIVES:
@@ -127,7 +144,7 @@ def _decoder(find: Find) -> Structure:
             return _COLLECTIONS[name]([structure(item, None, depth + 1) for item in content])
         kind: Any = find(*name.split(":", 1))
         if not (isinstance(kind, type) and _is_named(kind)):
-            raise ValueError(f"the class {name!r} is not known here")
+            raise ClassNotLoaded(f"the class {name!r} is not known here")
         return instance_of(kind, content, depth + 1)
 
     def instance_of(kind: Any, content: Any, depth: int) -> Any:
@@ -136,10 +153,24 @@ def _decoder(find: Find) -> Structure:
         if _is_error(kind):
             return made_from(kind, *structure(content, None, depth))
         if not issubclass(type_of(kind), enum.EnumType):
-            return restorer(kind)(structure(content, None, depth))
+            state = _known_state(kind, content, structure, depth) if is_lenient else structure(content, None, depth)
+            return restorer(kind)(state)
         return kind[content["name"]] if content.__class__ is dict else kind(structure(content, None, depth))
 
     return structure
+
+
+def _known_state(kind: Any, content: Any, structure: Callable[[Any, Any, int], Any], depth: int) -> dict[str, Any]:
+    """The state of a record, without new attributes that it cannot take.  ``content`` is an encoded dict."""
+    state: dict[str, Any] = {}
+    _, pairs = content
+    for _, (name, item) in pairs:
+        if name in field_names(kind):
+            state[name] = structure(item, None, depth + 2)
+        elif can_hold(kind, name):
+            with suppress(ClassNotLoaded):
+                state[name] = structure(item, None, depth + 2)
+    return state
 
 
 def weigh_untyped(plain: Any, budget: Budget) -> None:
@@ -163,6 +194,10 @@ def _check_depth(depth: int) -> None:
         raise ValueError(f"it has more than {JSON_DEPTH} values inside each other")
 
 
-def attribute_shape(owner: type) -> Shape:
+def attribute_shape(owner: type, *, is_lenient: bool) -> Shape:
     """For a command's attributes.  It permits only classes that the owner's module names: all servers have those."""
-    return untyped_shape(lambda _, name: getattr(sys.modules.get(owner.__module__), "__dict__", {}).get(name))
+
+    def find(_module: str, name: str) -> Any:
+        return getattr(sys.modules.get(owner.__module__), "__dict__", {}).get(name)
+
+    return untyped_shape(find, is_lenient=is_lenient)

@@ -1,0 +1,83 @@
+"""Reading a result that another version of the program wrote.
+
+A result changes no state, so its reader may be older than its writer.  Commands and queries are never read this way.
+
+    the writer's type has              the reader
+    a new field or attribute           ignores it
+    a union in place of one class      takes the value if it has that class
+    a new class, enum member or flag   raises if the value has it
+    one field fewer                    uses its own default, or raises
+
+House rule: only what this version does not declare is left out.  A declared field is never guessed.
+"""
+
+from collections.abc import Collection
+from typing import Any
+
+import attrs
+import cattrs
+
+from trio_raft._errors import leaves
+from trio_raft._values.classes import can_hold, field_names
+from trio_raft._values.plain import Shape, UnknownClass
+from trio_raft._values.records import MODEL_STATE, OTHER_ATTRIBUTES
+from trio_raft._values.untyped import ClassNotLoaded, attribute_shape
+
+
+def without_new_fields(kind: type, shape: Shape, *, known: Collection[str], required: Collection[str]) -> Shape:
+    """The shape of a class or a TypedDict, which reads only the ``known`` fields."""
+    usual = frozenset(known)
+    kept = usual | {OTHER_ATTRIBUTES, MODEL_STATE}
+    untyped = attribute_shape(kind, is_lenient=True)
+
+    def structure(value: Any, _: Any) -> Any:
+        if value.__class__ is not dict or value.keys() == usual:
+            return shape.structure(value, None)
+        for name in required:
+            if name not in value:
+                raise ValueError(f"it lacks the field {name!r} of {kind.__name__}, which has no default")
+        fields = {name: item for name, item in value.items() if name in kept}
+        others = fields.pop(OTHER_ATTRIBUTES, {})
+        others = {key: item for key, item in others.items() if not _is_new_attribute(kind, key, item, untyped)}
+        if others:
+            fields[OTHER_ATTRIBUTES] = others
+        return shape.structure(fields, None)
+
+    return attrs.evolve(shape, structure=structure)
+
+
+def _is_new_attribute(kind: type, key: object, item: object, untyped: Shape) -> bool:
+    """For an item of ``OTHER_ATTRIBUTES``.  Its key is a text if the writer declares its type, and bytes if not."""
+    if type(key) is str:
+        return key not in field_names(kind)
+    if type(key) is not bytes or key.decode() in field_names(kind):
+        return False
+    if not can_hold(kind, key.decode()):
+        return True
+    try:
+        untyped.structure(item, None)
+    except ClassNotLoaded:
+        return True
+    return False
+
+
+def also_from_union(name: str, shape: Shape) -> Shape:
+    """The shape of the class with this name.  It also reads the value as a union writes it, with the name."""
+
+    def structure(value: Any, _: Any) -> Any:
+        try:
+            return shape.structure(value, None)
+        except Exception:
+            if value.__class__ is not list or len(value) != 2 or value[0] != name:
+                raise
+        return shape.structure(value[1], None)
+
+    return attrs.evolve(shape, structure=structure)
+
+
+def why_unreadable(error: Exception, type_name: str) -> str:
+    """Why decoding a result of this type has raised the error."""
+    for leaf in leaves(error):
+        if isinstance(leaf, UnknownClass):
+            return f"it has the class {leaf.found!r}, but this program knows only {', '.join(leaf.known)}"
+    return "; ".join(cattrs.transform_error(error, type_name, lambda problem, _: str(problem) or repr(problem)))
