@@ -53,9 +53,12 @@ __all__ = [
     "LogShortened",
     "LogWayChosen",
     "LoopBlocked",
+    "MachineResumed",
+    "MachineStalled",
     "MemberAwaited",
     "MemberContradicts",
     "MembersDiffer",
+    "NetworkSlow",
     "NoMajority",
     "NodeStopped",
     "OnlyLoopback",
@@ -196,6 +199,19 @@ class ContactResumed(Event, subsystem="replication"):
 
     def __str__(self) -> str:
         return f"{self.peer} answers heartbeats again, after {self.silence:.2f} s"
+
+
+@attrs.frozen
+class NetworkSlow(Event, subsystem="transport", level=logging.WARNING):
+    """A round trip to a member takes too long for ``Config.timeouts``, so heartbeats or dials fail."""
+
+    peer: ServerId
+    seconds: float
+    remedy: str
+    """It names the settings to raise."""
+
+    def __str__(self) -> str:
+        return f"a round trip to {self.peer} takes {self.seconds:.2f} s, too long for the timeouts. {self.remedy}"
 
 
 @attrs.frozen
@@ -796,6 +812,29 @@ class DigestFailed(Event, subsystem="node", level=logging.WARNING):
 
     def __str__(self) -> str:
         return f"this server's state cannot be compared, because state_digest failed: {self.reason}"
+
+
+@attrs.frozen
+class MachineStalled(Event, subsystem="node", level=logging.WARNING):
+    """A call of a state machine with ``runs_in_thread`` takes longer than ``replication_stall_timeout``."""
+
+    call: str
+    """``apply``, another method of the machine, or a query or a read function."""
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"the state machine applies nothing, because {self.call} has not returned for {self.seconds:.0f} s"
+
+
+@attrs.frozen
+class MachineResumed(Event, subsystem="node"):
+    """The call that ``MachineStalled`` reported has ended."""
+
+    call: str
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"the state machine goes on: {self.call} ended after {self.seconds:.0f} s"
 
 
 @attrs.frozen

@@ -109,7 +109,7 @@ async def test_settle_reports_why_a_silent_member_is_missing(autojump_clock: Moc
     nursery.start_soon(settle_first_configuration, server)
     await trio.sleep(60)
     [event] = recorder.of(BootstrapWaiting)
-    assert event.problem == "n2: the handshake took longer than 1.0 s"
+    assert event.problem == "n2: the handshake took longer than 1.0 s (timeouts.dial_timeout)"
 
 
 async def test_settle_map_changes_during_a_write(autojump_clock: MockClock, nursery: trio.Nursery) -> None:

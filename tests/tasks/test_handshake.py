@@ -622,7 +622,7 @@ async def test_dial_handshake_never_answered(autojump_clock: MockClock) -> None:
     start = trio.current_time()
     error = await answered_hello()
     assert isinstance(error, ChannelBroken)
-    assert error.reason == "the handshake took longer than 1.0 s"
+    assert error.reason == "the handshake took longer than 1.0 s (timeouts.dial_timeout)"
     assert trio.current_time() - start == pytest.approx(DIAL_TIMEOUT, abs=0.01)
 
 
@@ -634,7 +634,7 @@ async def test_dial_hangs(autojump_clock: MockClock) -> None:
     start = trio.current_time()
     with pytest.raises(ChannelBroken) as caught:
         await pair.dial()
-    assert caught.value.reason == "connecting took longer than 1.0 s"
+    assert caught.value.reason == "connecting took longer than 1.0 s (timeouts.dial_timeout)"
     assert trio.current_time() - start == DIAL_TIMEOUT
     await listener.aclose()
 

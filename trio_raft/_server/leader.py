@@ -61,7 +61,9 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
         now, contact = clock.now(), max(_quorum_contact(server, leadership), began)
         due = max(_lease_end(server, contact, is_new=contact == began), second_look)
         if now >= due:
-            server.step_down(f"no majority answered for {now - _quorum_contact(server, leadership):.2f} s")
+            silence = now - _quorum_contact(server, leadership)
+            reason = f"no majority answered for {silence:.2f} s, longer than timeouts.leader_lease_timeout allows"
+            server.step_down(server.slow_links.explained(reason))
             return
         version_switch.look()
         server.advance_log_time(leadership)

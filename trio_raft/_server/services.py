@@ -16,6 +16,7 @@ state names.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 
 import attrs
 import trio
@@ -41,6 +42,7 @@ from trio_raft._server.membership.reconfiguration import end_if_removed
 from trio_raft._server.peer_service import PeerService
 from trio_raft._server.requests.forwarding import connect_to_leaders, finish_before_closing
 from trio_raft._server.requests.waiting import serve_waiters
+from trio_raft._server.round_trips import start_measuring
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._server.startup import Stores, keep_vocabularies
 from trio_raft._transport.channel import Channel
@@ -170,6 +172,7 @@ class Services:
         try:
             with self._work_scope:
                 async with trio.open_nursery() as nursery:
+                    server.slow_links.start_measuring = partial(start_measuring, nursery, server)
                     nursery.start_soon(self._apply, name="apply")
                     nursery.start_soon(self._take_snapshots, name="snapshots")
                     nursery.start_soon(snapshot_installer.run, name="snapshot installer")
@@ -187,6 +190,8 @@ class Services:
                     nursery.start_soon(watch_for_rival, server, name="rivals")
                     nursery.start_soon(save_quarantine, server, self._stores.log, name="quarantine")
                     nursery.start_soon(trio.serve_listeners, service.serve, list(self._listeners), name="peers")
+                    if server.machine_thread is not None:
+                        nursery.start_soon(server.machine_calls.watch, server.events, name="machine watch")
                     if server.config.max_clients:
                         nursery.start_soon(keep_standbys, server, name="standbys")
                     if server.features.codec.may_be_exact:
@@ -205,6 +210,7 @@ class Services:
             raise
         except* BaseException as group:
             failures.append(group)
+        server.slow_links.start_measuring = None
         snapshot_installer.abandon()
         server.close(combined_error(failures) if failures else None)
         await server.ended_calls.tell_all()

@@ -25,7 +25,6 @@ from trio_raft._runtime.environment import Environment, Worker, random_id
 from trio_raft._runtime.event_hub import EventHub
 from trio_raft._server.core.command_check import CommandCheck
 from trio_raft._server.core.journal import Journal
-from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.quarantine import load_quarantine
 from trio_raft._server.core.server import Server
@@ -88,7 +87,7 @@ async def recover(
     *,
     may_begin_alone: bool = True,
     command_check: CommandCheck | None = None,
-    machine_thread: MachineThread | None = None,
+    runs_in_thread: bool = False,
     after_restore: Callable[[], bytes] | None = None,
 ) -> Server:
     """Open the stores and create the server from their contents.
@@ -168,7 +167,7 @@ async def recover(
         ),
         directory=_describe_directory(stores, is_new=recovered.incarnation == identity.new_incarnation),
         command_check=command_check,
-        machine_thread=machine_thread,
+        runs_in_thread=runs_in_thread,
         has_caught_up=recovered.commit_index > 0,
     )
     server.versions = versions

@@ -95,7 +95,7 @@ class Timeouts:
     Larger: a leader that lost its majority keeps its callers waiting longer.  Smaller: a slow network deposes healthy
     leaders, and so does the restart of a follower if another one is down.  Two round trips must fit, because a reply
     proves contact only for the moment of its request: the default allows 0.4 s each.  On slower networks raise
-    ``heartbeat_timeout``."""
+    ``heartbeat_timeout``, ``election_timeout`` and ``dial_timeout`` to five round trips."""
 
     commit_timeout: float = attrs.field(default=0.05, converter=as_seconds_leniently)
     """When no more writes follow, the leader tells the followers its commit index after a time drawn from [t, 2t).
@@ -114,6 +114,7 @@ class Timeouts:
     replication_stall_timeout: float = attrs.field(default=10.0, converter=as_seconds_leniently)
     """A leader steps down when it has uncommitted entries, and no majority has replied to AppendEntries for this long;
     or when callers wait, and its state machine has applied nothing for this long.  In the last case it hands over.
+    A call of the machine that takes this long in a thread is reported as stalled.
     Larger: callers wait longer when a majority answers heartbeats but stores nothing.  Smaller: slow disks cause
     elections."""
 

@@ -7,7 +7,7 @@ BARRIER_SECONDS = 0.5
 
 _DOES_NOT_COUNT = (
     *("first_start", "joiner_waits", "lost_data"),
-    *("disk_full", "disk_stalled", "lagging", "replication_stalled", "cut_off"),
+    *("disk_full", "disk_stalled", "lagging", "machine_stalled", "replication_stalled", "cut_off"),
 )
 """Problems of a member with which the cluster cannot rely on it."""
 

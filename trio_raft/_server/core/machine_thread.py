@@ -13,6 +13,7 @@ from typing import TypeVar, TypeVarTuple
 import trio
 
 from trio_raft._runtime.environment import RunBlocking, Worker
+from trio_raft._server.core.machine_calls import MachineCall, MachineCalls
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -24,15 +25,20 @@ THREAD_SECONDS = 0.05
 class MachineThread:
     """The thread of one state machine."""
 
-    def __init__(self, run_blocking: RunBlocking) -> None:
+    def __init__(self, run_blocking: RunBlocking, calls: MachineCalls) -> None:
         self._run_blocking = run_blocking
+        self._calls = calls
         self.turn = trio.StrictFIFOLock()
-        self._calls: dict[trio.CancelScope, None] = {}
+        self._callers: dict[trio.CancelScope, None] = {}
         """Of the callers outside the node."""
 
-    async def run(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-        """Call the function in the thread.  If it uses the present state, the caller has the turn."""
-        return await self._run_blocking(Worker.MACHINE, function, *args)
+    async def run(self, name: str, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        """Call the function in the thread.  If it uses the present state, the caller has the turn.
+
+        ``name``: the machine's method that is to blame if the function hangs.
+        """
+        with self._calls.waiting_for(name):
+            return await self._run_blocking(Worker.MACHINE, function, *args)
 
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         """Wait for the turn, and call the function in the thread.  Cancelled: the function may still run.
@@ -40,16 +46,24 @@ class MachineThread:
         Raises ``trio.ClosedResourceError`` when the node is closed, also if the machine hangs.
         """
         scope = trio.CancelScope()
-        self._calls[scope] = None
+        self._callers[scope] = None
         try:
             with scope:
                 async with self.turn:
-                    return await self.run(function, *args)
+                    with self._calls.waiting_for("a query or a read function") as call:
+                        return await self._run_blocking(Worker.MACHINE, self._read, call, function, *args)
         finally:
-            del self._calls[scope]
+            del self._callers[scope]
         raise trio.ClosedResourceError("the node was closed before the state machine answered")
+
+    def _read(self, call: MachineCall, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        self._calls.running_read = call
+        try:
+            return function(*args)
+        finally:
+            self._calls.running_read = None
 
     def close(self) -> None:
         """The node is closed: end the calls from outside."""
-        for scope in self._calls:
+        for scope in self._callers:
             scope.cancel()

@@ -131,6 +131,8 @@ async def _dial(server: Server, peer: ServerId, purpose: Purpose, handshake: Han
     except ChannelBroken:
         server.addresses.note_failed(peer, address)
         raise
+    finally:
+        server.slow_links.note_dial(peer, server.environment.clock.now() - began)
     server.standing.note_accepted(began)
     server.standing.bootstrap.meet(channel.peer, channel.peer_boot_id)
     server.features.note(channel.peer, channel.peer_features)

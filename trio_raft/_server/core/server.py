@@ -54,6 +54,7 @@ from trio_raft._server.core.late_commands import LateCommands
 from trio_raft._server.core.leader_link import LeaderLinks
 from trio_raft._server.core.leadership import Jobs, LeaderJob, Leadership, Transfer
 from trio_raft._server.core.log_time import RESOLUTION, LogClock
+from trio_raft._server.core.machine_calls import MachineCalls
 from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.member_limits import MemberLimits
 from trio_raft._server.core.member_vocabularies import MemberVocabularies
@@ -61,6 +62,7 @@ from trio_raft._server.core.pace import PERIOD_OF_LOG, Pace
 from trio_raft._server.core.proposals import Proposals
 from trio_raft._server.core.reply_queue import ReplyQueue
 from trio_raft._server.core.roster import Roster
+from trio_raft._server.core.slow_links import SlowLinks
 from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._server.core.standbys import Standbys
 from trio_raft._server.core.standing import Standing
@@ -101,6 +103,10 @@ class Server:
 
     closed = False
     crash: BaseException | None = None
+    vote_position = 0
+    """Journal position of the current (term, vote)."""
+    vote_process = ""
+    """Boot id of the process that got the current vote; empty if that is not known."""
 
     def __init__(
         self,
@@ -116,7 +122,7 @@ class Server:
         snapshots: ServerSnapshots,
         directory: str = "the data directory",
         command_check: CommandCheck | None = None,
-        machine_thread: MachineThread | None = None,
+        runs_in_thread: bool = False,
         has_caught_up: bool = False,
     ) -> None:
         self.config = config
@@ -132,7 +138,8 @@ class Server:
         self.events = events
         self.snapshots = snapshots
         self.proposals = Proposals(self, command_check)
-        self.machine_thread = machine_thread
+        self.machine_calls = MachineCalls(environment.clock, config.timeouts)
+        self.machine_thread = MachineThread(environment.run_blocking, self.machine_calls) if runs_in_thread else None
         """Present if the state machine is too slow for the event loop."""
         self.directory = directory
         """The data directory, for error messages."""
@@ -148,10 +155,6 @@ class Server:
         journal.commit_index = state.commit_index if has_caught_up else LogIndex(0)
         self.start_index = state.commit_index
         """The last entry that was known to be committed at the start.  No read shows an earlier state."""
-        self.vote_position = 0
-        """Journal position of the current (term, vote)."""
-        self.vote_process = ""
-        """Boot id of the process that got the current vote; empty if that is not known."""
         self.heartbeats_from = NO_PROCESS
         """The leader that sent a heartbeat in this term, and the boot id of its process, while it is connected."""
         self.acknowledged: dict[Incarnation, LogIndex] = {}
@@ -161,6 +164,7 @@ class Server:
         """For each follower that this leadership has reached: does its committed log agree with this one (O4)?"""
         self.candidacy = Candidacy()
         self.standbys = Standbys(environment.clock)
+        self.slow_links = SlowLinks(config)
         self.election_timer = ElectionTimer(environment, config.timeouts, restarted=bootstrap.done)
         self._patient_until = -math.inf
         """Until then the silence of another server may come from a slow call (``excused_until``)."""

@@ -234,7 +234,7 @@ def why_no_leader(server: Server) -> str:
     """Why there is no leader, in words for people.  Empty if one is known."""
     if server.state.leader is not None:
         return ""
-    reason = _why_no_leader(server)
+    reason = server.slow_links.explained(_why_no_leader(server))
     return reason if server.only_loopback is None else f"{reason}. This server {server.only_loopback}"
 
 

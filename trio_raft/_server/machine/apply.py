@@ -230,7 +230,8 @@ class Applier(Generic[CommandT, ResultT]):
         restore = partial(restore_machine, self._machine, work.store, snapshot, stored_through=self._stored_through)
         async with nullcontext() if thread is None else thread.turn:
             try:
-                server.sessions = await work.run(Worker.RESTORE if thread is None else Worker.MACHINE, restore)
+                with server.machine_calls.waiting_for("restore"):
+                    server.sessions = await work.run(Worker.RESTORE if thread is None else Worker.MACHINE, restore)
             except (StorageError, SnapshotCorrupt):
                 # If there is a newer one, this one may have been removed, and is no longer needed.
                 if server.snapshots.newest is snapshot:
@@ -240,7 +241,7 @@ class Applier(Generic[CommandT, ResultT]):
             if thread is None:
                 self._continue_at(snapshot.position)
             else:
-                await thread.run(self._continue_at, snapshot.position)
+                await thread.run("restore", self._continue_at, snapshot.position)
         server.note_restored(index)
         if index > self._stored_through:
             server.events.publish(StateRestored(index, server.environment.clock.now() - began))
@@ -344,7 +345,7 @@ class Applier(Generic[CommandT, ResultT]):
         self._begin_batch(records, term)
         async with thread.turn:
             self._time_in_thread = sum(self._server.log_clock.last_known())
-            outcomes = await thread.run(self._call_machine, records, applied, term)
+            outcomes = await thread.run("apply", self._call_machine, records, applied, term)
             self._settle_batch(records, outcomes, applied, term)
 
     def _call_machine(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:

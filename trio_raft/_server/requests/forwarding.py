@@ -102,7 +102,8 @@ async def find_leader(server: Server) -> None:
     finally:
         server.links.seekers -= 1
     not_yet = f"{server.state.leader} leads, but this server is not connected to it yet"
-    raise NoLeader(clock.now() - began, why_no_leader(server) or server.links.problem or not_yet)
+    why = why_no_leader(server) or server.slow_links.explained(server.links.problem or not_yet)
+    raise NoLeader(clock.now() - began, why)
 
 
 async def finish_before_closing(server: Server) -> None:

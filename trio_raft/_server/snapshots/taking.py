@@ -221,7 +221,7 @@ class SnapshotTaker:
                 entries, size = snapshots.entries_since_newest, snapshots.bytes_since_newest
                 seconds = snapshots.seconds_since_newest
                 snapshots.count_anew()
-                pieces = self._capture_now() if thread is None else await thread.run(self._capture)
+                pieces = self._capture_now() if thread is None else await thread.run("snapshot", self._capture)
                 save_history = self._history.capture(index)
             if save_history is not None:
                 await snapshots.io.run(Worker.SNAPSHOT, save_history)
@@ -292,7 +292,7 @@ class SnapshotTaker:
                 while await io.run(Worker.SNAPSHOT, _write_some, writer, pieces):
                     pass
             else:
-                while step := await thread.run(self._next_step, pieces):
+                while step := await thread.run("snapshot", self._next_step, pieces):
                     await io.run(Worker.SNAPSHOT, _write_some, writer, iter(step))
             return await io.run(Worker.SNAPSHOT, writer.finish)
         except BaseException:

@@ -107,7 +107,7 @@ class Figures:
         if (thread := self._server.machine_thread) is not None and self._is_rested():
             async with thread.turn:
                 if self._has_state():
-                    self._note(*await thread.run(self._call, self._log_time()))
+                    self._note(*await thread.run("status_figures", self._call, self._log_time()))
 
     def _has_state(self) -> bool:
         """Not during a restore.  Nor while a new leader replays its log, because alerts rely on the leader."""

@@ -17,6 +17,7 @@ from trio_raft._errors import HandshakeRefused, ProtocolError
 from trio_raft._server.core.server import Server
 from trio_raft._server.membership.reconfiguration import Member, members_of
 from trio_raft._server.status.reporting import Reporter
+from trio_raft._settings.config import Timeouts
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused, dial
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Purpose, ServerId, StatusReply, StatusRequest
@@ -137,7 +138,7 @@ class Gatherer:
         return True
 
 
-async def dial_for_status(server: Server, member: ServerId) -> Channel:
+async def dial_for_status(server: Server, member: ServerId, timeouts: Timeouts | None = None) -> Channel:
     """Not ``dial_peer``: what an operator's question finds must not change what this server does."""
     if (address := server.addresses.of(member)) is None:
         raise ChannelBroken(member, "no address is known for it")
@@ -148,5 +149,5 @@ async def dial_for_status(server: Server, member: ServerId) -> Channel:
         receiver=member,
         purpose=Purpose.STATUS,
         environment=server.environment,
-        timeouts=server.config.timeouts,
+        timeouts=timeouts or server.config.timeouts,
     )

@@ -37,8 +37,7 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
     if leader is None and followed and followed in answers.failures and server.election_timer.leader_is_fresh():
         # Its heartbeats arrive, although it cannot be asked.
         leader = None if answers.is_gone(followed) else followed
-    patience = min(timeouts.heartbeat_timeout, MISSED_HEARTBEATS * timeouts.heartbeat_interval)
-    members = [_row(each, answers, leader, led, patience) for each in answers.members.values()]
+    members = [_row(each, answers, leader, led, _patience(server, each.id)) for each in answers.members.values()]
     problems = [problem for each in members for problem in _of_member(each, answers, timeouts.heartbeat_timeout)]
     problems += [problem for _, report in sorted(answers.reports.items()) for problem in report.problems]
     problems += [*_of_cluster(answers), *_holding_back(answers), *_diverged(answers)]
@@ -74,6 +73,14 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
         _version_in_force(answers),
         max(each.store_format for each in answers.reports.values()) or None,
     )
+
+
+def _patience(server: Server, member: ServerId) -> float:
+    """Seconds within which the leader has heard a member that works.  A distant one answers two round trips late."""
+    timeouts = server.config.timeouts
+    follower = server.leadership.followers.get(member) if server.leadership is not None else None
+    round_trip = (follower.round_trip or 0.0) if follower is not None else 0.0
+    return min(timeouts.heartbeat_timeout, MISSED_HEARTBEATS * timeouts.heartbeat_interval + 2 * round_trip)
 
 
 def _figures(answers: Answers) -> tuple[Figure, ...]:
@@ -147,6 +154,8 @@ def _outage(server: Server, answers: Answers, working: set[ServerId], *, has_quo
         "Start the other voters with their data directories. If a majority has lost its data for ever, stop all "
         "members, and make a new cluster from what is left: trio-raft recover --help"
     )
+    if _reports(answers.reports[server.node_id], "network_slow"):
+        remedy = "Follow the remedy for the slow network. The members behind it run, and need no recovery"
     return Problem("no_quorum", ServerId(""), text, remedy)
 
 
@@ -159,7 +168,7 @@ def _of_member(row: MemberStatus, answers: Answers, heartbeat_timeout: float) ->
         elif is_silent:
             text = f"it runs, but the leader has not heard it for {age:.0f} s"
             yield Problem("cut_off", row.id, text, _NETWORK)
-        elif row.lag:
+        elif row.lag and not _reports(answers.reports[row.id], "machine_stalled"):
             text = f"it is {row.lag} entries behind the leader"
             remedy = "Wait if the lag is shrinking. Otherwise check the member's disk, CPU and network"
             yield Problem("lagging", row.id, text, remedy)
@@ -171,7 +180,9 @@ def _of_member(row: MemberStatus, answers: Answers, heartbeat_timeout: float) ->
     elif refusal in ("quarantined", "disowned"):
         yield Problem("quarantined", row.id, failure.reason, QUARANTINED)
     elif row.role == "unreachable":
-        remedy = "Start the member" if row.is_down else "Start the member, or check its machine and the network"
+        remedy = "Start the member"
+        if not row.is_down:
+            remedy += ", or check its machine, the network, and whether a call such as apply blocks its event loop"
         if answers.leader is not None:
             remedy += ", or replace it: trio-raft member replace"
         yield Problem("unreachable", row.id, failure.reason, remedy_for_refusal(answers, row.id) or remedy)
@@ -179,6 +190,10 @@ def _of_member(row: MemberStatus, answers: Answers, heartbeat_timeout: float) ->
         text = f"it was heard a moment ago, but cannot be reached from here: {failure.reason}"
         remedy = f"Wait if the member is busy catching up. Otherwise {_NETWORK.lower()}"
         yield Problem("cut_off", row.id, text, remedy_for_refusal(answers, row.id) or remedy)
+
+
+def _reports(report: StatusReply, code: str) -> bool:
+    return any(each.code == code for each in report.problems)
 
 
 def _of_cluster(answers: Answers) -> Iterator[Problem]:

@@ -105,6 +105,7 @@ class Reporter:
         figures = await self.figures.fresh() if self.figures else ()
         followers = self._followers()
         found = [*self._disk(used, free), *self._membership(), *self._certificate(), *self._leading(), *self._machine()]
+        found += [*self._stalled_machine(), *self._slow_links()]
         found = [*sorted(found, key=lambda each: not each.degrades), *self._joiners()]
         reply = StatusReply(
             role=state.role.value,
@@ -265,6 +266,22 @@ class Reporter:
             yield self._own("figures_failed", self.figures.failure, remedy, degrades=False)
         if blocked := hub.last(events.LoopBlocked, within=60.0):
             yield self._own("loop_blocked", str(blocked), self.server.stalls.remedy, degrades=False)
+
+    def _stalled_machine(self) -> Iterator[Problem]:
+        if stall := self.server.machine_calls.stall():
+            text = f"{stall}; the last applied entry is {self.server.state.last_applied}"
+            remedy = (
+                "Wait if the call is only slow. Otherwise find what it waits for, for example with py-spy dump, and "
+                "release that or restart the member. If all members hang at one entry, correct the code first: a "
+                "restart applies that entry again"
+            )
+            yield self._own("machine_stalled", text, remedy)
+
+    def _slow_links(self) -> Iterator[Problem]:
+        for peer, link in sorted(self.server.slow_links.slow.items()):
+            if peer in self.server.state.configuration.members:
+                text = f"a round trip from {self.server.node_id} takes {link.seconds:.2f} s, too long for the timeouts"
+                yield Problem("network_slow", peer, text, link.remedy)
 
     def _joiners(self) -> Iterator[Problem]:
         """Anybody may claim to be a new server.  So this neither degrades the cluster nor displaces other problems."""

@@ -1,0 +1,87 @@
+"""A network that loses nothing, but is too slow for the timeouts."""
+
+import itertools
+
+import pytest
+import trio
+
+from tests.support.scenario import running_scenario
+from tests.support.status import problem, problems, until_status
+from trio_raft import NetworkSlow, NoLeader, Timeouts
+
+ADVICE = "raise timeouts.heartbeat_timeout, timeouts.election_timeout, timeouts.dial_timeout to"
+
+
+def set_round_trip(cluster, seconds, only=None):
+    for source, target in itertools.permutations(cluster.ids, 2):
+        if only in (None, source, target):
+            cluster.network.set_delay(source, target, seconds / 2)
+
+
+@pytest.mark.parametrize(("seconds", "advised"), [(0.55, 3), (1.5, 8)])
+async def test_errors_log_and_status_name_the_time_and_the_settings(autojump_clock, seconds, advised):
+    """With 1.5 s, no dial gets as far as the handshake."""
+    async with running_scenario() as cluster:
+        node = await cluster.elected()
+        set_round_trip(cluster, seconds)
+        await trio.sleep(20)
+        with pytest.raises(NoLeader, match=f"a round trip to n. takes {seconds:.2f} s.*{ADVICE} {advised} s"):
+            await node.propose(b"a")
+        others = {*cluster.ids} - {node.node_id}
+        assert sorted(others) == sorted(each.peer for each in cluster.seen(node.node_id, NetworkSlow))
+        status = await node.status()
+        assert {("network_slow", name) for name in others} <= problems(status)
+        assert "recover --help" not in problem(status, "no_quorum").remedy
+        set_round_trip(cluster, 0.001)
+        await until_status(node, "healthy")
+
+
+async def test_the_advised_settings_work(autojump_clock):
+    timeouts = Timeouts(heartbeat_timeout=3, election_timeout=3, dial_timeout=3)
+    async with running_scenario(timeouts=timeouts) as cluster:
+        await cluster.elected()
+        set_round_trip(cluster, 0.55)
+        await cluster.restart(*cluster.ids)
+        await trio.sleep(20)
+        leader = await cluster.elected()
+        for count in range(1, 20):
+            assert count == await leader.propose(b"a")
+        assert not any(cluster.seen(name, NetworkSlow) for name in cluster.ids)
+
+
+async def test_one_distant_member_is_named(autojump_clock):
+    async with running_scenario() as cluster:
+        leader = await cluster.elected()
+        distant = min({*cluster.ids} - {leader.node_id})
+        set_round_trip(cluster, 0.55, only=distant)
+        await trio.sleep(10)
+        await leader.propose(b"a")
+        found = problem(await leader.status(), "network_slow")
+        assert (found.member, "takes 0.55 s" in found.text, ADVICE in found.remedy) == (distant, True, True)
+        set_round_trip(cluster, 0.001)
+
+
+async def test_a_leader_that_hears_distant_followers_reports_no_outage(autojump_clock):
+    async with running_scenario() as cluster:
+        leader = await cluster.elected()
+        set_round_trip(cluster, 0.35)
+        await trio.sleep(10)
+        for _ in range(10):
+            await leader.propose(b"a")
+            assert {code for code, _ in problems(await leader.status())} == {"cut_off"}
+        set_round_trip(cluster, 0.001)
+
+
+async def test_a_pause_or_a_partition_is_no_slow_network(autojump_clock):
+    async with running_scenario() as cluster:
+        leader = await cluster.elected()
+        one, other = {*cluster.ids} - {leader.node_id}
+        cluster.pause(one)
+        await trio.sleep(4)
+        cluster.resume(one)
+        await trio.sleep(5)
+        cluster.partition([other])
+        await trio.sleep(4)
+        cluster.heal()
+        await trio.sleep(10)
+        assert not any(cluster.seen(name, NetworkSlow) for name in cluster.ids)

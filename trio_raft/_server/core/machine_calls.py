@@ -1,0 +1,69 @@
+"""The calls of the state machine that run in a thread, and whether one of them hangs.
+
+Nothing can end such a call, and all others wait behind it.  So this server can only say which one it is.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import attrs
+
+from trio_raft._runtime.environment import Clock, sleep_until_due
+from trio_raft._runtime.event_hub import EventHub
+from trio_raft._settings.config import Timeouts
+from trio_raft.events import MachineResumed, MachineStalled
+
+
+@attrs.frozen(eq=False)
+class MachineCall:
+    name: str
+    began: float
+
+
+class MachineCalls:
+    """Those that have not ended."""
+
+    def __init__(self, clock: Clock, timeouts: Timeouts) -> None:
+        self._clock = clock
+        self._timeouts = timeouts
+        self._awaited: list[MachineCall] = []
+        """The oldest comes first."""
+        self.running_read: MachineCall | None = None
+        """Set by the thread, because a read goes on when its caller has given up."""
+
+    @contextmanager
+    def waiting_for(self, name: str) -> Iterator[MachineCall]:
+        """The block waits for this method of the machine."""
+        call = MachineCall(name, self._clock.now())
+        self._awaited.append(call)
+        try:
+            yield call
+        finally:
+            self._awaited.remove(call)
+
+    def stall(self) -> MachineStalled | None:
+        """The call that has taken ``replication_stall_timeout``, if there is one."""
+        call, now = self._oldest(), self._clock.now()
+        if call is None or now < call.began + self._timeouts.replication_stall_timeout:
+            return None
+        return MachineStalled(call.name, now - call.began)
+
+    async def watch(self, events: EventHub) -> None:
+        """Publish each stall and its end, until cancelled."""
+        clock, interval = self._clock, self._timeouts.heartbeat_interval
+        while True:
+            await sleep_until_due(clock, self._stall_due, interval=interval)
+            call, stall = self._oldest(), self.stall()
+            if call is not None and stall is not None:
+                events.publish(stall)
+                while self._oldest() is call:
+                    await clock.sleep(interval)
+                events.publish(MachineResumed(call.name, clock.now() - call.began))
+
+    def _oldest(self) -> MachineCall | None:
+        return self.running_read or next(iter(self._awaited), None)
+
+    def _stall_due(self) -> float:
+        call = self._oldest()
+        began = self._clock.now() if call is None else call.began
+        return began + self._timeouts.replication_stall_timeout

@@ -1,0 +1,68 @@
+"""The members to which a round trip takes too long for the timeouts, and the settings that would allow it.
+
+The timeouts cannot follow the network by themselves: they bound the failover, and lease reads rely on them.
+
+    state       meaning                                    next
+    fast        no dial has been slow                      suspected when one is, whether it succeeds or not
+    suspected   a task measures (``round_trips.py``)       slow if the round trips are; otherwise fast
+    slow        errors and the status say so               fast when a round trip is short, or the member is gone
+"""
+
+import math
+from collections.abc import Callable
+
+from trio_raft._settings.config import Config
+from trio_raft._types.messages import ServerId
+from trio_raft.events import NetworkSlow
+
+LEASE_ROUND_TRIPS = 2.5
+"""A reply proves contact for the moment of its request, so two round trips and some jitter must fit into a lease."""
+
+DIAL_ROUND_TRIPS = 2.5
+"""One to connect, one for the handshake, and some jitter.  TLS takes one more."""
+
+ADVISED_ROUND_TRIPS = 5
+"""Enough for a dial and a vote, with TLS."""
+
+
+class SlowLinks:
+    """The links from one server."""
+
+    def __init__(self, config: Config) -> None:
+        timeouts = config.timeouts
+        dial_round_trips = DIAL_ROUND_TRIPS if config.tls is None else DIAL_ROUND_TRIPS + 1
+        self._timeouts = timeouts
+        self.longest = min(timeouts.leader_lease_timeout / LEASE_ROUND_TRIPS, timeouts.dial_timeout / dial_round_trips)
+        """Seconds of the longest round trip that the timeouts allow."""
+        self.slow: dict[ServerId, NetworkSlow] = {}
+        self._measured: set[ServerId] = set()
+        """The suspected and the slow ones."""
+        self.start_measuring: Callable[[ServerId], None] | None = None
+        """Starts the task.  None unless the node's tasks run."""
+
+    def note_dial(self, peer: ServerId, seconds: float) -> None:
+        """A dial has ended, in any way."""
+        if seconds > self.longest and peer not in self._measured and self.start_measuring is not None:
+            self._measured.add(peer)
+            self.start_measuring(peer)
+
+    def note_slow(self, peer: ServerId, seconds: float) -> None:
+        self.slow[peer] = NetworkSlow(peer, seconds, self._remedy(seconds))
+
+    def forget(self, peer: ServerId) -> None:
+        """The task has ended."""
+        self._measured.remove(peer)
+        self.slow.pop(peer, None)
+
+    def explained(self, reason: str) -> str:
+        """The reason for a missing leader, and the slowest link if there is one."""
+        slowest = max(self.slow.values(), key=lambda each: each.seconds, default=None)
+        return reason if slowest is None else f"{reason}; {slowest}"
+
+    def _remedy(self, seconds: float) -> str:
+        timeouts, advised = self._timeouts, math.ceil(ADVISED_ROUND_TRIPS * seconds)
+        names = ["heartbeat_timeout", "election_timeout", "dial_timeout"]
+        if timeouts.leader_lease_timeout < timeouts.heartbeat_timeout:
+            names.append("leader_lease_timeout")  # Otherwise it follows the first one.
+        too_short = ", ".join(f"timeouts.{name}" for name in names if getattr(timeouts, name) < advised)
+        return f"Check the network and the members' load, or raise {too_short} to {advised} s on all members"

@@ -1,0 +1,63 @@
+"""Measuring the round trip to a member after a slow dial (``core/slow_links.py``).
+
+The usual connections cannot tell a slow network from a dead member, because they give up first.  So this task dials
+with more patience, and times the greeting.
+
+House rule: what it finds only goes into texts.
+"""
+
+import math
+
+import attrs
+import trio
+
+from trio_raft._errors import ProtocolError
+from trio_raft._server.core.server import Server
+from trio_raft._server.status.gathering import dial_for_status
+from trio_raft._transport.channel import ChannelBroken
+from trio_raft._types.messages import ServerId
+
+SAMPLES = 2
+"""The shortest one counts.  A single one may have met a pause of either process."""
+
+PATIENCE = 10
+"""Dial timeouts for each sample."""
+
+PAUSE_SECONDS = 3.0
+"""Between two measurements of a slow link."""
+
+
+def start_measuring(nursery: trio.Nursery, server: Server, peer: ServerId) -> None:
+    """See ``SlowLinks.start_measuring``."""
+    nursery.start_soon(_measure, server, peer, name=f"round trips[{peer}]")
+
+
+async def _measure(server: Server, peer: ServerId) -> None:
+    """Return when the link to this peer is not slow, or no longer."""
+    links = server.slow_links
+    try:
+        while (seconds := await _slow_round_trip(server, peer)) is not None:
+            is_new = peer not in links.slow
+            links.note_slow(peer, seconds)
+            if is_new:
+                server.events.publish_problem(links.slow[peer], host=peer)
+            await server.environment.clock.sleep(PAUSE_SECONDS)
+    finally:
+        links.forget(peer)
+
+
+async def _slow_round_trip(server: Server, peer: ServerId) -> float | None:
+    """Seconds.  None if the timeouts allow it, or if the peer cannot be reached."""
+    usual = server.config.timeouts
+    patient = attrs.evolve(usual, dial_timeout=PATIENCE * usual.dial_timeout)
+    shortest = math.inf
+    for _ in range(SAMPLES):
+        try:
+            channel = await dial_for_status(server, peer, patient)
+        except (ChannelBroken, ProtocolError):
+            return None
+        await channel.drop()
+        shortest = min(shortest, channel.greeting_seconds)
+        if shortest <= server.slow_links.longest:
+            return None
+    return shortest
