@@ -42,7 +42,7 @@ from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorker
 from trio_raft.testing._world.errors import TooSlow
 from trio_raft.testing._world.member import CLUSTER_ID, DIRECTORY, WIPED, SimulatedMember, run_life
 from trio_raft.testing._world.network import MemoryNetwork
-from trio_raft.testing._world.own_storage import OwnStorage
+from trio_raft.testing._world.own_storage import OwnStorage, on_storage_of
 from trio_raft.testing._world.settings import ClusterSettings
 from trio_raft.testing._world.trace import Trace
 from trio_raft.testing._world.watched_transport import WatchedTransport
@@ -56,6 +56,9 @@ POLL_SECONDS = 0.01
 
 START_SECONDS = 60.0
 """Virtual seconds within which a node must have started, or have stopped."""
+
+DEPLOY_SECONDS = 10.0
+"""How long ``deploy`` waits for the cluster after each member, in virtual seconds."""
 
 LEADER_SECONDS = 60.0
 """How long ``until`` and ``wait_leader`` wait by default, in virtual seconds."""
@@ -72,10 +75,7 @@ class Cluster(Generic[MachineT_co]):
         *,
         trace: Trace | None = None,
     ) -> None:
-        passed: object = machine
-        if isinstance(passed, StateMachine):
-            name = type(cast("object", passed)).__name__
-            raise TypeError(f"pass the class {name}, not an instance: each member gets a state machine of its own")
+        _refuse_instance(machine)
         self.settings = settings
         self.seed = settings.seed
         self.ids: tuple[str, ...] = settings.ids
@@ -104,8 +104,10 @@ class Cluster(Generic[MachineT_co]):
         self.checker.watchers.append(self._note_acknowledged)
         self.invariants.nursery = nursery
         self._nursery = nursery
-        self._on_storage: dict[str, Callable[[], MachineT_co]] = {}
-        """With ``OwnStorage``: makes a machine on the storage of this member."""
+        self._storages: dict[str, object] = {}
+        """With ``OwnStorage``: the storage of each member."""
+        self._deployed: dict[str, Callable[[], Any]] = {}
+        """Since the first ``deploy``: what each member uses in place of ``make_machine``."""
         self._clients = 0
         self._opened: list[str] = []
         """The name of each client that ``open_client`` has opened."""
@@ -153,10 +155,9 @@ class Cluster(Generic[MachineT_co]):
         # The machine is on, and its process is not stopped.
         self.network.resume(node_id)
         self.network.thaw(node_id)
-        passed = cast("object", self.make_machine)
-        if isinstance(passed, OwnStorage) and node_id not in self._on_storage:
-            self._on_storage[node_id] = cast("OwnStorage[MachineT_co]", passed).on_new_storage()
-        make_machine = self._on_storage.get(node_id, self.make_machine)
+        make_machine = self._deployed.get(node_id, self.make_machine)
+        if isinstance(make_machine, OwnStorage):
+            make_machine = on_storage_of(node_id, cast("OwnStorage[MachineT_co]", make_machine), self._storages)
         await self._nursery.start(
             run_life, member, config, make_machine, transport, checker, name=f"{node_id}, life {member.lives}"
         )
@@ -200,7 +201,7 @@ class Cluster(Generic[MachineT_co]):
             self.network.thaw(member.id)
 
     async def _end(self, ids: Sequence[str], how: str) -> list[SimulatedMember[MachineT_co]]:
-        if self._on_storage:
+        if self._storages:
             # A storage cannot be frozen like a disk, so no task may be about to change it.
             await finish_moment()
         ending = [(member, member.life) for member in self._named(ids) if member.life is not None]
@@ -228,7 +229,7 @@ class Cluster(Generic[MachineT_co]):
         for member in self._named(ids):
             if disk != "same":
                 self.invariants.disk_replaced(member.id)
-                self._on_storage.pop(member.id, None)
+                self._storages.pop(member.id, None)
             if disk == "wiped":
                 member.disk = SimDisk()
                 member.disk_damage = WIPED
@@ -238,6 +239,54 @@ class Cluster(Generic[MachineT_co]):
                 member.disk = member.copy.snapshot()
                 member.disk_damage = "its disk was replaced by an old copy"
         await self.start(*ids)
+
+    async def deploy(self, machine: Callable[[], StateMachine[Any, Any]], *ids: str) -> None:
+        """A rolling upgrade or rollback: restart these members (default: all) with another state machine, in turn.
+
+        ``machine`` is as for ``running_cluster``.  Each member is killed, and started on its disk and its
+        ``OwnStorage``.  One that is down stays down, and gets the machine at its next start.  Servers and clients that
+        are created from now on get it, too.
+
+        After each member, this waits until all have caught up, and have switched to a version that all can run.  Faults
+        may prevent that, so it goes on after 10 virtual seconds in any case.
+
+        A class that is older than the cluster's version fails the run, unless ``expect_failure`` permits
+        IncompatibleVersion.  Cancelled: later members keep their machine, and the present one may stay down.
+        """
+        _refuse_instance(machine)
+        members = self._named(ids or self.ids)
+        self.invariants.note_deployed(machine)
+        for node_id in self.ids:
+            self._deployed.setdefault(node_id, self.make_machine)
+        self.make_machine = cast("Callable[[], MachineT_co]", machine)
+        for member in members:
+            self.trace.note(member.id, "gets another state machine")
+            self._deployed[member.id] = machine
+            if member.life is not None and not member.life.is_ending:
+                await self.kill(member.id)
+                await self.start(member.id)
+                await self._wait_deployed()
+        await trio.lowlevel.checkpoint()
+
+    async def _wait_deployed(self) -> None:
+        with self.clock.move_on_after(DEPLOY_SECONDS):
+            await self.wait_leader()
+            committed = self.invariants.truth.committed[-1].index
+            await self.until(lambda: self._have_reached(committed), "the members have caught up")
+            # The next heartbeats tell all members which commands the others know.
+            await self.clock.sleep(self.settings.timeouts.heartbeat_timeout)
+
+    def _have_reached(self, index: int) -> bool:
+        """Whether the running members follow a leader, and have applied this entry and any switch that is due."""
+        leader, members = self.leader(), self.configuration.members
+        servers = [server for server in self.servers() if server.node_id in members]
+        if leader is None or any(server.state.leader != leader.node_id for server in servers):
+            return False
+        due = min(server.versions.code.announced for server in servers) if len(servers) == len(members) else 0
+        return all(
+            server.state.last_applied >= index and server.versions.at(server.state.last_applied) >= due
+            for server in servers
+        )
 
     def copy_disk(self, *ids: str) -> None:
         """Copy what is durable on these members' disks now, for ``restart(disk="old copy")``."""
@@ -594,6 +643,12 @@ class Cluster(Generic[MachineT_co]):
         """Raise the first failure of the run, if there is one.  The end of the block does this in any case."""
         if self.checker.failure is not None:
             raise self.checker.failure
+
+
+def _refuse_instance(machine: object) -> None:
+    if isinstance(machine, StateMachine):
+        name = type(cast("object", machine)).__name__
+        raise TypeError(f"pass the class {name}, not an instance: each member gets a state machine of its own")
 
 
 def _draw_rate(settings: ClusterSettings, node_id: str) -> float:

@@ -24,14 +24,14 @@ from typing import Any, NoReturn, cast
 
 import attrs
 
-from trio_raft._calls.machine_types import latest_state_version
-from trio_raft._errors import LogCorrupt, RaftError, Removed, SnapshotCorrupt, error_text
+from trio_raft._errors import IncompatibleVersion, LogCorrupt, RaftError, Removed, SnapshotCorrupt, error_text
 from trio_raft._node import Node
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.apply import restore_machine
+from trio_raft._server.machine.versioning import code_of
 from trio_raft._types.entry import Entry, EntryKind
 from trio_raft._types.messages import Incarnation, ServerId
-from trio_raft.abc import Recovered, SnapshotStore, StoredSnapshot, StoreIdentity
+from trio_raft.abc import Recovered, SnapshotStore, StateMachine, StoredSnapshot, StoreIdentity
 from trio_raft.testing._checks.majorities import voter_sets
 from trio_raft.testing._checks.run_checker import flip_explains
 from trio_raft.testing._checks.state_comparison import DEFINE_EQUALITY, Replay, defines_equality, state_difference
@@ -364,7 +364,7 @@ def _check_states(cluster: AnyCluster, contents: Mapping[str, DiskContents]) -> 
     replay = Replay(reference, committed)
     for snapshot, node_id, store in sorted(found, key=lambda each: (each[0].position.index, each[1])):
         restored = cluster.make_machine()
-        if type(restored) is not type(reference) or snapshot.meta.state_version > latest_state_version(restored):
+        if type(restored) is not type(reference) or not _can_read(restored, snapshot):
             continue
         try:
             restore_machine(restored, store, snapshot)
@@ -377,6 +377,14 @@ def _check_states(cluster: AnyCluster, contents: Mapping[str, DiskContents]) -> 
             what = f"the snapshot up to entry {snapshot.position.index} on the disk of {node_id}"
             advice = "" if defines_equality(restored) else f"\n{DEFINE_EQUALITY}"
             _fail(cluster, f"{what} does not hold the state that the committed commands produce\n{difference}{advice}")
+
+
+def _can_read(machine: StateMachine[Any, Any], snapshot: StoredSnapshot) -> bool:
+    try:
+        code_of(machine).require_readable(snapshot.meta)
+    except IncompatibleVersion:
+        return False
+    return True
 
 
 def _fail(cluster: AnyCluster, problem: str) -> NoReturn:

@@ -8,6 +8,6 @@ and ``restart_checks``.  ``majorities`` counts votes for them.  ``violations`` r
 
 **Failures**: ``run_checker`` decides whether an injected fault explains that a node failed.
 
-**State machines**: ``state_comparison`` compares the states of the user's machines, and ``value_comparison`` single
-values.
+**State machines**: ``state_comparison`` compares the states of the user's machines, ``result_comparison`` their
+results, and ``value_comparison`` single values.
 """

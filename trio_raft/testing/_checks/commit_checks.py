@@ -10,6 +10,7 @@ from trio_raft.abc import Committed
 from trio_raft.testing._checks.ground_truth import ROOT, Identity, Slot
 from trio_raft.testing._checks.majorities import is_majority
 from trio_raft.testing._checks.observed_server import LifeChecks, ObservedLife
+from trio_raft.testing._checks.result_comparison import Outcome, ResultType, result_difference
 from trio_raft.testing._checks.session_checks import SessionChecks
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts
 from trio_raft.testing._checks.violations import TEST_ALONE
@@ -151,26 +152,31 @@ class CommitChecks(LifeChecks):
     def _not_received(self, *, before: int) -> list[Slot]:
         return self._life.slots[max(self._life.last_received, self._life.received_before) + 1 : before]
 
-    def after_apply(self, entry: Committed[object], result: object) -> None:
+    def after_apply(self, entry: Committed[object], result: object, machine: type, result_type: ResultType) -> None:
         """The state machine has returned this result, or raised ``Rejected``."""
         if self._last_result is not None:
             self._check_last_result(*self._last_result)
         slot = self._life.slots[entry.index]
-        outcome = parts(result, "result") if not isinstance(result, Rejected) else {"refused": str(result)}
+        described = parts(result, "result") if not isinstance(result, Rejected) else {"refused": str(result)}
         # A result without parts cannot change.
-        self._last_result = (slot, result) if len(outcome) > 1 else None
-        if slot.outcome is None:
-            slot.outcome = self._id, outcome
-            return
-        first, expected = slot.outcome
-        difference = compare(outcome, expected, names=("here", f"on {first}"))
+        self._last_result = (slot, result) if len(described) > 1 else None
+        outcome = Outcome(self._id, machine, result_type, described)
+        for first in slot.outcomes:
+            self._compare_results(slot, outcome, first)
+        if all(first.result_type != result_type for first in slot.outcomes):
+            slot.outcomes += (outcome,)
+
+    def _compare_results(self, slot: Slot, outcome: Outcome, first: Outcome) -> None:
+        difference = result_difference(outcome, first)
         if difference:
             self._fail(
                 "A command has the same result on every member (State Machine Safety, paper 5.4.3)",
-                expected=f"the result of {_text(slot)} on {first}",
+                expected=f"the result of {_text(slot)} on {first.member}",
                 seen=f"another result\n{difference}",
                 advice=f"Probably apply() uses more than the state and the command, or snapshot() leaves something "
-                f"out. {TEST_ALONE}",
+                f"out. {TEST_ALONE}"
+                if first.machine is outcome.machine
+                else "These members run different classes. Let entry.version decide where apply() has changed.",
             )
 
     def _check_last_result(self, slot: Slot, result: object) -> None:

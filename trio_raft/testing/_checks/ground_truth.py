@@ -12,7 +12,7 @@ House rule: nothing here is ever taken back, and the simulated servers never rea
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Any, Protocol
 
 import attrs
 
@@ -21,8 +21,8 @@ from trio_raft._server.core.versions import FIRST_VERSION, switch_in
 from trio_raft._types.configuration import Configuration, decode_configuration
 from trio_raft._types.entry import Entry, EntryKind, seconds_of, time_in
 from trio_raft._types.messages import Incarnation, ServerId
-from trio_raft.abc import SaveBootstrap
-from trio_raft.testing._checks.value_comparison import Parts
+from trio_raft.abc import SaveBootstrap, StateMachine
+from trio_raft.testing._checks.result_comparison import Outcome
 from trio_raft.testing._checks.violations import ViolationRecorder
 
 Identity = tuple[ServerId, Incarnation]
@@ -49,8 +49,8 @@ class Slot:
     commands: tuple[tuple[object, object, str], ...] = ()
     """(command type, command, repr) from the first state machine of each command type that received it.  The repr is
     kept because a machine may change the object."""
-    outcome: tuple[str, Parts] | None = None
-    """The member that applied it first, and the result there."""
+    outcomes: tuple[Outcome, ...] = ()
+    """The first result from each type of results."""
     not_applied_by: str = ""
     """A member that did not give it to its state machine: it is a repeated or refused command of a session."""
 
@@ -95,7 +95,7 @@ class Leadership:
 class CapturedState:
     """The snapshot that a state machine wrote."""
 
-    machine: type
+    machine: type[StateMachine[Any, Any]]
     """The class of the state machine.  Another class may write the same state differently."""
     state: bytes
     version: int = 1
@@ -137,6 +137,8 @@ class GroundTruth:
         """Each disk on which a complete map of members became durable, with that map."""
         self.captured: dict[int, dict[str, None]] = {}
         """Index of a command → digests of all states that were captured after it."""
+        self.capturing: dict[type[StateMachine[Any, Any]], None] = {}
+        """The classes that have captured them."""
         self.session_commands: dict[tuple[int, int, int], Slot] = {}
         """(session's index and term, sequence number) → the only copy of the command that is applied."""
         self.most_ahead = 0.0
@@ -150,8 +152,9 @@ class GroundTruth:
     def note_captured(self, command: int, digest: str, captured: CapturedState) -> CapturedState | None:
         """Record a state that was captured after this command.  Returns an earlier one to compare it with, or None.
 
-        None if this state is known already, or if no state of the same class is kept.
+        None if this state is known already, or if no earlier one is kept.
         """
+        self.capturing[captured.machine] = None
         digests = self.captured.setdefault(command, {})
         if digest in digests:
             return None
@@ -162,8 +165,7 @@ class GroundTruth:
             while self._state_bytes > CAPTURED_BYTES:
                 self._state_bytes -= len(self._states.pop(next(iter(self._states))).state)
             return None
-        first = self._states.get(command)
-        return first if first is not None and first.machine is captured.machine else None
+        return self._states.get(command)
 
     def find(self, index: int, term: int) -> Slot | None:
         """The entry with this index and term, or None if it was never created."""

@@ -50,6 +50,7 @@ from trio_raft.testing._checks.membership_checks import MembershipChecks
 from trio_raft.testing._checks.message_checks import check_order, check_sent, note_offered_snapshot
 from trio_raft.testing._checks.observed_server import ObservedLife, ObservedServer, SharedState
 from trio_raft.testing._checks.restart_checks import check_recovered
+from trio_raft.testing._checks.result_comparison import ResultType
 from trio_raft.testing._checks.snapshot_checks import HashedPieces, SnapshotChecks
 from trio_raft.testing._checks.state_comparison import MakeMachine
 from trio_raft.testing._checks.violations import Violation, ViolationRecorder
@@ -245,15 +246,16 @@ class Invariants:
         original, snapshot, restore = machine.apply, machine.snapshot, machine.restore
         # Not before the first command: the start of the node reports a machine that declares no type.
         command_type = cache(partial(declared_command_type, machine))
+        results = cache(partial(ResultType.of, machine))
 
         def apply(entry: Committed[Any]) -> Any:
             self._violations.guard(node_id, partial(self._before_apply, node_id, machine, entry, command_type()))
             try:
                 result = original(entry)
             except Rejected as rejection:
-                self._violations.guard(node_id, partial(self._after_apply, node_id, machine, entry, rejection))
+                self._violations.guard(node_id, partial(self._after_apply, node_id, machine, entry, rejection, results))
                 raise
-            self._violations.guard(node_id, partial(self._after_apply, node_id, machine, entry, result))
+            self._violations.guard(node_id, partial(self._after_apply, node_id, machine, entry, result, results))
             self._violations.guard(node_id, partial(self._run_user_invariants, node_id, machine, entry.index))
             return result
 
@@ -273,6 +275,10 @@ class Invariants:
         # Set them in __dict__, because the user's class may define __setattr__.
         vars(machine).update(apply=apply, snapshot=watched_snapshot, restore=watched_restore)
 
+    def note_deployed(self, make_machine: MakeMachine) -> None:
+        """Some members get machines from this function, which may be of another class."""
+        self._shared.deployed[type(make_machine())] = make_machine
+
     def _checks_of(self, node_id: str, machine: object) -> MachineChecks | None:
         """The checks of this machine, or None if its life has ended."""
         return self._checks.get(node_id) if self._machines.get(node_id) is machine else None
@@ -282,10 +288,12 @@ class Invariants:
         if checks is not None:
             checks.commit.before_apply(entry, command_type)
 
-    def _after_apply(self, node_id: str, machine: object, entry: Committed[Any], result: object) -> None:
+    def _after_apply(
+        self, node_id: str, machine: object, entry: Committed[Any], result: object, results: Callable[[], ResultType]
+    ) -> None:
         checks = self._checks_of(node_id, machine)
         if checks is not None:
-            checks.commit.after_apply(entry, result)
+            checks.commit.after_apply(entry, result, type(machine), results())
 
     def add(self, invariant: UserInvariant) -> None:
         """Call ``invariant`` with the state machines of all running members after each applied command.

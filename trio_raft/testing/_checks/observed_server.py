@@ -24,7 +24,7 @@ from trio_raft.events import Event, LeaderGone, MemberContradicts, PeerLostData,
 from trio_raft.testing._checks.durable_state import DurableState
 from trio_raft.testing._checks.ground_truth import CapturedState, GroundTruth, Identity, Slot
 from trio_raft.testing._checks.majorities import majority_value
-from trio_raft.testing._checks.state_comparison import MakeMachine, difference, late_difference
+from trio_raft.testing._checks.state_comparison import MakeMachine, difference, late_difference, reader_of
 from trio_raft.testing._checks.violations import TEST_ALONE, ViolationRecorder
 from trio_raft.testing._world.environment import SimulatedClock
 from trio_raft.testing._world.trace import Trace
@@ -119,6 +119,8 @@ class SharedState:
     """Virtual time."""
     make_machine: MakeMachine | None = None
     """Makes a state machine to compare states with.  None: states are not compared."""
+    deployed: dict[type, MakeMachine] = attrs.field(factory=dict[type, MakeMachine])
+    """The same for each class that was deployed later."""
     read_late: int = 0
     """How many snapshots were tested for reading live state."""
     servers: dict[ServerId, ObservedServer] = attrs.field(factory=dict[ServerId, ObservedServer])
@@ -193,16 +195,19 @@ class ObservedLife:
 
     def difference(self, slot: Slot, one: CapturedState, other: CapturedState) -> str:
         """Describe how two states that were captured after ``slot`` differ; empty if no difference is known."""
-        make_machine = self._shared.make_machine
+        make_machine = self._maker_of(reader_of(one, other))
         return "" if make_machine is None else difference(make_machine, slot, one, other)
 
     def late_difference(self, index: int, captured: CapturedState) -> str:
         """Describe how a snapshot changes if it is read late; empty if it does not.  Tries only the first snapshots."""
-        make_machine = self._shared.make_machine
+        make_machine = self._maker_of(captured.machine)
         if make_machine is None or self._shared.read_late >= SNAPSHOTS_READ_LATE:
             return ""
         self._shared.read_late += 1
         return late_difference(make_machine, captured, self.truth.committed, index)
+
+    def _maker_of(self, machine: type) -> MakeMachine | None:
+        return self._shared.deployed.get(machine, self._shared.make_machine)
 
     @property
     def configuration(self) -> Configuration:

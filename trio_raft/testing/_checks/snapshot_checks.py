@@ -222,7 +222,9 @@ class SnapshotChecks(LifeChecks):
                 seen=f"a restore to {slot}",
             )
         command = self._last_change(machine, slot.index)
-        if digest is not None and digest not in self._truth.captured.get(command, {}):
+        # Another class may have captured it, for which other entries change the state.
+        changes = [self._last_change(each, slot.index) for each in self._truth.capturing]
+        if digest is not None and not any(digest in self._truth.captured.get(each, {}) for each in changes):
             known = ", ".join(str(index) for index, digests in self._truth.captured.items() if digest in digests)
             self._fail(
                 "A snapshot holds the state after its last entry (State Machine Safety, paper 5.4.3, S8)",

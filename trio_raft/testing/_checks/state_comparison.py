@@ -9,13 +9,13 @@ House rule: only new state machines are changed here, never one that belongs to 
 
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, cast
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.machine_types import command_type
+from trio_raft._calls.machine_types import Host, command_type
 from trio_raft._errors import Rejected, error_text
 from trio_raft._server.core.versions import FIRST_VERSION, switch_in
-from trio_raft._server.machine.hooks import expire_of
+from trio_raft._server.machine.hooks import expire_of, hooks_of
 from trio_raft._server.machine.lifetime import next_expiry_of
 from trio_raft._server.machine.versioning import set_version, switch_version
 from trio_raft._types.entry import EntryKind, LogIndex, Term, command_in, is_in_session
@@ -88,10 +88,14 @@ def difference(
 ) -> str:
     """Describe how two states that were captured after ``slot`` differ; empty if they are equal.
 
-    Also empty if ``make_machine`` cannot make two new machines of the right class.
+    Also empty if ``make_machine`` cannot make two new machines of the class that ``reader_of`` names.  States of two
+    classes are compared only if that one writes the version in force; any other may write more than the older one.
     """
     pairs = [(make_machine(), captured) for captured in (one, other)]
-    if pairs[0][0] is pairs[1][0] or any(type(machine) is not captured.machine for machine, captured in pairs):
+    (first, _), (second, _) = pairs
+    if first is second or {type(first), type(second)} != {reader_of(one, other)}:
+        return ""
+    if one.machine is not other.machine and not _writes_version_in_force(first):
         return ""
     for machine, captured in pairs:
         try:
@@ -99,11 +103,20 @@ def difference(
             restore_state(machine, [captured.state], version=captured.version, index=slot.index, term=slot.term)
         except Exception as error:
             return f"a state on which restore() raises {error_text(error)}"
-    (first, _), (second, _) = pairs
     try:
         return state_difference(first, second, names=names)
     except Exception as error:
         return f"states that could not be compared: {error_text(error)}"
+
+
+def reader_of(one: CapturedState, other: CapturedState) -> type[AnyMachine]:
+    """The later of their classes."""
+    return max(one.machine, other.machine, key=lambda machine: machine.state_version)
+
+
+def _writes_version_in_force(machine: AnyMachine) -> bool:
+    whole = cast("object", machine)
+    return hooks_of(whole.own if isinstance(whole, Host) else machine).switch_version
 
 
 def late_difference(make_machine: MakeMachine, captured: CapturedState, committed: Sequence[Slot], index: int) -> str:

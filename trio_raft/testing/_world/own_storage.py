@@ -32,3 +32,10 @@ class OwnStorage(Generic[MachineT]):
     def on_new_storage(self) -> Callable[[], MachineT]:
         """A function that makes machines, all on the same new storage."""
         return partial(self._machine, self._storage())
+
+
+def on_storage_of(node_id: str, machine: OwnStorage[MachineT], storages: dict[str, object]) -> Callable[[], MachineT]:
+    """A function that makes machines on this member's storage.  Adds an empty one if the member has none."""
+    if node_id not in storages:
+        storages[node_id] = machine._storage()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    return partial(machine._machine, storages[node_id])  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]

@@ -1,0 +1,54 @@
+"""Compares the results that two members had for one command.
+
+During an upgrade, one of them may declare another type of results, with a new field.  Then only the values that both
+results have are compared.
+"""
+
+from itertools import pairwise
+from typing import Any, NamedTuple, cast
+
+from trio_raft._calls.machine_types import Host, result_type
+from trio_raft.abc import StateMachine
+from trio_raft.testing._checks.value_comparison import Parts, compare
+
+
+class ResultType(NamedTuple):
+    """What a machine declares."""
+
+    declared: object
+    of_guest: object = None
+    """Of the program's own machine beside a store."""
+
+    @classmethod
+    def of(cls, machine: StateMachine[Any, Any]) -> "ResultType":
+        whole = cast("object", machine)
+        return cls(result_type(machine), result_type(whole.own) if isinstance(whole, Host) else None)
+
+
+class Outcome(NamedTuple):
+    """A result or a refusal on one member."""
+
+    member: str
+    machine: type
+    result_type: ResultType
+    parts: Parts
+
+
+def result_difference(here: Outcome, first: Outcome) -> str:
+    """The parts that differ, a few lines; empty if no difference is known."""
+    names = "here", f"on {first.member}"
+    if here.result_type == first.result_type or "refused" in here.parts or "refused" in first.parts:
+        return compare(here.parts, first.parts, names=names)
+    if here.result_type.of_guest != first.result_type.of_guest:
+        return ""  # A store has encoded them, and bytes have no fields.
+    one, other = _values(here.parts), _values(first.parts)
+    shared = [place for place in one if place in other]
+    return compare({place: one[place] for place in shared}, {place: other[place] for place in shared}, names=names)
+
+
+def _values(parts: Parts) -> Parts:
+    """Without the objects and collections that contain them.  Each of these comes just before its first part."""
+    containers = {
+        place for place, following in pairwise(parts) if following.startswith((f"{place}.", f"{place}[", f"{place}{{"))
+    }
+    return {place: text for place, text in parts.items() if place not in containers}
