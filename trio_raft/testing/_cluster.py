@@ -212,6 +212,7 @@ class Cluster(Generic[MachineT_co]):
             member.workers.freeze()
             self.network.freeze(member.id)
             life.is_ending = True
+            life.times_ended += 1
             life.end()
         with self.clock.move_on_after(START_SECONDS) as timeout:
             for _, life in ending:
@@ -262,19 +263,22 @@ class Cluster(Generic[MachineT_co]):
         for member in members:
             self.trace.note(member.id, "gets another state machine")
             self._deployed[member.id] = machine
-            if member.life is not None and not member.life.is_ending:
+            life = member.life
+            if life is not None and not life.is_ending:
                 await self.kill(member.id)
-                await self.start(member.id)
+                # A fault that struck meanwhile may still change the disk, and decides when the member starts.
+                if life.times_ended == 1:
+                    await self.start(member.id)
                 await self._wait_deployed()
         await trio.lowlevel.checkpoint()
 
     async def _wait_deployed(self) -> None:
+        committed, interval = self.invariants.truth.committed[-1].index, self.settings.timeouts.heartbeat_interval
         with self.clock.move_on_after(DEPLOY_SECONDS):
-            await self.wait_leader()
-            committed = self.invariants.truth.committed[-1].index
-            await self.until(lambda: self._have_reached(committed), "the members have caught up")
+            while not self._have_reached(committed):
+                await self.clock.sleep(interval)
             # The next heartbeats tell all members which commands the others know.
-            await self.clock.sleep(self.settings.timeouts.heartbeat_timeout)
+            await self.clock.sleep(3 * interval)
 
     def _have_reached(self, index: int) -> bool:
         """Whether the running members follow a leader, and have applied this entry and any switch that is due."""

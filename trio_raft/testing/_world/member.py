@@ -55,6 +55,8 @@ class Life(Generic[MachineT]):
     ended: trio.Event = attrs.field(factory=trio.Event)
     is_ending: bool = False
     """A crash or a kill is under way.  The disk and the links are frozen already."""
+    times_ended: int = 0
+    """How many crashes and kills have struck it.  They may overlap."""
     programs: list[trio.CancelScope] = attrs.field(factory=list[trio.CancelScope])
     """The test's programs that run beside the node."""
 
