@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+import points_v1
 import trio_raft
 from tests.simulation.test_fixtures import run_pytest
 from tests.support.manual import DOCS, blocks, opening
@@ -61,15 +62,13 @@ def saved(machine, version):
     return trio_raft.SavedState(trio_raft.LogIndex(1), trio_raft.Term(1), version, iter(machine.snapshot()))
 
 
-async def test_both_formats_of_snapshots_are_restored():
+async def test_seats_are_restored():
     guide = Guide("state-machines")
-    await guide.run("Snapshots", 0)
-    await guide.run("Snapshots", 1)
-    old, new = guide.SavedSeats, guide.SavedSeats2
-    for writer, reader in [(old(), old()), (old(), new()), (new(), new())]:
-        writer.guests["A7"] = "ada"
-        reader.restore(saved(writer, writer.state_version))
-        assert reader.guests == {"A7": "ada"}
+    await guide.run("Snapshots")
+    writer, reader = guide.SavedSeats(), guide.SavedSeats()
+    writer.guests["A7"] = "ada"
+    reader.restore(saved(writer, writer.state_version))
+    assert reader.guests == {"A7": "ada"}
 
 
 async def test_seats_are_checked_compared_and_followed(raft_cluster, capsys):
@@ -135,18 +134,27 @@ async def test_traps_of_commands(raft_cluster):
             await node.propose(guide.Withdraw(Decimal(-1)))
 
 
-async def test_changed_commands_can_be_encoded(raft_cluster):
-    guide = Guide("commands")
-    await guide.run("Changing a class", 0)
-    await guide.run("Changing a class", 1)
+async def test_the_upgrade_of_the_points(raft_cluster):
+    shown = opening("deploying-versions")
+    assert (DOCS.parent / "examples" / "points_v2.py").read_text(encoding="utf-8").endswith(f'"""\n\n{shown}')
+    guide = Guide("deploying-versions")
+    await guide.run("Testing the upgrade")
+    await guide.test_the_upgrade(raft_cluster)
 
-    class Echo(trio_raft.StateMachine[guide.Command, guide.Command]):
-        def apply(self, entry):
-            return entry.command
 
-    async with raft_cluster(Echo) as cluster:
-        for command in (guide.Deposit(Decimal(1), "tip"), guide.DepositCents(100)):
-            assert await cluster.client().propose(command) == command
+async def test_points_skip_a_version_and_are_not_spent_before_the_switch(raft_cluster):
+    guide = Guide("deploying-versions")
+    await guide.run("Traps")
+    async with raft_cluster(points_v1.Points) as cluster:
+        await cluster.client().propose(points_v1.Earn(5))
+        await cluster.deploy(guide.Points3, "n1", "n2")
+        await cluster.kill("n1")
+        await cluster.deploy(guide.Points3, "n3")
+        with pytest.raises(trio_raft.Rejected, match="needs version 2"):
+            await cluster.client().propose(guide.Spend(1))
+        await cluster.start("n1")
+        await trio.sleep(3)
+        assert await cluster.client().propose(guide.Spend(1)) == guide.Balance(49, 1)
 
 
 async def test_calls_of_nodes_sessions_and_clients(in_memory, autojump_clock, capsys):

@@ -211,9 +211,10 @@ class Deploys:
 
     async def go_back_late(self, old, new):
         """A member goes back just when the last one has been upgraded, so it may be too late."""
-        with trio.move_on_after(20):
+        clock = self.cluster.clock
+        with clock.move_on_after(20):
             while any(server.versions.code.announced < new.state_version for server in self.cluster.servers()):
-                await trio.sleep(0.05)
+                await clock.sleep(0.05)
         await trio.sleep(self.random.uniform(0, 4 * self.plan.settings.timeouts.heartbeat_interval))
         member = self.random.choice(self.cluster.ids)
         await self.deploy(old, member)
