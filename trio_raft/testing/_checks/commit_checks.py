@@ -10,7 +10,7 @@ from trio_raft.abc import Committed
 from trio_raft.testing._checks.ground_truth import ROOT, Identity, Slot
 from trio_raft.testing._checks.majorities import is_majority
 from trio_raft.testing._checks.observed_server import LifeChecks, ObservedLife
-from trio_raft.testing._checks.result_comparison import Outcome, ResultType, result_difference
+from trio_raft.testing._checks.result_comparison import ResultType, SeenResult, result_difference
 from trio_raft.testing._checks.session_checks import SessionChecks
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts
 from trio_raft.testing._checks.violations import TEST_ALONE
@@ -160,13 +160,13 @@ class CommitChecks(LifeChecks):
         described = parts(result, "result") if not isinstance(result, Rejected) else {"refused": str(result)}
         # A result without parts cannot change.
         self._last_result = (slot, result) if len(described) > 1 else None
-        outcome = Outcome(self._id, machine, result_type, described)
+        outcome = SeenResult(self._id, machine, result_type, described)
         for first in slot.outcomes:
             self._compare_results(slot, outcome, first)
         if all(first.result_type != result_type for first in slot.outcomes):
             slot.outcomes += (outcome,)
 
-    def _compare_results(self, slot: Slot, outcome: Outcome, first: Outcome) -> None:
+    def _compare_results(self, slot: Slot, outcome: SeenResult, first: SeenResult) -> None:
         difference = result_difference(outcome, first)
         if difference:
             self._fail(

@@ -22,7 +22,7 @@ from trio_raft._types.configuration import Configuration, decode_configuration
 from trio_raft._types.entry import Entry, EntryKind, seconds_of, time_in
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import SaveBootstrap, StateMachine
-from trio_raft.testing._checks.result_comparison import Outcome
+from trio_raft.testing._checks.result_comparison import SeenResult
 from trio_raft.testing._checks.violations import ViolationRecorder
 
 Identity = tuple[ServerId, Incarnation]
@@ -49,7 +49,7 @@ class Slot:
     commands: tuple[tuple[object, object, str], ...] = ()
     """(command type, command, repr) from the first state machine of each command type that received it.  The repr is
     kept because a machine may change the object."""
-    outcomes: tuple[Outcome, ...] = ()
+    outcomes: tuple[SeenResult, ...] = ()
     """The first result from each type of results."""
     not_applied_by: str = ""
     """A member that did not give it to its state machine: it is a repeated or refused command of a session."""

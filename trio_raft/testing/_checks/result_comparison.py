@@ -25,7 +25,7 @@ class ResultType(NamedTuple):
         return cls(result_type(machine), result_type(whole.own) if isinstance(whole, Host) else None)
 
 
-class Outcome(NamedTuple):
+class SeenResult(NamedTuple):
     """A result or a refusal on one member."""
 
     member: str
@@ -34,7 +34,7 @@ class Outcome(NamedTuple):
     parts: Parts
 
 
-def result_difference(here: Outcome, first: Outcome) -> str:
+def result_difference(here: SeenResult, first: SeenResult) -> str:
     """The parts that differ, a few lines; empty if no difference is known."""
     names = "here", f"on {first.member}"
     if here.result_type == first.result_type or "refused" in here.parts or "refused" in first.parts:
