@@ -25,6 +25,7 @@ LONG = {
     "two-changes": Bounds(voters=2, learners=1, terms=3, entries=4, changes=2),
     "two-learners": Bounds(voters=2, learners=2, terms=2, entries=3, changes=1, wipes=1),
     "every-fault": Bounds(voters=3, learners=1, terms=2, entries=2, changes=1, restarts=1, wipes=1),
+    "rival-changes": Bounds(voters=4, learners=0, terms=2, entries=3, changes=2),
 }
 """``python -m tests.search`` runs these."""
 

@@ -25,7 +25,7 @@ def row_in_manual(name):
 
 def counterexample(name):
     with pytest.raises(Counterexample) as raised:
-        search(QUICK[name])
+        search((QUICK | LONG)[name])
     return str(raised.value).splitlines()
 
 
@@ -66,6 +66,14 @@ def test_campaign_that_depends_on_the_commit_index(monkeypatch):
     problem, *story = counterexample("two-voters")
     assert problem == "n1, n2 are a majority, but none of them could win"
     assert [line.partition(". ")[2] for line in story[-4:-2]] == ["n2 removes n2", "n2 restarts"]
+
+
+def test_change_before_the_leader_has_committed():
+    """Two leaders each remove a voter, and their majorities share no server: the error found in 2015 (M1)."""
+    with MUTANTS["change-before-own-commit"].applied():
+        problem, *story = counterexample("rival-changes")
+    assert problem == "n1 could win, but lacks a committed entry"
+    assert [line.split()[1] for line in story if " removes " in line] == ["n1", "n2"]
 
 
 def test_member_that_is_known_by_its_id_alone(monkeypatch):
