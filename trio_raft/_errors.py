@@ -120,6 +120,9 @@ def wrong_incarnation(*, known: str, found: str, directory: str) -> str:
     )
 
 
+_SALVAGE = "If no other member has the data, trio-raft recover --salvage DATA_DIRECTORY shows what can be saved."
+
+
 class StorageError(RaftError):
     """A write or a sync of the log failed.  The node stopped, and acknowledged nothing after it.
 
@@ -129,10 +132,12 @@ class StorageError(RaftError):
     """
 
     def __init__(self, path: Path, operation: str, problem: str, *, advice: str = "") -> None:
-        super().__init__(
+        text = (
             f"{operation} of {path} failed: {problem}. The node stopped and acknowledged nothing after that. "
             f"{advice or 'Check the disk'}, then start the node again."
         )
+        may_be_bad_block = operation == "reading" and not advice
+        super().__init__(f"{text} {_SALVAGE}" if may_be_bad_block else text)
         self.path = path
         self.operation = operation
         self.problem = problem
@@ -164,13 +169,14 @@ class LogCorrupt(RaftError):
     Nothing was changed.  The other members go on as long as they are a majority.  Next step: repair the disk or the
     file system.  If the damage stays, start the node with an empty directory, and the leader sends it all data again
     (``docs/runbook.md``).  Never restore an older copy: it lacks votes and entries that this member promised to keep.
+    If no other member has the data, ``trio_raft.recovery.recover`` with ``salvage`` saves the intact part.
     """
 
     def __init__(self, path: Path, *, offset: int, index: int, problem: str) -> None:
         super().__init__(
             f"{path} is damaged at byte {offset}, near log index {index}: {problem}. No crash causes this, so nothing "
             f"was changed. Repair the disk or the file system. If the damage stays and a majority of the members runs, "
-            f"move the data directory away and start this one again: the leader sends it all data."
+            f"move the data directory away and start this one again: the leader sends it all data. {_SALVAGE}"
         )
         self.path = path
         self.offset = offset
@@ -189,7 +195,7 @@ class SnapshotCorrupt(RaftError):
         super().__init__(
             f"snapshot {path} is damaged at byte {offset}: {problem}. Nothing was changed. Repair the disk or the file "
             f"system. If the damage stays and a majority of the members runs, move the data directory away and start "
-            f"this one again: the leader sends it all data."
+            f"this one again: the leader sends it all data. {_SALVAGE}"
         )
         self.path = path
         self.offset = offset

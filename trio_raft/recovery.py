@@ -4,7 +4,7 @@ No node may have the directories open, except for ``save_snapshot`` and the insp
 synchronous and may take long; in a process that also runs a node, call them in a thread.  ``progress`` is called now
 and then with what is done, how much is done, and the total.
 
-Recover only if so few members survived that they cannot form a majority::
+Recover only if so few members survived that they cannot form a majority, or if the only member's disk is damaged::
 
     import trio_raft.recovery
 
@@ -79,6 +79,7 @@ def recover(
     cluster_id: str,
     accept_data_loss: bool,
     survivor: Path | str | None = None,
+    salvage: bool = False,
     address: str = "",
     progress: ReportProgress = no_progress,
 ) -> Recovery:
@@ -87,6 +88,10 @@ def recover(
     The new node has the survivor's snapshot and entries, a new cluster id, a new incarnation, and a term above every
     term in any of the directories.  ``audit.jsonl`` records the recovery.  ``survivor`` selects one of the directories
     instead of the one that ``propose`` returns.  The directories are never changed.
+
+    A damaged directory is used only with ``salvage``.  Then its intact part counts like any other log: its newest
+    undamaged snapshot, and the entries up to the first one that cannot be read.  In the result, ``survivor.intact`` is
+    the last entry that was saved.  Those up to ``survivor.highest_index`` are lost, and any that the damage hides.
 
     ``accept_data_loss`` must be True: entries after the survivor's last one may be lost, even if clients were told that
     they succeeded, and entries that were never committed become committed.
@@ -101,6 +106,7 @@ def recover(
         Target(directory=absolute(to), node_id=node_id, cluster_id=cluster_id, address=address),
         accept_data_loss=accept_data_loss,
         survivor=None if survivor is None else absolute(survivor),
+        salvage=salvage,
         files=OsFiles(),
         progress=progress,
     )

@@ -255,7 +255,8 @@ def test_recover_with_nothing_whole(directory: Path, capsys: Captured) -> None:
     assert "DAMAGED" in out
     damaged = f"{segment_path(directory, 1)} is damaged at byte 1024, near log index 1: batch 3 is damaged"
     assert err.startswith(f"error: cannot recover from any of these directories. {directory}: {damaged}")
-    assert err.endswith("A crash cannot cause this damage. Nothing was changed.\n")
+    assert "A crash cannot cause this damage. With --salvage" in err
+    assert err.endswith("Nothing was changed.\n")
     result = run_json(capsys, "recover", directory, status=1)
     assert result["error"]["type"] == "RecoveryRefused"
     assert result["survivors"][0]["damage"]["type"] == "LogCorrupt"

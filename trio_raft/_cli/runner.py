@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from trio_raft._cli.console import CLOSED_PIPE, INTERRUPTED, escape_as_json, say_error
-from trio_raft._errors import RaftError
+from trio_raft._errors import LogCorrupt, RaftError, SnapshotCorrupt
 from trio_raft._recovery.as_json import error_line, error_plain
 
 NO_ANSWER = 6
@@ -84,6 +84,8 @@ def run(options: argparse.Namespace) -> int:
 def report(error: RaftError, options: argparse.Namespace) -> int:
     """Print the error, and return its exit status."""
     status, message = exit_status(error, options.group), error_line(error)
+    if isinstance(error, LogCorrupt | SnapshotCorrupt) and options.group != "offline":
+        message = str(error)  # A node has met the damage, so the advice for a node applies.
     kind = error.kind if isinstance(error, Failure) else type(error).__name__
     # Scripts that repair a directory need the path and the offset of the damage.
     details = error_plain(error) if options.group == "offline" else {}

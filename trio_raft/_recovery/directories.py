@@ -124,10 +124,13 @@ def is_in_use(files: OfflineFiles, directory: Path) -> bool:
 
 def segments_in(files: Files, directory: Path) -> list[int]:
     """The numbers of the log's segments, ascending.  Raises ConfigurationError if there are none."""
-    names_in(files, directory)
+    names = names_in(files, directory)
     numbers = segment_numbers(files, directory)
     if not numbers:
-        raise ConfigurationError("", f"{directory} has no log: no file in it is named log-NUMBER.segment")
+        problem = f"{directory} has no log: no file in it is named log-NUMBER.segment"
+        if any(map(position_in_name, names)):
+            problem += ". To make a new cluster from one of its snapshots, use trio-raft snapshot restore"
+        raise ConfigurationError("", problem)
     return numbers
 
 
@@ -139,16 +142,22 @@ def segment_headers(files: Files, directory: Path, numbers: list[int]) -> list[S
     found: list[SegmentHeader] = []
     for number in numbers:
         path = segment_path(directory, number)
-        data = read_file(files, path, max_bytes=MAX_SEGMENT_HEADER_BYTES)
-        header = decode_first_batch_header(data, segment_number=number)
-        if header and is_whole(header, data, 0):
-            try:
-                found.append(decode_segment_header(data, header))
-            except NewerFormat as error:
-                raise IncompatibleVersion(str(path), found=error.version, supported=FORMAT_VERSION) from error
-            except BadRecord:
-                continue
+        if header := header_in(read_file(files, path, max_bytes=MAX_SEGMENT_HEADER_BYTES), path, number):
+            found.append(header)
     return found
+
+
+def header_in(data: bytes, path: Path, number: int) -> SegmentHeader | None:
+    """The header of the segment that begins with these bytes; None if it is damaged.  Raises IncompatibleVersion."""
+    batch = decode_first_batch_header(data, segment_number=number)
+    if batch is None or not is_whole(batch, data, 0):
+        return None
+    try:
+        return decode_segment_header(data, batch)
+    except NewerFormat as error:
+        raise IncompatibleVersion(str(path), found=error.version, supported=FORMAT_VERSION) from error
+    except BadRecord:
+        return None
 
 
 def owner_of(headers: list[SegmentHeader]) -> StoreIdentity:

@@ -164,6 +164,11 @@ class OpenLog:
         entries = self.scanned.state.entries
         return LogPosition(entries.last_index, entries.last_term)
 
+    @property
+    def segment_bytes(self) -> int:
+        """Of the largest segment; 0 if there is none."""
+        return max((each.header.segment_bytes for each in self.scanned.segments), default=0)
+
     def entries(self, first: int, last: int) -> Iterator[Entry]:
         """Those of the entries ``first`` to ``last`` that exist, each checked.  Raises LogCorrupt, StorageError."""
         first, last = max(first, self.base.index + 1), min(last, self.last.index)

@@ -24,9 +24,19 @@ from trio_raft._recovery.atomic import new_directory, refuse_unless_empty
 from trio_raft._recovery.audit import write_audit
 from trio_raft._recovery.log import OpenLog
 from trio_raft._recovery.loss import LOSS
+from trio_raft._recovery.salvage import IntactPart
 from trio_raft._recovery.snapshot_copies import rewrite_snapshot
 from trio_raft._recovery.snapshots import SnapshotReport, report_of, whole_snapshot
-from trio_raft._recovery.survey import OpenSurvivor, Survey, Survivor, candidates, opened_all, propose, read_survivor
+from trio_raft._recovery.survey import (
+    OpenSurvivor,
+    Survey,
+    Survivor,
+    candidates,
+    opened_all,
+    propose,
+    read_survivor,
+    why_unusable,
+)
 from trio_raft._runtime.environment import random_id, seeded_by_the_system, unix_time
 from trio_raft._settings.config import MAX_SEGMENT_HEADER_BYTES, Limits
 from trio_raft._settings.names import check_address, check_cluster_id, check_id
@@ -112,24 +122,29 @@ def recover_to(
     *,
     accept_data_loss: bool,
     survivor: Path | None = None,
+    salvage: bool = False,
     files: OfflineFiles,
     progress: ReportProgress = no_progress,
 ) -> Recovery:
     """Make a new cluster of one node from the best of these directories, or from ``survivor``, which is one of them.
+
+    With ``salvage``, the intact part of a damaged directory counts too.
 
     Raises RecoveryRefused, DirectoryInUse, LogCorrupt (the checksum of a record), SnapshotCorrupt, IncompatibleVersion,
     StorageFull, StorageError, ConfigurationError.  After an error nothing is left behind.
     """
     directories = list(directories)
     _check_target(target, files, directories)
-    with opened_all(directories, files, progress=progress) as opened:
+    with opened_all(directories, files, verify=salvage, progress=progress) as opened:
         survey = Survey(tuple(each.survivor for each in opened))
-        chosen = _choose(opened, survey, survivor)
+        chosen = _choose(opened, survey, survivor, salvage=salvage)
         _check_cluster_id(target, survey.cluster_ids)
         if not accept_data_loss:
             raise RecoveryRefused(f"recovery can lose data, and the loss was not accepted: {LOSS}")
         term, founders = new_term(survey.highest_term), dict(chosen.survivor.founders)
         parent = Lineage.of(founders) if founders else _unknown_lineage()
+        if chosen.intact and chosen.snapshot and not founders:
+            parent = _lineage_in(chosen.snapshot.meta)
         with new_directory(files, target.directory) as directory:
             created = _write(
                 files,
@@ -138,7 +153,8 @@ def recover_to(
                 term=term,
                 lineage=parent.child(chosen.survivor.cluster_id, term),
                 snapshot=chosen.snapshot,
-                log=chosen.log,
+                log=chosen.log or chosen.intact,
+                highest_lost=max(each.highest_index for each in survey.survivors),
                 progress=progress,
             )
             facts = {"survivor": chosen.survivor, "directories": directories, "created": created, "accepted": LOSS}
@@ -237,15 +253,15 @@ def _check_cluster_id(target: Target, known: frozenset[str]) -> None:
         raise RecoveryRefused(f"cluster_id {target.cluster_id!r} {problem}; choose another id")
 
 
-def _choose(opened: list[OpenSurvivor], survey: Survey, wanted: Path | None) -> OpenSurvivor:
+def _choose(opened: list[OpenSurvivor], survey: Survey, wanted: Path | None, *, salvage: bool) -> OpenSurvivor:
     if wanted is None:
-        best = propose(survey)
+        best = propose(survey, salvage=salvage)
         return next(each for each in opened if each.survivor is best)
-    candidates(survey)  # Its refusals hold for the operator's own choice, too.
+    candidates(survey, salvage=salvage)  # Its refusals hold for the operator's own choice, too.
     for each in opened:
         if each.survivor.directory == wanted:
-            if each.log is None:
-                raise RecoveryRefused(f"cannot recover from {wanted}: {each.survivor.damage}")
+            if each.log is None and not (salvage and each.survivor.intact):
+                raise RecoveryRefused(f"cannot recover from {wanted}: {why_unusable(each.survivor)}")
             return each
     raise RecoveryRefused(f"{wanted} is not one of the directories that were given")
 
@@ -261,10 +277,11 @@ def _write(
     term: Term,
     lineage: Lineage,
     snapshot: StoredSnapshot | None,
-    log: OpenLog | None,
+    log: OpenLog | IntactPart | None,
+    highest_lost: int = 0,
     progress: ReportProgress,
 ) -> NewCluster:
-    """Fill the directory, and read it to check the result."""
+    """Fill the directory, and read it to check the result.  A damaged log has reached ``highest_lost``."""
     node_id = ServerId(target.node_id)
     incarnation = lineage.founder_incarnation(random_id(seeded_by_the_system()))
     members = {node_id: incarnation}
@@ -290,8 +307,9 @@ def _write(
         if log:
             time = _copy_entries(log, store, first=last.index + 1, progress=progress)
             time = max(time, snapshot.meta.time if snapshot else NO_TIME)
-            last, end = log.last, LogPosition(LogIndex(lost_after(log.last.index)[-1]), term)
-            for batch in _batches(placeholders(last.index, term, time), _room(log)):
+            last = log.last
+            end = LogPosition(LogIndex(lost_after(last.index, highest_lost)[-1]), term)
+            for batch in _batches(placeholders(last.index, term, time, highest_lost), _room(log)):
                 _append(store, batch)
     made = read_survivor(files, directory, progress)
     if made.survivor.damage or (made.survivor.term, made.survivor.last) != (term, end):
@@ -310,13 +328,13 @@ def _write(
     )
 
 
-def _segment_bytes(log: OpenLog | None) -> int:
+def _segment_bytes(log: OpenLog | IntactPart | None) -> int:
     """A segment size in which every batch of the survivor fits."""
-    sizes = [each.header.segment_bytes for each in log.scanned.segments] if log else []
-    return max(sizes, default=Limits().segment_bytes) + MAX_SEGMENT_HEADER_BYTES
+    largest = log.segment_bytes if log else 0
+    return (largest or Limits().segment_bytes) + MAX_SEGMENT_HEADER_BYTES
 
 
-def _copy_entries(log: OpenLog, store: FileLogStore, *, first: int, progress: ReportProgress) -> LogTime:
+def _copy_entries(log: OpenLog | IntactPart, store: FileLogStore, *, first: int, progress: ReportProgress) -> LogTime:
     """Returns the log time of the last one."""
     last, time = log.last.index, NO_TIME
     for batch in _batches(map(_without_configuration, log.entries(first, last)), _room(log)):
@@ -326,7 +344,7 @@ def _copy_entries(log: OpenLog, store: FileLogStore, *, first: int, progress: Re
     return time
 
 
-def _room(log: OpenLog) -> int:
+def _room(log: OpenLog | IntactPart) -> int:
     """Bytes of entries in one write, which must fit into a segment."""
     return min(COPY_BYTES, _segment_bytes(log) - MAX_SEGMENT_HEADER_BYTES)
 

@@ -156,7 +156,8 @@ def newest_whole(
     damaged: list[RaftError] = []
     for position in newest_first(names_of_node(files, directory)):
         try:
-            return _verify(files, directory, position, cluster_id=cluster_id, progress=progress), tuple(damaged)
+            found = whole_snapshot_at(files, directory, position, cluster_id=cluster_id, progress=progress)
+            return found, tuple(damaged)
         except (SnapshotCorrupt, IncompatibleVersion) as error:
             damaged.append(error)
         except StorageError as error:
@@ -172,15 +173,16 @@ def damaged_among(
     damaged: list[RaftError] = []
     for position in positions:
         try:
-            _verify(files, directory, position, progress=progress)
+            whole_snapshot_at(files, directory, position, progress=progress)
         except (SnapshotCorrupt, IncompatibleVersion) as error:
             damaged.append(error)
     return tuple(damaged)
 
 
-def _verify(
+def whole_snapshot_at(
     files: Files, directory: Path, position: LogPosition, *, cluster_id: str | None = None, progress: ReportProgress
 ) -> StoredSnapshot:
+    """Read and check the snapshot of this position.  Raises SnapshotCorrupt, and the errors of ``newest_whole``."""
     path = snapshot_path(directory, position)
     found = verify_snapshot(path, cluster_id=cluster_id, progress=progress, files=files)
     require_position(path, found.position, position)

@@ -1,14 +1,14 @@
 """Compare the data directories that survived, and propose the one to recover from.
 
 As in an election, the log with the higher last term is more up to date, then the longer one (E3).  A snapshot that ends
-after its log counts as the end of the log, as it does when a node starts.  A damaged directory is reported and never
-proposed, because it is unknown what it lacks.
+after its log counts as the end of the log, as it does when a node starts.  A damaged directory is reported.  Its intact
+part is proposed only on request, because it is unknown what it lacks.
 
 House rule: nothing here writes.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import attrs
@@ -26,12 +26,14 @@ from trio_raft._errors import (
 from trio_raft._recovery.as_json import error_line
 from trio_raft._recovery.directories import locked_for_reading, owner_of, quarantine_of, segment_headers, segments_in
 from trio_raft._recovery.log import OpenLog, open_beside
+from trio_raft._recovery.remains import is_bad_block
+from trio_raft._recovery.salvage import IntactPart
 from trio_raft._recovery.snapshots import SnapshotReport, newest_whole, report_of
 from trio_raft._storage.files import Files, OfflineFiles, ReportProgress, no_progress
 from trio_raft._storage.log_format import NO_VOTE, SegmentHeader
 from trio_raft._types.entry import LOG_START, LogIndex, Term
 from trio_raft._types.messages import Incarnation, ServerId
-from trio_raft.abc import LogPosition, SaveVote, StoredSnapshot
+from trio_raft.abc import LogPosition, SaveBootstrap, SaveVote, StoredSnapshot
 
 
 @attrs.frozen(kw_only=True)
@@ -63,11 +65,16 @@ class Survivor:
     """Why this server is quarantined; empty if it is not."""
     founders: tuple[tuple[ServerId, Incarnation], ...] = ()
     """The first members of its cluster, which tell two clusters with one id apart.  Empty if they are unknown."""
+    intact: LogPosition | None = None
+    """In a damaged directory, the last entry that ``salvage`` saves.  None if it saves nothing, or is not needed."""
+    highest_index: LogIndex = LOG_START.index
+    """In a damaged directory, the highest index of which there is a trace.  Later entries may have left none."""
 
     @property
     def freshness(self) -> tuple[Term, LogIndex, LogIndex]:
         """The greater, the more up to date (E3).  Of equal logs, the one with the newer snapshot starts faster."""
-        return self.last.term, self.last.index, self.snapshot.index if self.snapshot else LogIndex(0)
+        last = self.intact or self.last
+        return last.term, last.index, self.snapshot.index if self.snapshot else LogIndex(0)
 
 
 @attrs.frozen
@@ -88,14 +95,14 @@ class Survey:
         return max((each.term for each in self.survivors), default=Term(0))
 
 
-def propose(survey: Survey) -> Survivor:
+def propose(survey: Survey, *, salvage: bool = False) -> Survivor:
     """The best survivor: the most up-to-date one that is undamaged; of equal ones, the first that was named.
 
     A quarantined directory is proposed only if all are quarantined.  Raises RecoveryRefused if they belong to different
     clusters, even with one id, or if all are damaged or empty.  A single directory as ``init`` has left it does not
-    count as empty.
+    count as empty.  With ``salvage``, a damaged directory is proposed if its intact part is the most up to date.
     """
-    usable = candidates(survey)
+    usable = candidates(survey, salvage=salvage)
     _check_one_origin(survey)
     if not all(each.quarantined_for for each in survey.survivors):
         names = ", ".join(str(each.directory) for each in usable)
@@ -122,8 +129,11 @@ def _check_one_origin(survey: Survey) -> None:
         )
 
 
-def candidates(survey: Survey) -> list[Survivor]:
-    """The survivors that are neither damaged nor empty.  Raises RecoveryRefused if none is, or cluster ids differ."""
+def candidates(survey: Survey, *, salvage: bool) -> list[Survivor]:
+    """The survivors that are neither damaged nor empty, and then, with ``salvage``, those that have an intact part.
+
+    Raises RecoveryRefused if there is none, or cluster ids differ.
+    """
     if len(survey.cluster_ids) > 1:
         raise RecoveryRefused(
             f"these directories belong to different clusters: {', '.join(sorted(survey.cluster_ids))}"
@@ -131,21 +141,45 @@ def candidates(survey: Survey) -> list[Survivor]:
     whole = [each for each in survey.survivors if each.damage is None and each.last != LOG_START]
     if len(survey.survivors) == 1 and survey.survivors[0].never_started:
         return [survey.survivors[0]]
+    if salvage:
+        whole += [each for each in survey.survivors if each.intact]
     if not whole:
-        reasons = (
-            f"{each.directory}: {error_line(each.damage) if each.damage else 'its log has no entry'}"
-            for each in survey.survivors
-        )
+        reasons = (f"{each.directory}: {why_unusable(each)}" for each in survey.survivors)
         raise RecoveryRefused(f"cannot recover from any of these directories. {'. '.join(reasons)}")
     return whole
+
+
+def why_unusable(survivor: Survivor) -> str:
+    """Why a directory is no candidate, and what can still be done."""
+    if survivor.damage is None:
+        return "its log has no entry"
+    if survivor.intact:
+        return f"{error_line(survivor.damage)}. With --salvage (salvage=True), {salvage_text(survivor)}"
+    if _is_damage(survivor.damage):
+        return f"{error_line(survivor.damage)}. No intact part of it can be saved"
+    return error_line(survivor.damage)
+
+
+def salvage_text(survivor: Survivor) -> str:
+    """What the intact part of a damaged directory has, and what it lacks."""
+    last = (survivor.intact or LOG_START).index
+    saved = f"all entries up to {last} are saved"
+    if survivor.highest_index <= last:
+        return f"{saved}; there is no trace of a later one, but if the damage hides any, they are lost"
+    return f"{saved}; entries {last + 1} to {survivor.highest_index} are lost, and any later ones that the damage hides"
 
 
 def majority_of(opened: "Sequence[OpenSurvivor]", best: Survivor) -> tuple[ServerId, ...]:
     """The undamaged servers, if they are a majority: then they can serve without a recovery.  Otherwise empty.
 
-    The log of the best survivor says who the voters are.  A quarantined server does not vote.
+    The log of the best survivor says who the voters are; if it is damaged, the best undamaged log does.  A quarantined
+    server does not vote.
     """
-    configuration = next(each.log.configuration for each in opened if each.survivor is best and each.log is not None)
+    logs = {each.survivor.directory: each.log for each in opened if each.log is not None}
+    if not logs:
+        return ()
+    newest = max(logs.values(), key=lambda log: (log.last.term, log.last.index))
+    configuration = logs.get(best.directory, newest).configuration
     servers = [each.survivor for each in opened if each.survivor.damage is None and not each.survivor.quarantined_for]
     whole = sorted(each.node_id for each in servers if configuration.names(each.node_id, each.incarnation))
     return tuple(whole) if configuration.is_quorum(whole) else ()
@@ -159,15 +193,17 @@ class OpenSurvivor:
     log: OpenLog | None
     snapshot: StoredSnapshot | None
     """The newest undamaged snapshot."""
+    intact: IntactPart | None = None
+    """In place of a damaged log."""
     check: Callable[[], None] = lambda: None
     """Raises DirectoryInUse if a node has opened the directory meanwhile."""
 
 
 @contextmanager
 def opened_all(
-    directories: Iterable[Path], files: OfflineFiles, *, progress: ReportProgress = no_progress
+    directories: Iterable[Path], files: OfflineFiles, *, verify: bool = False, progress: ReportProgress = no_progress
 ) -> Iterator[list[OpenSurvivor]]:
-    """Lock all directories for reading, and read them.
+    """Lock all directories for reading, and read them.  ``verify`` also checks each record's own checksum.
 
     Raises DirectoryInUse, StorageError; ConfigurationError if a directory does not exist or has no log.
     """
@@ -176,13 +212,13 @@ def opened_all(
         if not distinct:
             raise ConfigurationError("", "no directory was given")
         checks = [stack.enter_context(locked_for_reading(files, directory)) for directory in distinct]
-        opened = [read_survivor(files, directory, progress) for directory in distinct]
+        opened = [read_survivor(files, directory, progress, verify=verify) for directory in distinct]
         for check in checks:
             check()
         yield [attrs.evolve(each, check=check) for each, check in zip(opened, checks, strict=True)]
 
 
-def read_survivor(files: Files, directory: Path, progress: ReportProgress) -> OpenSurvivor:
+def read_survivor(files: Files, directory: Path, progress: ReportProgress, *, verify: bool = False) -> OpenSurvivor:
     """Read a directory that is locked for reading.  Raises ConfigurationError if it has no log."""
     numbers = segments_in(files, directory)
     headers: list[SegmentHeader] = []
@@ -197,7 +233,10 @@ def read_survivor(files: Files, directory: Path, progress: ReportProgress) -> Op
         cluster_id = owner_of(headers).cluster_id or None
         snapshot, damaged = newest_whole(files, directory, cluster_id=cluster_id, progress=progress)
         log = open_beside(files, directory, snapshot, damaged, progress=progress)
+        if verify:
+            log.check_records(progress=progress)
     except (LogCorrupt, IncompatibleVersion, DirectoryMismatch, SnapshotCorrupt, StorageError) as error:
+        log = None
         damage = error
     owner = owner_of(headers)
     vote = log.scanned.state.vote if log else max((each.vote for each in headers), key=_term_of, default=NO_VOTE)
@@ -215,12 +254,41 @@ def read_survivor(files: Files, directory: Path, progress: ReportProgress) -> Op
         damaged_snapshots=damaged,
         damage=damage,
         quarantined_for=quarantined_for,
-        founders=tuple(sorted(bootstrap.incarnations.items())) if bootstrap and bootstrap.done else (),
+        founders=_founders(bootstrap),
         never_started=log is not None
         and not (vote.term or log.last.index)
         and log.configuration.voters == (owner.node_id,),
     )
+    if damage is not None and _is_damage(damage):
+        with suppress(IncompatibleVersion, DirectoryMismatch, StorageError):
+            return _with_intact_part(survivor, IntactPart(files, directory, progress))
     return OpenSurvivor(survivor, log, snapshot)
+
+
+def _is_damage(error: RaftError) -> bool:
+    """Is data lost?  Not if it is only too new, in the wrong place, or forbidden to read."""
+    return isinstance(error, LogCorrupt | SnapshotCorrupt) or is_bad_block(error)
+
+
+def _with_intact_part(survivor: Survivor, part: IntactPart) -> OpenSurvivor:
+    owner = owner_of(part.headers)
+    completed = attrs.evolve(
+        survivor,
+        cluster_id=owner.cluster_id or (part.snapshot.meta.cluster_id if part.snapshot else ""),
+        node_id=owner.node_id,
+        incarnation=owner.new_incarnation,
+        term=part.highest_term,
+        voted_for=part.vote.voted_for,
+        snapshot=report_of(part.snapshot) if part.snapshot else None,
+        founders=_founders(part.bootstrap),
+        intact=part.last if part.last != LOG_START else None,
+        highest_index=part.highest_index,
+    )
+    return OpenSurvivor(completed, None, part.snapshot, part)
+
+
+def _founders(bootstrap: SaveBootstrap | None) -> tuple[tuple[ServerId, Incarnation], ...]:
+    return tuple(sorted(bootstrap.incarnations.items())) if bootstrap and bootstrap.done else ()
 
 
 def _term_of(vote: SaveVote) -> Term:

@@ -108,8 +108,8 @@ def _encode(magic: bytes, parts: Sequence[bytes], records: int, *, number: int, 
     return batch
 
 
-def decode_batch_header(buffer: bytes, offset: int, *, salt: bytes) -> BatchHeader | None:
-    """The header of the batch at ``offset``; None if there is no valid one."""
+def decode_batch_header(buffer: bytes, offset: int, *, salt: bytes | None) -> BatchHeader | None:
+    """The header of the batch at ``offset``; None if there is no valid one.  Without the salt it is not checked."""
     return _decode_header(_BATCH_MAGIC, buffer, offset, salt)
 
 
@@ -118,12 +118,14 @@ def decode_first_batch_header(buffer: bytes, *, segment_number: int) -> BatchHea
     return _decode_header(_SEGMENT_MAGIC, buffer, 0, _salt_of_number(segment_number))
 
 
-def _decode_header(magic: bytes, buffer: bytes, offset: int, salt: bytes) -> BatchHeader | None:
+def _decode_header(magic: bytes, buffer: bytes, offset: int, salt: bytes | None) -> BatchHeader | None:
     if not buffer.startswith(magic, offset) or len(buffer) - offset < BATCH_HEADER_BYTES:
         return None
     header = buffer[offset : offset + _CHECKED_BYTES]
     _, length, number, records, zeros, checksum, header_checksum = _BATCH.unpack_from(buffer, offset)
-    if zlib.crc32(salt + header) != header_checksum or length < BATCH_HEADER_BYTES:
+    if salt is not None and zlib.crc32(salt + header) != header_checksum:
+        return None
+    if length < BATCH_HEADER_BYTES:
         return None
     return BatchHeader(length, number, records, zeros, checksum)
 

@@ -3,10 +3,12 @@
 Programs store plain indexes, as their position in ``Node.changes``.  One that names a lost entry must be an error.
 
 A restored snapshot gets an index above all earlier ones.  A recovered log cannot have a gap, so it ends with
-*placeholders*: no-op entries whose data is the index of the last entry that survived.  To earlier releases they are
-ordinary no-op entries.
+*placeholders*: no-op entries whose data is the index of the last entry that survived.  If a damaged log has shown
+later ones, the data is ``lost``, that index and the highest lost one.  To earlier releases they are ordinary no-op
+entries.
 """
 
+import struct
 from collections.abc import Iterator
 
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, LogTime, Term, make_entry, no_op_data_in
@@ -14,8 +16,14 @@ from trio_raft._types.entry import Entry, EntryKind, LogIndex, LogTime, Term, ma
 PLACEHOLDERS = 1 << 16
 """How far a survivor may have been behind.  They take 2.5 MiB."""
 
+MOST_KNOWN_LOST = 1 << 22
+"""Further placeholders, for the entries that a damaged log is known to have lost.  They take 224 MiB."""
+
 INDEXES_PER_SECOND = 1_000_000
 """More than a cluster uses, and few enough for an index to be exact as a JSON number, below 2^53."""
+
+_LOST = b"lost"
+_KNOWN_LOSS = struct.Struct("<4sQQ")
 
 
 def was_rebuilt(term: Term) -> bool:
@@ -28,19 +36,25 @@ def restored_index(index: LogIndex, unix_time: int) -> LogIndex:
     return LogIndex(max(index + INDEXES_PER_SECOND, unix_time * INDEXES_PER_SECOND))
 
 
-def placeholders(after: LogIndex, term: Term, time: LogTime) -> Iterator[Entry]:
+def placeholders(after: LogIndex, term: Term, time: LogTime, highest_lost: int = 0) -> Iterator[Entry]:
     """The entries that follow the last one of a survivor."""
     data = after.to_bytes(8, "little")
-    for index in lost_after(after):
+    if highest_lost > after:
+        data = _KNOWN_LOSS.pack(_LOST, after, highest_lost)
+    for index in lost_after(after, highest_lost):
         yield make_entry(index=LogIndex(index), term=term, kind=EntryKind.NO_OP, data=data, time=time)
 
 
-def lost_after(last: int) -> range:
-    """The indexes of the placeholders that follow this entry."""
-    return range(last + 1, last + 1 + PLACEHOLDERS)
+def lost_after(last: int, highest_lost: int = 0) -> range:
+    """The indexes of the placeholders that follow this entry, if the log is known to have reached ``highest_lost``."""
+    known = min(max(highest_lost - last, 0), MOST_KNOWN_LOST)
+    return range(last + 1, last + 1 + known + PLACEHOLDERS)
 
 
 def lost_around(record: bytes) -> range:
     """The indexes of this placeholder and all others of its recovery.  Empty for any other entry."""
     data = no_op_data_in(record)
+    if len(data) == _KNOWN_LOSS.size and data.startswith(_LOST):
+        _, after, highest_lost = _KNOWN_LOSS.unpack(data)
+        return lost_after(after, highest_lost)
     return lost_after(int.from_bytes(data, "little")) if len(data) == 8 else range(0)

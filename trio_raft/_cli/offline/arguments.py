@@ -180,6 +180,8 @@ def _add_recover(groups: Verbs) -> None:
     recover.add_argument(
         "--survivor", type=_path, metavar="DIR", help="recover from this directory instead of the best one"
     )
+    text = "also use the intact part of a damaged directory; its entries from the first unreadable one on are lost"
+    recover.add_argument("--salvage", action="store_true", help=text)
     recover.add_argument("--accept-data-loss", action="store_true", help="required with --to; see below")
     _add_target(recover, required=False)
 

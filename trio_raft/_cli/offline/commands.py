@@ -25,7 +25,7 @@ from trio_raft._recovery.log import entries_after, open_log
 from trio_raft._recovery.loss import LOSS
 from trio_raft._recovery.rebuild import NOT_IN_SNAPSHOT, Target, begin_cluster, recover_to, restore_to
 from trio_raft._recovery.snapshots import inspect_snapshot, inspect_snapshots, save_newest
-from trio_raft._recovery.survey import Survey, majority_of, opened_all, propose
+from trio_raft._recovery.survey import Survey, majority_of, opened_all, propose, salvage_text
 from trio_raft._settings.names import canonical_address
 from trio_raft._storage.files import ExportFiles, OsFiles
 from trio_raft._transport.identity import host_of
@@ -196,6 +196,7 @@ def recover(options: argparse.Namespace) -> int:
             _target(options),
             accept_data_loss=options.accept_data_loss,
             survivor=options.survivor,
+            salvage=options.salvage,
             files=FILES,
             progress=bar,
         )
@@ -204,20 +205,22 @@ def recover(options: argparse.Namespace) -> int:
     else:
         say(*survey_lines(recovered.survey))
         say(f"recovered from {recovered.survivor.directory}. You have accepted: {LOSS}.")
+        if recovered.survivor.damage:
+            say(f"It is damaged: {salvage_text(recovered.survivor)}.")
         say(*created_lines(recovered.created))
     return 0
 
 
 def _propose(options: argparse.Namespace) -> int:
-    with _bar() as bar, opened_all(options.directories, FILES, progress=bar) as opened:
+    with _bar() as bar, opened_all(options.directories, FILES, verify=options.salvage, progress=bar) as opened:
         survey = Survey(tuple(each.survivor for each in opened))
     if not options.json:
         say(*survey_lines(survey))
-        best = propose(survey)
+        best = propose(survey, salvage=options.salvage)
         say(*proposal_lines(best, majority_of(opened, best)))
         return 0
     try:
-        best = propose(survey)
+        best = propose(survey, salvage=options.salvage)
         proposal = {
             "ok": True,
             "proposal": best.directory,

@@ -15,7 +15,7 @@ from trio_raft._recovery.log import LogReport, SegmentReport
 from trio_raft._recovery.loss import LOSS
 from trio_raft._recovery.rebuild import NewCluster
 from trio_raft._recovery.snapshots import SnapshotReport, SnapshotsReport
-from trio_raft._recovery.survey import Survey, Survivor
+from trio_raft._recovery.survey import Survey, Survivor, salvage_text
 from trio_raft._types.entry import Entry
 from trio_raft._types.messages import CLIENT, Incarnation, ServerId
 from trio_raft.abc import LogPosition
@@ -155,7 +155,7 @@ def survey_lines(survey: Survey) -> Iterator[str]:
 
 
 def _survivor_lines(survivor: Survivor) -> Iterator[str]:
-    if survivor.cluster_id:
+    if survivor.node_id:
         vote = f"vote: {survivor.voted_for or 'none'}"
         yield (
             f"{survivor.node_id} in cluster {survivor.cluster_id}, incarnation {survivor.incarnation}; "
@@ -165,6 +165,8 @@ def _survivor_lines(survivor: Survivor) -> Iterator[str]:
         yield f"QUARANTINED: {survivor.quarantined_for}"
     if survivor.damage:
         yield f"DAMAGED: {error_line(survivor.damage)}"
+        if survivor.intact:
+            yield f"with --salvage, {salvage_text(survivor)}"
     else:
         yield f"last entry {position_text(survivor.last)}; the log begins after {survivor.base.index}"
     if snapshot := survivor.snapshot:
@@ -176,13 +178,13 @@ def _survivor_lines(survivor: Survivor) -> Iterator[str]:
 
 def proposal_lines(best: Survivor, majority: Sequence[ServerId]) -> Iterator[str]:
     """The proposed survivor, and how to recover from it.  ``majority``: the servers that need no recovery."""
-    yield f"best survivor: {best.directory}, last entry {position_text(best.last)}"
+    yield f"best survivor: {best.directory}, last entry {position_text(best.intact or best.last)}"
     if majority:
         yield f"No recovery is needed: {', '.join(majority)} are undamaged and form a majority. Start them unchanged."
         yield "Only if they can never run again, make a new cluster of one node from the best survivor, with:"
     else:
         yield "Only if no majority can ever run again, make a new cluster of one node from the best survivor, with:"
-    yield "  --to NEWDIR --node-id ID --cluster-id NEW --accept-data-loss"
+    yield f"  --to NEWDIR --node-id ID --cluster-id NEW --accept-data-loss{' --salvage' if best.damage else ''}"
     yield f"With these options you accept: {LOSS}. After the recovery:"
     yield from (f"  {line}" for line in WHAT_FOLLOWS)
     yield "Nothing was changed."
