@@ -284,8 +284,10 @@ def newer_log(node: Situation) -> Case:
 
 
 def newer_state(node: Situation) -> Case:
+    """The first start had version 2."""
+
     class Older(SavedCounter):
-        state_version = 0
+        state_version = 1
 
     node.machine = Older
     yield IncompatibleVersion, "Upgrade Older on this node"
@@ -378,6 +380,8 @@ async def test_start_after_following_the_advice(
         snapshots=Snapshots(trailing_entries=0),
     )
     node = Situation(config, monkeypatch)
+    if case is newer_state:
+        monkeypatch.setattr(SavedCounter, "state_version", 2)
     assert await node.start() == 1
     if case is damaged_snapshot:
         await shorten_log(node)

@@ -108,8 +108,6 @@ async def recover(
     run_blocking = environment.run_blocking
     found = await run_blocking(Worker.SNAPSHOT, stores.snapshots.open, identity)
     _check_restore(config, machine, found.newest)
-    if found.newest is not None:
-        machine.code.require_version(found.newest.meta.version_in_force)  # Before the log is tidied.
     recovered, switches = await _open_log(config, stores, identity, found, environment)
     versions = _recovered_versions(machine, found.newest, switches)
     await _check_applied(config, machine, stores, recovered, found.newest, environment)
@@ -343,7 +341,12 @@ def _recovered_versions(machine: MachineInfo, snapshot: StoredSnapshot | None, s
 
 
 def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapshot | None) -> None:
-    """Raise ConfigurationError if there is a snapshot that the state machine cannot restore."""
+    """Raise ConfigurationError if there is a snapshot that the state machine cannot restore.
+
+    Raises IncompatibleVersion if the cluster had switched to a later version by then.  The log is not tidied yet.
+    """
+    if snapshot is not None:
+        machine.code.require_version(snapshot.meta.version_in_force)
     if snapshot is not None and not machine.restores:
         raise ConfigurationError(
             "data_directory",

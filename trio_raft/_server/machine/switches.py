@@ -11,11 +11,13 @@ House rule: the note comes before the migration.  So older code never starts on 
 from contextlib import suppress
 from typing import Any
 
+from trio_raft._calls.machine_types import Host
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.versions import FIRST_VERSION, Switch
+from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._server.machine.versioning import set_version, switch_version
 from trio_raft._types.entry import LogIndex
@@ -82,11 +84,16 @@ class Switches:
         self.ahead = None
 
     def follow_up(self) -> None:
-        """An earlier release passes over a switch.  Only a snapshot of the new version keeps it from starting."""
+        """An earlier release passes over a switch.  Only a snapshot of the new version keeps it from starting.
+
+        A machine without ``switch_version`` may know nothing of switches, and keeps its log as long as before.
+        """
         self.is_just_applied = False
         server, snapshots = self._server, self._server.snapshots
         server.waiters.wake_all()
         settings = snapshots.settings
         is_automatic = bool(settings.threshold_entries or settings.threshold_bytes or settings.interval)
-        if is_automatic and self._prepared is not None and self._prepared.index > FOUNDING_ENTRIES:
+        whole: object = self._machine
+        has_hook = hooks_of(whole.own if isinstance(whole, Host) else self._machine).switch_version
+        if has_hook and is_automatic and self._prepared is not None and self._prepared.index > FOUNDING_ENTRIES:
             snapshots.want(self._prepared.index)
