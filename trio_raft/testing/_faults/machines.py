@@ -41,7 +41,7 @@ async def kill_at_expiry(nemesis: Nemesis, victim: str) -> None:
     def is_the_moment(node: Node[Any]) -> bool:
         nonlocal expiry
         if next_expiry_of(node.machine) > expiry:
-            outcomes = (slot.outcome[1] for slot in committed[node.last_applied :: -1] if slot.outcome)
+            outcomes = (slot.outcomes[0].parts for slot in committed[node.last_applied :: -1] if slot.outcomes)
             if "refused" in next(outcomes, ()):
                 return True
         expiry = next_expiry_of(node.machine)
