@@ -13,8 +13,10 @@ from trio_raft import Committed, ConfigurationError, Rejected, StateMachine, Sta
 from trio_raft._client.outage import Outage
 from trio_raft._runtime.environment import TrioClock, unix_time
 from trio_raft._runtime.topics import listeners
+from trio_raft._server.core.versions import FIRST_VERSION
 from trio_raft._server.machine.hooks import expire_of
 from trio_raft._server.machine.lifetime import machine_failure
+from trio_raft._server.machine.versioning import code_of
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import signature_of
 from trio_raft.store import StoreMachine
@@ -52,6 +54,8 @@ class Server:
         self.began: float = unix_time()
         """The log time at 0 on Trio's clock."""
         self._index, self._term = 0, 1
+        self._version = FIRST_VERSION
+        """As in a new cluster, that of the own machine is in force before its first command."""
         self._expire, self._not_before = expire_of(self._whole), -math.inf
         self._waiting: dict[trio.Event, tuple[Hashable, ...]] = {}
         listeners[id(self.machine)] = self._notify
@@ -63,7 +67,9 @@ class Server:
 
     def add_machine(self, own: StateMachine[Any, Any]) -> None:
         """The store may have state and waiters by now, so its own calls go on to use the first machine."""
-        self._whole = StoreMachine(own)
+        whole = StoreMachine(own)
+        self._version = code_of(whole).announced
+        self._whole = whole
         self._whole._state = self.machine._state  # noqa: SLF001
         self._expire = expire_of(self._whole)
         listeners[id(own)] = self._notify
@@ -99,7 +105,8 @@ class Server:
         self._index += 1
         result = None
         try:
-            result = machine.apply(Committed(LogIndex(self._index), Term(self._term), command, self._log_time()))
+            index, term = LogIndex(self._index), Term(self._term)
+            result = machine.apply(Committed(index, term, command, self._log_time(), self._version))
         except Rejected:
             raise
         except Exception as error:
