@@ -23,7 +23,7 @@ USE_REAL_FILES = (
     *("_storage/files.py", "_runtime/forks.py", "_runtime/platform.py"),
     "store/_background/mirror_process.py",  # Its mmap has no file.
     # No simulation has a control socket, runs backup or lock, or copies the files of a user's machine.
-    *("_control/address.py", "_cli/cluster/backup.py", "_cli/store/lock.py", "testing/_machine_check/files.py"),
+    *("_control/address.py", "_cli/cluster/backup.py", "_cli/store/lock.py", "testing/_world/machine_files.py"),
     "_cli/worker/processes/",  # Pipes and /proc.
 )
 READ_REAL_FILES = ("_settings/config.py", "_transport/credentials.py", "monitoring/_application.py")

@@ -1,5 +1,7 @@
 """Programs and web applications beside the members of a simulated cluster."""
 
+from contextlib import suppress
+
 import httpx2
 import pytest
 import trio
@@ -10,7 +12,7 @@ from starlette.routing import Route
 
 import trio_raft
 from tests.simulation.simulated import Counter, simulated
-from trio_raft.testing import running_cluster
+from trio_raft.testing import ClusterSettings, Latency, run, running_cluster
 
 Node = trio_raft.Node[Counter]
 
@@ -48,6 +50,54 @@ async def test_program_runs_while_its_member_runs() -> None:
         await cluster.start("n1")
         await trio.sleep(1)
         assert runs == ["n1 begins", "n1 ends", "n1 begins"]
+
+
+SLOW_LINKS = ClusterSettings(link=Latency(0.02, jitter=0.01))
+
+
+async def keep_writing(node: Node, pause: float = 0.0) -> None:
+    while True:
+        with suppress(trio_raft.RaftError, trio.ClosedResourceError):
+            await node.propose(1)
+        await trio.sleep(pause)
+
+
+@simulated
+async def test_program_that_keeps_writing() -> None:
+    """The final check passes although a write is under way at every moment of the program (X1)."""
+    async with running_cluster(Counter, SLOW_LINKS) as cluster:
+        await cluster.wait_leader()
+        cluster.run_beside(keep_writing)
+        await cluster.kill("n2")
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_task_outside_the_block_keeps_writing(seed: int) -> None:
+    """The final check cannot cancel it, and waits for a moment between two writes (X1)."""
+
+    async def main() -> None:
+        async with trio.open_nursery() as outside:
+            async with running_cluster(Counter, SLOW_LINKS) as cluster:
+                leader = await cluster.wait_leader()
+                follower = next(node for node in cluster.nodes.values() if node is not leader)
+                outside.start_soon(keep_writing, follower, 0.1)
+            outside.cancel_scope.cancel()
+
+    run(main, seed=seed)
+
+
+@pytest.mark.parametrize(
+    ("options", "seed"),
+    [({}, 7), ({"settings": SLOW_LINKS}, 7), ({"settings": ClusterSettings(seed=0)}, 0), ({"seed": 0}, 0)],
+)
+def test_cluster_takes_the_seed_of_the_run(options: dict, seed: int) -> None:
+    """Unless it names one itself."""
+
+    async def main() -> int | str:
+        async with running_cluster(Counter, size=1, **options) as cluster:
+            return cluster.seed
+
+    assert run(main, seed=7) == seed
 
 
 @simulated

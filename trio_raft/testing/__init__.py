@@ -52,7 +52,7 @@ What a test can do to the cluster:
 
 Your application can run beside the nodes: ``cluster.run_beside(program)`` calls ``program(node)`` at each start of each
 member, and ``cluster.serve_web(application)`` serves an ASGI application on each member, without sockets.  A machine
-that stores its state itself keeps it over crashes with ``OwnStorage``.
+that stores its state itself keeps it over crashes: pass a class that takes a path, or an ``OwnStorage``.
 
 Programs outside the cluster run the real ``trio_raft.Client``, each on a simulated host that faults can hit::
 

@@ -15,6 +15,7 @@ import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import permutations
 from typing import Any, Generic, Literal, TypeVar, cast
 
@@ -30,6 +31,7 @@ from trio_raft._settings.config import Config
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import CLIENT, DONE, ClientReplies, ClientReply, Message, ServerId
 from trio_raft.abc import StateMachine
+from trio_raft.testing._checks.equality import ask_new, close_connections
 from trio_raft.testing._checks.invariants import Invariants
 from trio_raft.testing._checks.majorities import is_majority, voter_sets
 from trio_raft.testing._checks.run_checker import RunChecker
@@ -42,7 +44,7 @@ from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorker
 from trio_raft.testing._world.errors import TooSlow
 from trio_raft.testing._world.member import CLUSTER_ID, DIRECTORY, WIPED, SimulatedMember, run_life
 from trio_raft.testing._world.network import MemoryNetwork
-from trio_raft.testing._world.own_storage import OwnStorage, on_storage_of
+from trio_raft.testing._world.own_storage import MachineFactory, MakeMachine, Storage
 from trio_raft.testing._world.settings import ClusterSettings
 from trio_raft.testing._world.trace import Trace
 from trio_raft.testing._world.watched_transport import WatchedTransport
@@ -70,7 +72,7 @@ class Cluster(Generic[MachineT_co]):
     def __init__(
         self,
         nursery: trio.Nursery,
-        machine: Callable[[], MachineT_co],
+        machine: MachineFactory[MachineT_co],
         settings: ClusterSettings,
         *,
         trace: Trace | None = None,
@@ -104,10 +106,10 @@ class Cluster(Generic[MachineT_co]):
         self.checker.watchers.append(self._note_acknowledged)
         self.invariants.nursery = nursery
         self._nursery = nursery
-        self._storages: dict[str, object] = {}
-        """With ``OwnStorage``: the storage of each member."""
-        self._deployed: dict[str, Callable[[], Any]] = {}
+        self._deployed: dict[str, MachineFactory[Any]] = {}
         """Since the first ``deploy``: what each member uses in place of ``make_machine``."""
+        self._last_machines: dict[str, MachineT_co] = {}
+        """Of each member whose files the simulation has made."""
         self._clients = 0
         self._opened: list[str] = []
         """The name of each client that ``open_client`` has opened."""
@@ -155,14 +157,38 @@ class Cluster(Generic[MachineT_co]):
         # The machine is on, and its process is not stopped.
         self.network.resume(node_id)
         self.network.thaw(node_id)
-        make_machine = self._deployed.get(node_id, self.make_machine)
-        if isinstance(make_machine, OwnStorage):
-            make_machine = on_storage_of(node_id, cast("OwnStorage[MachineT_co]", make_machine), self._storages)
+        make_machine = partial(self._open_machine, member, self._deployed.get(node_id, self.make_machine))
         await self._nursery.start(
             run_life, member, config, make_machine, transport, checker, name=f"{node_id}, life {member.lives}"
         )
         for program in self._programs:
             self._nursery.start_soon(self._run_beside, member, program)
+
+    def _open_machine(
+        self, member: SimulatedMember[MachineT_co], make_machine: MachineFactory[MachineT_co]
+    ) -> MachineT_co:
+        self._close_files(member)
+        if not member.storage.is_kept:
+            member.storage = Storage(make_machine)
+        machine = member.storage.open(make_machine)
+        if member.storage.directory is not None:
+            self._last_machines[member.id] = machine
+        return machine
+
+    def _close_files(self, member: SimulatedMember[MachineT_co]) -> None:
+        """The process of its last life is gone, and with it the locks on its databases."""
+        if member.id in self._last_machines:
+            close_connections(self._last_machines.pop(member.id))
+
+    def _drop_storage(self, member: SimulatedMember[MachineT_co]) -> None:
+        self._close_files(member)
+        member.storage.close()
+        member.storage = Storage()
+
+    def _drop_storages(self) -> None:
+        """The run has ended."""
+        for member in self.members.values():
+            self._drop_storage(member)
 
     async def start_new(self, *, address: str = "") -> str:
         """Start one more server, with an empty disk, and return its id.  It asks to join the cluster.
@@ -201,10 +227,12 @@ class Cluster(Generic[MachineT_co]):
             self.network.thaw(member.id)
 
     async def _end(self, ids: Sequence[str], how: str) -> list[SimulatedMember[MachineT_co]]:
-        if self._storages:
+        if any(member.storage.is_kept for member in self.members.values()):
             # A storage cannot be frozen like a disk, so no task may be about to change it.
             await finish_moment()
         ending = [(member, member.life) for member in self._named(ids) if member.life is not None]
+        # What ``node_closed`` still writes must not count.
+        images = {member.id: files.image() for member, _ in ending if (files := member.storage.directory)}
         for member, life in ending:
             self.trace.note(member.id, f"its {how}")
             # Freeze disk and links first: nothing that the cancelled tasks still do may get out.
@@ -219,6 +247,10 @@ class Cluster(Generic[MachineT_co]):
                 await life.ended.wait()
         if timeout.cancelled_caught:
             raise self.too_slow(f"these members did not end within {START_SECONDS:g} s: {ids}")
+        for member, _ in ending:
+            if member.storage.directory is not None and member.life is None:
+                self._close_files(member)
+                member.storage.directory.go_back(images[member.id])
         return [member for member, _ in ending]
 
     async def restart(self, *ids: str, disk: Literal["same", "wiped", "old copy"] = "same") -> None:
@@ -230,7 +262,7 @@ class Cluster(Generic[MachineT_co]):
         for member in self._named(ids):
             if disk != "same":
                 self.invariants.disk_replaced(member.id)
-                self._storages.pop(member.id, None)
+                self._drop_storage(member)
             if disk == "wiped":
                 member.disk = SimDisk()
                 member.disk_damage = WIPED
@@ -241,11 +273,11 @@ class Cluster(Generic[MachineT_co]):
                 member.disk_damage = "its disk was replaced by an old copy"
         await self.start(*ids)
 
-    async def deploy(self, machine: Callable[[], StateMachine[Any, Any]], *ids: str) -> None:
+    async def deploy(self, machine: MakeMachine, *ids: str) -> None:
         """A rolling upgrade or rollback: restart these members (default: all) with another state machine, in turn.
 
         ``machine`` is as for ``running_cluster``.  Each member is killed, and started on its disk and its
-        ``OwnStorage``.  One that is down stays down, and gets the machine at its next start.  Servers and clients that
+        own storage.  One that is down stays down, and gets the machine at its next start.  Servers and clients that
         are created from now on get it, too.
 
         After each member, this waits until all have caught up, and have switched to a version that all can run.  Faults
@@ -259,7 +291,7 @@ class Cluster(Generic[MachineT_co]):
         self.invariants.note_deployed(machine)
         for node_id in self.ids:
             self._deployed.setdefault(node_id, self.make_machine)
-        self.make_machine = cast("Callable[[], MachineT_co]", machine)
+        self.make_machine = cast("MachineFactory[MachineT_co]", machine)
         for member in members:
             self.trace.note(member.id, "gets another state machine")
             self._deployed[member.id] = machine
@@ -581,7 +613,7 @@ class Cluster(Generic[MachineT_co]):
             async with outside.open_client(
                 {member.id: member.address or f"{member.id}:1" for member in known},
                 CLUSTER_ID,
-                type(self.make_machine()),
+                cast("type[MachineT_co]", ask_new(self.make_machine, type)),
                 timeouts=self.settings.timeouts,
                 transport=self.network.transport(name),
                 environment=Environment(clock=self.clock, random=draws, run_blocking=VirtualWorkers(latency=0.0)),
@@ -599,13 +631,15 @@ class Cluster(Generic[MachineT_co]):
             self.acknowledged.append((message.index, message.term))
 
     def _encode(self, command: object) -> bytes:
-        return CommandCodec[Any](command_type(self.make_machine())).encode(command)
+        return CommandCodec[Any](ask_new(self.make_machine, command_type)).encode(command)
 
     def run_beside(self, program: "Program[MachineT_co]") -> None:
         """Run ``program(node)`` beside each member, now and after each later start.
 
         It is your program, or a part of it.  It is cancelled when its member is killed, crashes or fails.  An error of
         the program fails the run.  A pause does not stop the program itself, only the node that it uses.
+
+        It may run for ever.  After the block, the final check repairs all faults, and then cancels it.
         """
         self._programs.append(program)
         for member in self.members.values():
@@ -623,6 +657,13 @@ class Cluster(Generic[MachineT_co]):
                 # If the node has ended, the error is a consequence.  The reason is reported elsewhere.
                 if life.server is None or not life.server.closed:
                     raise
+
+    def _stop_programs(self) -> None:
+        """Cancel the programs of ``run_beside``, and start them no more."""
+        self._programs.clear()
+        for member in self.members.values():
+            for scope in member.life.programs if member.life else ():
+                scope.cancel()
 
     def serve_web(self, make_application: "Callable[[Node[MachineT_co]], Application]") -> WebServers[MachineT_co]:
         """Run an ASGI application beside each member, as a web server does: ``make_application(node)``.

@@ -1,7 +1,7 @@
 """The final check of a run: repair all faults, then show that the cluster works and has lost nothing.
 
 1. Repair the links, disks and clocks, and continue paused members.  If members are down, check that the others serve
-   without them (``_progress_check``).  Then start them.
+   without them (``_progress_check``).  Then start them, and soon cancel the programs of ``run_beside``.
 2. Wait until all members follow one leader and have applied its whole log, all membership changes have ended, and the
    removed servers have stopped.
 3. Check that a write and a read succeed.
@@ -10,6 +10,7 @@
    with everything that was committed, and must contain every acknowledged write.  A snapshot must hold the state that
    the committed commands produce: the check restores it into a new state machine, applies the commands to another new
    one, and compares the two.
+6. Compare the rows in the SQLite databases of the members.
 
 A member may refuse to take part if its disk was damaged.  One with an empty disk must be readmitted by the others, and
 one with an old copy must be repaired.  If too few are left for a majority, the run is inconclusive: the cluster is not
@@ -32,15 +33,16 @@ from trio_raft._server.machine.versioning import code_of
 from trio_raft._types.entry import Entry, EntryKind
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import Recovered, SnapshotStore, StateMachine, StoredSnapshot, StoreIdentity
+from trio_raft.testing._checks.equality import DEFINE_EQUALITY, Compared, defines_equality, spare
 from trio_raft.testing._checks.majorities import voter_sets
 from trio_raft.testing._checks.run_checker import flip_explains
-from trio_raft.testing._checks.state_comparison import DEFINE_EQUALITY, Replay, defines_equality, state_difference
+from trio_raft.testing._checks.state_comparison import Replay, equality_of
+from trio_raft.testing._checks.violations import TEST_ALONE
 from trio_raft.testing._cluster import POLL_SECONDS, Cluster
 from trio_raft.testing._progress_check import check_progress
 from trio_raft.testing._world.disk import SimDisk
 from trio_raft.testing._world.errors import InvariantViolation, SimulationFailed
 from trio_raft.testing._world.member import WIPED, SimulatedMember
-from trio_raft.testing._world.own_storage import OwnStorage
 
 CONVERGE_SECONDS = 120.0
 """Virtual seconds within which a repaired cluster must agree on one leader and one log."""
@@ -63,6 +65,8 @@ WHOLE_LOG = 1 << 40
 
 CHECK = "Every disk holds all committed entries (S1, S6, S8)"
 
+SAME_STATE = "The same commands lead to the same state (State Machine Safety, paper 5.4.3)"
+
 AnyCluster = Cluster[Any]
 AnyMember = SimulatedMember[Any]
 
@@ -77,12 +81,16 @@ async def repair_and_check(cluster: AnyCluster) -> None:
             await cluster.start(node_id)
     # A leader that a fault had cut off may still step down after the repair, when its lease ends.
     await cluster.clock.sleep(SETTLE_HEARTBEAT_TIMEOUTS * cluster.settings.timeouts.heartbeat_timeout)
+    # While they write, there may be no moment at which all members have the whole log.
+    cluster._stop_programs()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     leader = await _converge(cluster)
     await _check_service(cluster, leader)
     await _check_stable_term(cluster)
     # Meanwhile a session may have expired.  The leader appends an entry to tell the others.
     await _converge(cluster)
+    await _wait_for_outcomes(cluster)
     check_disks(cluster, required_members(cluster))
+    _check_rows(cluster)
 
 
 async def _converge(cluster: AnyCluster) -> Node[Any]:
@@ -123,6 +131,19 @@ async def _converge(cluster: AnyCluster) -> Node[Any]:
         failure.conclusive = False
         raise failure
     return cast("Node[Any]", cluster.leader())
+
+
+async def _wait_for_outcomes(cluster: AnyCluster) -> None:
+    """A task outside the block may still write.  A proposal that never ends is reported by ``Invariants.finish``."""
+    end = cluster.clock.now() + SERVE_SECONDS
+    while cluster.clock.now() < end and any(_has_proposals(cluster, node_id) for node_id in cluster.ids):
+        await cluster.clock.sleep(POLL_SECONDS)
+        await _converge(cluster)
+
+
+def _has_proposals(cluster: AnyCluster, node_id: str) -> bool:
+    life = cluster.invariants.observed(node_id).life
+    return life is not None and bool(life.waiting_tickets())
 
 
 async def _return_removed(cluster: AnyCluster) -> None:
@@ -353,30 +374,57 @@ def _check_states(cluster: AnyCluster, contents: Mapping[str, DiskContents]) -> 
     found = [(each.snapshot, node_id, each.store) for node_id, each in contents.items() if each.snapshot is not None]
     if not found:
         return
-    committed = cluster.invariants.truth.committed
-    reference = cluster.make_machine()
-    may_share_storage = reference.applied_index() is not None and not isinstance(
-        cast("object", cluster.make_machine), OwnStorage
-    )
-    if may_share_storage or any(reference is machine for machine in cluster.machines.values()):
-        # The machine keeps its state on a disk of its own, or is in use: a new one does not start empty.
-        return
-    replay = Replay(reference, committed)
-    for snapshot, node_id, store in sorted(found, key=lambda each: (each[0].position.index, each[1])):
-        restored = cluster.make_machine()
-        if type(restored) is not type(reference) or not _can_read(restored, snapshot):
-            continue
-        try:
-            restore_machine(restored, store, snapshot)
-            expected = replay.advance(snapshot.position.index)
-            difference = state_difference(restored, expected, names=("in the snapshot", "after the commands"))
-        except Exception as error:
-            reason = str(error) if isinstance(error, RaftError) else error_text(error)
-            _fail(cluster, f"the state in snapshot {snapshot.position} of {node_id} could not be compared: {reason}")
-        if difference:
-            what = f"the snapshot up to entry {snapshot.position.index} on the disk of {node_id}"
-            advice = "" if defines_equality(restored) else f"\n{DEFINE_EQUALITY}"
-            _fail(cluster, f"{what} does not hold the state that the committed commands produce\n{difference}{advice}")
+    with spare(cluster.make_machine) as reference:
+        may_share_storage = reference.machine.applied_index() is not None and not reference.storage.is_kept
+        if may_share_storage or any(reference.machine is machine for machine in cluster.machines.values()):
+            # The machine keeps its state on a disk of its own, or is in use: a new one does not start empty.
+            return
+        equality = equality_of(cluster.make_machine, reference)
+        replay = Replay(reference.machine, cluster.invariants.truth.committed)
+        for snapshot, node_id, store in sorted(found, key=lambda each: (each[0].position.index, each[1])):
+            with spare(cluster.make_machine) as restored:
+                machine, position = restored.machine, snapshot.position
+                if type(machine) is not type(reference.machine) or not _can_read(machine, snapshot):
+                    continue
+                try:
+                    restore_machine(machine, store, snapshot)
+                    replay.advance(position.index)
+                    difference = equality.difference(restored, reference, ("in the snapshot", "after the commands"))
+                except Exception as error:
+                    reason = str(error) if isinstance(error, RaftError) else error_text(error)
+                    _fail(cluster, f"the state in snapshot {position} of {node_id} could not be compared: {reason}")
+            if difference:
+                what = f"the snapshot up to entry {position.index} on the disk of {node_id}"
+                problem = f"{what} does not hold the state that the committed commands produce\n{difference}"
+                _fail(cluster, problem if equality.by_method else f"{problem}\n{DEFINE_EQUALITY}")
+
+
+def _check_rows(cluster: AnyCluster) -> None:
+    """Members that have applied the same entries have the same rows, also if their machine takes no snapshots.
+
+    Their attributes are not compared: a running machine may count its reads, or know its node.
+    """
+    firsts: dict[object, tuple[str, Compared]] = {}
+    for server in _required_servers(cluster):
+        node_id = server.node_id
+        machine: StateMachine[Any, Any] = cluster.machines[node_id]
+        one = Compared(machine, cluster.members[node_id].storage)
+        if one.has_storage and one.rows():
+            # A machine may store its state as rarely as it likes.
+            first_id, first = firsts.setdefault((type(one.machine), machine.applied_index()), (node_id, one))
+            if difference := _row_difference(cluster, first, one, (f"on {first_id}", f"on {node_id}")):
+                advice = (
+                    "Probably apply() is not deterministic: it uses random numbers or a clock. If these rows are not "
+                    f"part of the state, define `__eq__` in the class. {TEST_ALONE}"
+                )
+                problem = f"{first_id} and {node_id} have different rows after the same commands\n{difference}"
+                raise InvariantViolation(cluster.seed, f"{problem}\n{advice}", check=SAME_STATE)
+
+
+def _row_difference(cluster: AnyCluster, one: Compared, other: Compared, names: tuple[str, str]) -> str:
+    if one.rows() == other.rows() or (defines_equality(one.machine) and one.machine == other.machine):
+        return ""
+    return equality_of(cluster.make_machine, one).row_difference(one, other, names)
 
 
 def _can_read(machine: StateMachine[Any, Any], snapshot: StoredSnapshot) -> bool:

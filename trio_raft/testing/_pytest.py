@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from trio_raft.testing._cluster import Cluster
     from trio_raft.testing._running_cluster import StartCluster
     from trio_raft.testing._store.memory_store import MemoryStore
+    from trio_raft.testing._world.own_storage import MachineFactory
 
 MachineT = TypeVar("MachineT", bound="StateMachine[Any, Any]")
 
@@ -99,7 +100,7 @@ def raft_cluster(request: pytest.FixtureRequest, raft_seed: int | str) -> StartC
     repeat = f"To repeat it: pytest {shlex.quote(node_id)} --raft-seed {shlex.quote(str(raft_seed))}"
 
     def start(
-        machine: Callable[[], MachineT],
+        machine: MachineFactory[MachineT],
         settings: ClusterSettings | None = None,
         *,
         size: int | None = None,

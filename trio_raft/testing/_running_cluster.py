@@ -15,7 +15,9 @@ import trio
 from trio_raft.abc import StateMachine
 from trio_raft.testing._cluster import Cluster
 from trio_raft.testing._final_check import repair_and_check
-from trio_raft.testing._world.settings import ClusterSettings, refuse_unknown
+from trio_raft.testing._world.determinism import seed_of_run
+from trio_raft.testing._world.own_storage import MachineFactory
+from trio_raft.testing._world.settings import ClusterSettings, DefaultSeed, refuse_unknown
 from trio_raft.testing._world.trace import Trace
 
 MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
@@ -26,7 +28,7 @@ class StartCluster(Protocol):
 
     def __call__(
         self,
-        machine: Callable[[], MachineT],
+        machine: MachineFactory[MachineT],
         settings: ClusterSettings | None = None,
         *,
         size: int | None = None,
@@ -37,7 +39,7 @@ class StartCluster(Protocol):
 
 @asynccontextmanager
 async def running_cluster(
-    machine: Callable[[], MachineT],
+    machine: MachineFactory[MachineT],
     settings: ClusterSettings = ClusterSettings(),  # noqa: B008  # frozen
     *,
     size: int | None = None,
@@ -47,9 +49,12 @@ async def running_cluster(
 ) -> AsyncIterator["Cluster[MachineT]"]:
     """Run a cluster of the members n1, n2 and so on during an ``async with`` block, and check it at the end.
 
-    ``machine`` makes the state machine of each member.  If its class defines ``snapshot``, it also makes some to
-    compare states with.  ``size`` and ``seed`` override the ``settings``.  ``trace`` receives the log of the
-    simulation.
+    ``machine`` makes the state machine of each member, and some more to compare states with.  It is what
+    ``check_machine`` takes.  If it requires an argument, that is a path in a temporary directory of the member, whose
+    files outlast a crash and are removed after the block.
+
+    ``size`` and ``seed`` override the ``settings``.  If neither names a seed, it is that of ``run``.  ``trace``
+    receives the log of the simulation.
 
     Needs virtual time: call it inside ``trio_raft.testing.run``, or use the fixture ``raft_cluster``.
 
@@ -58,9 +63,9 @@ async def running_cluster(
     passes through, with the seed in a note.
     """
     refuse_unknown("running_cluster", unknown)
-    settings = attrs.evolve(
-        settings, size=settings.size if size is None else size, seed=settings.seed if seed is None else seed
-    )
+    if seed is None:
+        seed = seed_of_run.get() if isinstance(settings.seed, DefaultSeed) else settings.seed
+    settings = attrs.evolve(settings, size=settings.size if size is None else size, seed=seed)
     async with checked_cluster(lambda nursery: Cluster(nursery, machine, settings, trace=trace)) as cluster:
         await cluster.start()
         yield cluster
@@ -103,7 +108,11 @@ async def checked_cluster(make: Callable[[trio.Nursery], Cluster[MachineT]]) -> 
             raise error
         finally:
             error.__context__ = context
-    _raise_failure(cluster)
+    finally:
+        if cluster is not None:
+            cluster._drop_storages()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    if cluster is not None:
+        _raise_failure(cluster)
 
 
 def _raise_failure(cluster: Cluster[Any]) -> None:

@@ -8,6 +8,7 @@ and ``restart_checks``.  ``majorities`` counts votes for them.  ``violations`` r
 
 **Failures**: ``run_checker`` decides whether an injected fault explains that a node failed.
 
-**State machines**: ``state_comparison`` compares the states of the user's machines, ``result_comparison`` their
-results, and ``value_comparison`` single values.
+**State machines**: ``equality`` says when two of the user's machines hold the same state, with ``value_comparison`` for
+single values and ``sqlite_rows`` for databases.  ``state_comparison`` compares their snapshots, and replays the log.
+``result_comparison`` compares their results.
 """

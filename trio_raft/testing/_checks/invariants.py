@@ -44,6 +44,7 @@ from trio_raft.events import Event
 from trio_raft.testing._checks.commit_checks import CommitChecks
 from trio_raft.testing._checks.durable_state import DurableSource, DurableState
 from trio_raft.testing._checks.election_checks import ElectionChecks
+from trio_raft.testing._checks.equality import ask_new
 from trio_raft.testing._checks.ground_truth import GroundTruth
 from trio_raft.testing._checks.log_checks import LogChecks
 from trio_raft.testing._checks.membership_checks import MembershipChecks
@@ -52,8 +53,8 @@ from trio_raft.testing._checks.observed_server import ObservedLife, ObservedServ
 from trio_raft.testing._checks.restart_checks import check_recovered
 from trio_raft.testing._checks.result_comparison import ResultType
 from trio_raft.testing._checks.snapshot_checks import HashedPieces, SnapshotChecks
-from trio_raft.testing._checks.state_comparison import MakeMachine
 from trio_raft.testing._checks.violations import Violation, ViolationRecorder
+from trio_raft.testing._world.own_storage import MakeMachine
 from trio_raft.testing._world.trace import Trace, describe
 
 TASKS_PER_MEMBER = 48
@@ -277,7 +278,7 @@ class Invariants:
 
     def note_deployed(self, make_machine: MakeMachine) -> None:
         """Some members get machines from this function, which may be of another class."""
-        self._shared.deployed[type(make_machine())] = make_machine
+        self._shared.deployed[ask_new(make_machine, type)] = make_machine
 
     def _checks_of(self, node_id: str, machine: object) -> MachineChecks | None:
         """The checks of this machine, or None if its life has ended."""

@@ -24,9 +24,10 @@ from trio_raft.events import Event, LeaderGone, MemberContradicts, PeerLostData,
 from trio_raft.testing._checks.durable_state import DurableState
 from trio_raft.testing._checks.ground_truth import CapturedState, GroundTruth, Identity, Slot
 from trio_raft.testing._checks.majorities import majority_value
-from trio_raft.testing._checks.state_comparison import MakeMachine, difference, late_difference, reader_of
+from trio_raft.testing._checks.state_comparison import difference, late_difference, reader_of
 from trio_raft.testing._checks.violations import TEST_ALONE, ViolationRecorder
 from trio_raft.testing._world.environment import SimulatedClock
+from trio_raft.testing._world.own_storage import MakeMachine
 from trio_raft.testing._world.trace import Trace
 
 TICKETS_BETWEEN_SWEEPS = 256
@@ -260,9 +261,13 @@ class ObservedLife:
             self._tickets = deque(ticket for ticket in self._tickets if not ticket.settled)
             self._sweep_at = len(self._tickets) + TICKETS_BETWEEN_SWEEPS
 
+    def waiting_tickets(self) -> list[Ticket[object]]:
+        """Of the accepted proposals that have no outcome yet."""
+        return [ticket for ticket in self._tickets if not ticket.settled]
+
     def check_tickets(self) -> None:
         """Every accepted proposal has an outcome.  Called when the node has closed or has been idle."""
-        waiting = [f"{ticket.index}:{ticket.term}" for ticket in self._tickets if not ticket.settled]
+        waiting = [f"{ticket.index}:{ticket.term}" for ticket in self.waiting_tickets()]
         if waiting:
             self.fail(
                 "Every proposal gets an outcome (X1)",

@@ -20,9 +20,9 @@ from trio_raft._types.messages import Message
 from trio_raft.events import Event, LeaderGone, MemberContradicts, ReplicaDiverged, SnapshotIgnored
 from trio_raft.testing._checks.durable_state import DurableLog
 from trio_raft.testing._checks.invariants import Invariants
-from trio_raft.testing._checks.state_comparison import MakeMachine
 from trio_raft.testing._world.errors import InvariantViolation, NodeFailed, SimulationFailed
 from trio_raft.testing._world.member import DIRECTORY, Life, SimulatedMember
+from trio_raft.testing._world.own_storage import MakeMachine
 from trio_raft.testing._world.trace import Trace
 from trio_raft.testing._world.watched_transport import Watcher
 

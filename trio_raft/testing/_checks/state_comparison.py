@@ -1,15 +1,16 @@
-"""Compares the states of the user's state machines.
+"""Compares the states that the user's state machines have in a simulation.  ``equality`` says when two are equal.
 
-If their class defines ``__eq__``, this decides.  Otherwise all their attributes decide, also those of objects inside
-(``value_comparison``).  The bytes of two snapshots are never compared, because a set, for example, may be written in
-any order.
+The bytes of two snapshots are never compared, because a set, for example, may be written in any order.
 
 House rule: only new state machines are changed here, never one that belongs to a running node.
 """
 
 import contextlib
-from collections.abc import Callable, Iterable, Sequence
+import re
+from collections.abc import Iterable, Sequence
 from typing import Any, cast
+
+import attrs
 
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import Host, command_type
@@ -19,58 +20,29 @@ from trio_raft._server.machine.hooks import expire_of, hooks_of
 from trio_raft._server.machine.lifetime import next_expiry_of
 from trio_raft._server.machine.versioning import set_version, switch_version
 from trio_raft._types.entry import EntryKind, LogIndex, Term, command_in, is_in_session
-from trio_raft.abc import Committed, SavedState, StateMachine
+from trio_raft.abc import Committed, SavedState
+from trio_raft.testing._checks.equality import AnyMachine, Compared, Equality, defines_equality, find_equality, spare
 from trio_raft.testing._checks.ground_truth import CapturedState, Slot
-from trio_raft.testing._checks.value_comparison import Parts, compare, fields, parts
-
-AnyMachine = StateMachine[Any, Any]
-MakeMachine = Callable[[], AnyMachine]
-
-DEFINE_EQUALITY = (
-    "If this attribute is not part of the state, define `__eq__` in the class, and compare only what is part of it."
-)
+from trio_raft.testing._world.own_storage import MakeMachine
 
 REPEATED_ENTRIES = 3
 """How many entries ``late_difference`` applies once more."""
 
-_METHODS = ("apply", "snapshot", "restore")
-"""The simulation replaces them in each machine that it watches."""
+_TIME = re.compile(r"'(\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d).*|'?([12]\d{9}(\d{3})?|24\d{5})(\.\d+)?'?")
+"""A value of a row that is a date, a time of day, a Unix time or a Julian day."""
 
 
-def defines_equality(machine: AnyMachine) -> bool:
-    """Whether the class defines ``__eq__``."""
-    return type(machine).__eq__ is not object.__eq__
-
-
-def same_state(one: AnyMachine, other: AnyMachine) -> bool:
-    """Whether the two machines hold the same state, as far as can be known.  Raises what their ``__eq__`` raises."""
-    if defines_equality(one):
-        return bool(one == other)
-    with contextlib.suppress(Exception):
-        # Much faster for a large state.
-        if _attributes(one) == _attributes(other):
-            return True
-    return machine_parts(one) == machine_parts(other)
-
-
-def machine_parts(machine: AnyMachine) -> Parts:
-    """The parts of the machine's attributes."""
-    return {place: text for name, value in _attributes(machine).items() for place, text in parts(value, name).items()}
-
-
-def _attributes(machine: AnyMachine) -> dict[str, Any]:
-    return {name: value for name, value in fields(machine).items() if name not in _METHODS}
-
-
-def state_difference(one: AnyMachine, other: AnyMachine, *, names: tuple[str, str]) -> str:
-    """The attributes that differ, a few lines; empty if the two machines hold the same state.
-
-    ``names`` says where each state was seen, for example ("after a restore", "without").
-    """
-    if same_state(one, other):
-        return ""
-    lines = compare(machine_parts(one), machine_parts(other), names=names)
-    return lines or f"  {type(one).__name__}.__eq__ says that two machines with equal attributes differ"
+def equality_of(make_machine: MakeMachine, sample: Compared) -> Equality:
+    """How to compare the machines of this function, such as ``sample``."""
+    if not sample.has_storage:
+        return Equality(defines_equality(sample.machine))
+    with spare(make_machine) as one, spare(make_machine) as other:
+        if one.machine is other.machine or type(one.machine) is not type(sample.machine):
+            return Equality(defines_equality(sample.machine))
+        # A schema may record when it was made, and a simulation does not replace the real clock.
+        stamps = {place for place, text in one.rows().items() if _TIME.fullmatch(text)}
+        equality = find_equality(one, other)
+    return attrs.evolve(equality, ignored={*equality.ignored, *stamps})
 
 
 def restore_state(machine: AnyMachine, pieces: Iterable[bytes], *, version: int, index: int, term: int = 1) -> None:
@@ -91,22 +63,22 @@ def difference(
     Also empty if ``make_machine`` cannot make two new machines of the class that ``reader_of`` names.  States of two
     classes are compared only if that one writes the version in force; any other may write more than the older one.
     """
-    pairs = [(make_machine(), captured) for captured in (one, other)]
-    (first, _), (second, _) = pairs
-    if first is second or {type(first), type(second)} != {reader_of(one, other)}:
-        return ""
-    if one.machine is not other.machine and not _writes_version_in_force(first):
-        return ""
-    for machine, captured in pairs:
+    with spare(make_machine) as first, spare(make_machine) as second:
+        pairs = [(first.machine, one), (second.machine, other)]
+        if first.machine is second.machine or {type(first.machine), type(second.machine)} != {reader_of(one, other)}:
+            return ""
+        if one.machine is not other.machine and not defines_switch(first.machine):
+            return ""
+        for machine, captured in pairs:
+            try:
+                set_version(machine, slot.version)
+                restore_state(machine, [captured.state], version=captured.version, index=slot.index, term=slot.term)
+            except Exception as error:
+                return f"a state on which restore() raises {error_text(error)}"
         try:
-            set_version(machine, slot.version)
-            restore_state(machine, [captured.state], version=captured.version, index=slot.index, term=slot.term)
+            return equality_of(make_machine, first).difference(first, second, names)
         except Exception as error:
-            return f"a state on which restore() raises {error_text(error)}"
-    try:
-        return state_difference(first, second, names=names)
-    except Exception as error:
-        return f"states that could not be compared: {error_text(error)}"
+            return f"states that could not be compared: {error_text(error)}"
 
 
 def reader_of(one: CapturedState, other: CapturedState) -> type[AnyMachine]:
@@ -114,7 +86,8 @@ def reader_of(one: CapturedState, other: CapturedState) -> type[AnyMachine]:
     return max(one.machine, other.machine, key=lambda machine: machine.state_version)
 
 
-def _writes_version_in_force(machine: AnyMachine) -> bool:
+def defines_switch(machine: AnyMachine) -> bool:
+    """Whether it defines ``switch_version``, and so writes its snapshots in the version in force."""
     whole = cast("object", machine)
     return hooks_of(whole.own if isinstance(whole, Host) else machine).switch_version
 
@@ -125,23 +98,24 @@ def late_difference(make_machine: MakeMachine, captured: CapturedState, committe
     ``index`` is that of the state.  The further commands are the last ones before it, once more.  Empty if the snapshot
     does not change, or if ``make_machine`` makes no new machines of the right class.
     """
-    machine = make_machine()
-    if type(machine) is not captured.machine or make_machine() is machine:
-        return ""
-    replay = Replay(machine, committed)
-    try:
-        set_version(machine, committed[index].version)
-        restore_state(machine, [captured.state], version=captured.version, index=index)
-        version = machine.state_version
-        at_once, pieces = b"".join(machine.snapshot()), machine.snapshot()
-        replay.repeat(index)
-    except Exception:
-        # Other checks report what is wrong with these methods.
-        return ""
-    try:
-        later = b"".join(pieces)
-    except Exception as error:
-        return f"  reading it later raised {error_text(error)}"
+    with spare(make_machine) as one, spare(make_machine) as other:
+        machine = one.machine
+        if type(machine) is not captured.machine or other.machine is machine:
+            return ""
+        replay = Replay(machine, committed)
+        try:
+            set_version(machine, committed[index].version)
+            restore_state(machine, [captured.state], version=captured.version, index=index)
+            version = machine.state_version
+            at_once, pieces = b"".join(machine.snapshot()), machine.snapshot()
+            replay.repeat(index)
+        except Exception:
+            # Other checks report what is wrong with these methods.
+            return ""
+        try:
+            later = b"".join(pieces)
+        except Exception as error:
+            return f"  reading it later raised {error_text(error)}"
     if later == at_once:
         return ""
     states = (CapturedState(captured.machine, each, version) for each in (later, at_once))

@@ -14,6 +14,7 @@ import enum
 import sys
 from collections import deque
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from types import BuiltinFunctionType, FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any
@@ -72,7 +73,7 @@ def _look_into(value: Any) -> tuple[str, Iterator[tuple[str, Any]]]:
         return _count(value), ((f"{{{_as_text(item)}}}", True) for item in list(value))
     if isinstance(value, _NAMED):
         return getattr(value, "__qualname__", value.__name__), iter(())
-    if hasattr(value, "tolist"):  # arrays
+    if hasattr(cls, "tolist"):  # arrays
         return cls.__name__, iter([("", value.tolist())])
     if _library(cls) in LIBRARIES:
         text = repr(value)
@@ -176,11 +177,20 @@ def _fillers(count: int) -> list[object]:
 
 def objects_in(value: object) -> list[Any]:
     """The value and the objects in it, each once.  Plain values and the members of sets are left out."""
+    return [each for each in values_in(value) if not isinstance(each, _PLAIN)]
+
+
+def values_in(value: object) -> list[Any]:
+    """As ``objects_in``, but also the texts.  An object that cannot be looked into counts as empty."""
     found: dict[int, Any] = {}
+    texts: list[Any] = []
     waiting = [value]
     while waiting and len(found) < MOST_PARTS:
         each = waiting.pop()
-        if not isinstance(each, _PLAIN) and id(each) not in found:
+        if isinstance(each, str):
+            texts.append(each)
+        elif not isinstance(each, _PLAIN) and id(each) not in found:
             found[id(each)] = each
-            waiting.extend(inner for _, inner in _look_into(each)[1])
-    return list(found.values())
+            with suppress(Exception):
+                waiting.extend(inner for _, inner in _look_into(each)[1])
+    return [*found.values(), *texts]

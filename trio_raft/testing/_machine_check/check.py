@@ -9,7 +9,8 @@ applied in several ways, and all results and states must be equal:
 
 In addition, each snapshot is read after further commands were applied, as a node's thread does; a new machine must
 start empty; and a result must not change after it was returned.  Commands and results must survive their encoding
-(``round_trips``), and a machine with its own storage its crashes (``restarts``).
+(``round_trips``), and a machine with its own storage its crashes (``restarts``).  All this is repeated with
+the switch of the version at several places (``histories``).
 
 House rule: a machine that is correct passes.  So every difference that can be harmless is ignored, and each message
 names the mistake that probably causes the difference.
@@ -17,24 +18,29 @@ names the mistake that probably causes the difference.
 
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
+from itertools import islice
 from pathlib import Path
 from typing import Any, TypeVar
 
 from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import Rejected, error_text
+from trio_raft._server.core.versions import FIRST_VERSION
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import defines_snapshots
+from trio_raft._server.machine.versioning import code_of
 from trio_raft.abc import StateMachine
-from trio_raft.testing._checks.state_comparison import DEFINE_EQUALITY, MakeMachine
+from trio_raft.testing._checks.equality import DEFINE_EQUALITY
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts, reorder_sets
 from trio_raft.testing._linearizability.history import shortened
+from trio_raft.testing._machine_check.histories import History, Step, histories
 from trio_raft.testing._machine_check.other_processes import Assignment, NotRepeatable, Report, is_repeating, repeat
 from trio_raft.testing._machine_check.replica import SHOWN, ApplyOutcome, Pieces, Replica, Replicas
 from trio_raft.testing._machine_check.restarts import IN_MEMORY, RestartMistake, Restarts, check_threads
 from trio_raft.testing._machine_check.round_trips import command_change, outcome_change, results_travel
 from trio_raft.testing._world.errors import without_libraries
+from trio_raft.testing._world.own_storage import MakeMachine
 from trio_raft.testing._world.surroundings import replaced_clocks
 
 CommandT = TypeVar("CommandT")
@@ -69,11 +75,17 @@ STOPS_CLUSTER = (
     "Every member applies the same command, so the whole cluster would stop. Check a command before you change the "
     "state, and raise trio_raft.Rejected if it is wrong."
 )
+SWITCH_STOPS_CLUSTER = (
+    "Every member runs the same migration, so the whole cluster would stop. It must accept every state of version 1, "
+    "also an empty one."
+)
 PROCESS = (
     "Probably apply() uses the order of a set, or hash(), which differ between processes. Use sorted(...), or a dict "
     "in place of the set; and hashlib in place of hash()."
 )
 CLOCK = "Probably the machine uses a clock. Use entry.time, which is the same on every server."
+SQLITE_CLOCK = "In SQLite, 'now' and current_timestamp read the clock, also in a trigger or as the default of a column."
+SQLITE_RANDOM = "In SQLite, random() and randomblob() differ in each run, too."
 RANDOM = "Probably the machine uses random numbers. Draw them before you propose, and put them into the command."
 SET_ORDER = "Probably apply() uses the order of a set. Use sorted(...), or a dict in place of the set."
 IDENTITY = (
@@ -112,8 +124,11 @@ def check_machine(
     in a temporary directory, where the machine creates its file or directory, or finds it after a restart.  Then it is
     also restarted, as after ``kill -9``, after and during each command, expiry and restore.
 
-    States are compared by the machine's ``__eq__`` if its class defines one, otherwise by all attributes, and by the
-    rows of its SQLite databases if it has got a path.
+    The simulator takes the same argument, and compares states in the same way: by the machine's ``__eq__`` if its class
+    defines one, otherwise by all attributes and by the rows of its SQLite databases, but not by the paths of its files.
+
+    A class whose ``state_version`` is above 1 switches to it before the first command, as in a new cluster.  Further
+    runs stay in version 1 for half of the commands, and for all.  They leave out those that raise an exception there.
 
     A warning names the first result or rejection that would not reach a session or a client unchanged.
 
@@ -128,14 +143,17 @@ def check_machine(
     if is_repeating(machine):
         return
     try:
-        check = _Check(machine, list(commands))
+        checks = _prepare(machine, list(commands))
     except Exception as error:
         raise error.with_traceback(without_libraries(error.__traceback__))  # noqa: B904  # It is the same exception.
     try:
-        with closing(check.replicas):
+        with ExitStack() as stack:
+            for check in checks:
+                stack.enter_context(closing(check.replicas))
             with replaced_clocks():
-                check.compare_runs()
-            check.compare_processes()
+                for check in checks:
+                    check.compare_runs()
+            _compare_processes(checks)
     except NotRepeatable as problem:
         warnings.warn(f"check_machine did not check other hash seeds: {problem}", stacklevel=2)
     except MachineCheckFailed as failure:
@@ -144,37 +162,74 @@ def check_machine(
         if cause is not None:
             cause.__traceback__ = without_libraries(cause.__traceback__)
         raise failure.with_traceback(None) from cause
-    if check.warning:
-        warnings.warn(check.warning, stacklevel=2)
+    if checks[0].warning:
+        warnings.warn(checks[0].warning, stacklevel=2)
+
+
+def _prepare(make_machine: MakeMachine, commands: list[Any]) -> "list[_Check]":
+    """A check for each history."""
+    if not commands:
+        raise ValueError("check_machine needs commands: pass a few dozen that use every feature of the machine")
+    with closing(Replicas(make_machine, History())) as replicas:
+        one, other = replicas.new(), replicas.new()
+        if one.machine is other.machine:
+            raise TypeError("the function must make a new machine in each call, but it returned the same one twice")
+        encoded = [replicas.codec.encode(command) for command in commands]
+        found = histories(one.machine, encoded, replicas.first_failure)
+    return [_Check(Replicas(make_machine, history), commands) for history in found]
+
+
+def _compare_processes(checks: "list[_Check]") -> None:
+    """Apply the commands in processes with other hash seeds.  Raises NotRepeatable."""
+    replicas = checks[0].replicas
+    temporary = str(replicas.storage({}).path) if replicas.have_files else None
+    job = Assignment(replicas.make_machine, [check.replicas.history for check in checks], temporary)
+    with closing(repeat(job)) as reports:
+        for check in checks:
+            check.compare_reports(reports)
 
 
 class _Check:
-    """The check of one state machine."""
+    """The check of one state machine with one history."""
 
-    def __init__(self, make_machine: Callable[..., Any], commands: list[Any]) -> None:
-        if not commands:
-            raise ValueError("check_machine needs commands: pass a few dozen that use every feature of the machine")
-        self.replicas = Replicas(make_machine)
+    def __init__(self, replicas: Replicas, commands: list[Any]) -> None:
+        self.replicas = replicas
         self.warning = ""
-        first = self.replicas.new().machine
-        if first is self.replicas.new().machine:
-            raise TypeError("the function must make a new machine in each call, but it returned the same one twice")
+        replica = replicas.new()
+        first = replica.machine
         self._name = type(first).__name__
         self._commands = commands
-        self._encoded = [self.replicas.codec.encode(command) for command in commands]
+        self._steps = replicas.history.steps
+        self._version = code_of(first).announced
         self._outcomes = OutcomeCodec[Any](result_type(first))
         self._results_travel = results_travel(result_type(first))
         self._has_snapshots = defines_snapshots(first)
-        self._hint = "" if self.replicas.equality_decides else DEFINE_EQUALITY
         self._empty: Parts = {}
         """The state of a new machine, before any command."""
         self._repeated: list[Replica] = []
         """Those that looked for a cause.  Kept, because a new object may get the ``id`` of one that is gone."""
 
-    def _fail(self, number: int, problem: str, *details: str) -> MachineCheckFailed:
-        command = self._commands[number - 1]
-        head = f"{self._name}, command {number} of {len(self._commands)}, {shortened(command)}: {problem}"
-        return MachineCheckFailed("\n".join([head, *filter(None, details)]), number=number, command=command)
+    @property
+    def _hint(self) -> str:
+        return "" if self.replicas.equality.by_method else DEFINE_EQUALITY
+
+    def _fail(self, index: int, problem: str, *details: str) -> MachineCheckFailed:
+        number = max(1, self._steps[index - 1].number)
+        head = f"{self._name}, {self._describe(index)}: {problem}"
+        text = "\n".join([head, *filter(None, details)])
+        return MachineCheckFailed(text, number=number, command=self._commands[number - 1])
+
+    def _describe(self, index: int) -> str:
+        history = self.replicas.history
+        number, data = self._steps[index - 1]
+        place = f"command {number} of {len(self._commands)}"
+        if data is None:
+            when = f"after {place}" if number else "before the first command"
+            return f"the switch from version {FIRST_VERSION} to {history.version} {when}"
+        command = f"{place}, {shortened(self._commands[number - 1])}"
+        if history.version_at(index) < self._version:
+            return f"{command}, in version {FIRST_VERSION}"
+        return f"{command}, after an upgrade to version {history.version}" if history.switch_index > 1 else command
 
     # ------------------------------------------------------------------------------------ in this process
 
@@ -185,111 +240,121 @@ class _Check:
         used = self.replicas.new()
         results: list[tuple[int, ApplyOutcome]] = []
         restarts = Restarts(self.replicas) if self.replicas.have_files else None
-        sees_state = restarts is None or self.replicas.equality_decides
-        for number, data in enumerate(self._encoded, start=1):
-            if difference := command_change(self.replicas.codec, self._commands[number - 1], data):
-                raise self._fail(number, "apply() gets another command than was proposed", difference, NOT_ENCODED)
-            outcome = plain.apply(number, data)
-            if outcome.failed:
-                raise self._fail(number, f"apply() raised {outcome.parts['raised']}", STOPS_CLUSTER) from outcome.value
+        sees_state = restarts is None or self.replicas.equality.by_method
+        for index, step in enumerate(self._steps, start=1):
+            outcome = self._apply_first(index, step, plain)
             sees_state = sees_state or plain.state() != self._empty
-            self._check_travel(number, outcome)
-            self._check_new_machine(number)
-            results.append((number, outcome))
+            if step.data is not None:
+                self._check_travel(index, outcome)
+            self._check_new_machine(index)
+            results.append((index, outcome))
             self._check_results(results[-2:-1])
-            self._check_other_run(number, data, plain, outcome, other)
+            self._check_other_run(index, step, plain, outcome, other)
             try:
                 if restarts:
-                    restarts.check_command(number, data)
+                    restarts.check_step(index, step)
                 if self._has_snapshots:
-                    restored, pieces = self._check_snapshots(number, data, plain, outcome, restored)
-                    self._restore_otherwise(number, plain, used, pieces)
+                    restored, pieces = self._check_snapshots(index, step, plain, outcome, restored)
+                    self._restore_otherwise(index, plain, used, pieces)
                     if restarts:
                         restarts.check_restore(pieces)
-                if restarts and number == 1:
-                    check_threads(self.replicas, data)
+                if restarts and step.number == 1 and step.data is not None:
+                    check_threads(self.replicas, self._steps[:index])
             except RestartMistake as mistake:
                 hint = self._hint if IN_MEMORY in mistake.args else ""
-                raise self._fail(number, *mistake.args, hint) from mistake.__cause__
+                raise self._fail(index, *mistake.args, hint) from mistake.__cause__
         self._check_results(results)
         if hooks_of(plain.machine).check:
             self._compare_with_leader()
         if not sees_state:
             self.warning = UNSEEN
 
+    def _apply_first(self, index: int, step: Step, plain: Replica) -> ApplyOutcome:
+        """The command survives its encoding, and the step raises no exception."""
+        command = self._commands[step.number - 1]
+        if step.data is not None and (difference := command_change(self.replicas.codec, command, step.data)):
+            raise self._fail(index, "apply() gets another command than was proposed", difference, NOT_ENCODED)
+        outcome = plain.apply(index, step)
+        if outcome.failed:
+            advice = SWITCH_STOPS_CLUSTER if step.data is None else STOPS_CLUSTER
+            raise self._fail(index, f"{step.method} raised {outcome.parts['raised']}", advice) from outcome.value
+        return outcome
+
     def _compare_with_leader(self) -> None:
         """A machine whose ``check`` is called stays equal to one that only applies."""
         leader, follower, names = self.replicas.new(), self.replicas.new(), ("after check()", "without")
-        for number, data in enumerate(self._encoded, start=1):
-            with leader.here.entered(), suppress(Exception):  # Any error only refuses the command.
-                leader.machine.check(self.replicas.codec.decode(data))
+        for index, step in enumerate(self._steps, start=1):
+            if step.data is not None:
+                with leader.here.entered(), suppress(Exception):  # Any error only refuses the command.
+                    leader.machine.check(self.replicas.codec.decode(step.data))
             if difference := leader.difference(follower, names):
-                raise self._fail(number, "check() changes the state", difference, ONLY_LEADER, self._hint)
-            if difference := compare(leader.apply(number, data).parts, follower.apply(number, data).parts, names=names):
-                raise self._fail(number, "check() changes the result", difference, ONLY_LEADER)
+                raise self._fail(index, "check() changes the state", difference, ONLY_LEADER, self._hint)
+            if difference := compare(leader.apply(index, step).parts, follower.apply(index, step).parts, names=names):
+                raise self._fail(index, "check() changes the result", difference, ONLY_LEADER)
 
-    def _check_other_run(self, number: int, data: bytes, plain: Replica, outcome: ApplyOutcome, other: Replica) -> None:
+    def _check_other_run(self, index: int, step: Step, plain: Replica, outcome: ApplyOutcome, other: Replica) -> None:
         """Apply the command in other surroundings.  ``plain`` has applied it."""
         with other.here.entered():
-            reorder_sets(other.machine, room=ROOM[number % len(ROOM)])
+            reorder_sets(other.machine, room=ROOM[index % len(ROOM)])
         names = ("in one run", "in another")
-        difference = compare(outcome.parts, other.apply(number, data).parts, names=names)
+        difference = compare(outcome.parts, other.apply(index, step).parts, names=names)
         if difference:
-            raise self._fail(number, "two runs differ", difference, self._find_cause(number))
+            raise self._fail(index, "two runs differ", difference, self._find_cause(index))
         difference = plain.difference(other, names)
         if difference:
-            raise self._fail(number, "two runs differ", difference, self._find_cause(number), self._hint)
+            raise self._fail(index, "two runs differ", difference, self._find_cause(index), self._hint)
 
-    def _check_travel(self, number: int, outcome: ApplyOutcome) -> None:
+    def _check_travel(self, index: int, outcome: ApplyOutcome) -> None:
         """Only a warning: ``Node.propose`` returns any result as it is, and that may be all that the program uses."""
         travels = self._results_travel or isinstance(outcome.value, Rejected)
         if travels and not self.warning and (difference := outcome_change(self._outcomes, outcome.value)):
-            self.warning = str(self._fail(number, "sessions and clients get another outcome", difference))
+            self.warning = str(self._fail(index, "sessions and clients get another outcome", difference))
 
-    def _check_new_machine(self, number: int) -> None:
+    def _check_new_machine(self, index: int) -> None:
         """A new machine starts empty, whatever other machines have applied."""
         found, again = (self.replicas.new().state() for _ in range(2))
         if found != self._empty and found == again:
             difference = compare(found, self._empty, names=("in a machine made after it", "in one made before"))
-            raise self._fail(number, "it has changed machines that did not apply it", difference, SHARED)
+            raise self._fail(index, "it has changed machines that did not apply it", difference, SHARED)
 
     def _check_results(self, results: Iterable[tuple[int, ApplyOutcome]]) -> None:
         """A result is still what it was when ``apply`` returned it."""
-        for number, outcome in results:
+        for index, outcome in results:
             now = outcome.parts if isinstance(outcome.value, Exception) else parts(outcome.value, "result")
             difference = compare(outcome.parts, now, names=("when apply() returned", "after later commands"))
             if difference:
-                raise self._fail(number, "later commands change its result", difference, LIVE_RESULT)
+                raise self._fail(index, "later commands change its result", difference, LIVE_RESULT)
 
     def _find_cause(self, end: int) -> str:
         """Repeat the commands in surroundings that differ in one way only."""
-        usual = self._history(end)
-        if usual != self._history(end):
-            return IDENTITY
-        if usual != self._history(end, clock=1):
-            return CLOCK
-        if usual != self._history(end, draws=1):
+        usual = self._run(end)
+        has_rows = bool(self._repeated[-1].compared.rows())
+        if usual != self._run(end):
+            return f"{IDENTITY} {SQLITE_RANDOM}" if has_rows else IDENTITY
+        if usual != self._run(end, clock=1):
+            return f"{CLOCK} {SQLITE_CLOCK}" if has_rows else CLOCK
+        if usual != self._run(end, draws=1):
             return RANDOM
         # The last choice is that of ``_check_other_run``, whose order no other choice may reach.
-        if any(usual != self._history(end, rooms=rooms) for rooms in (*zip(ROOM), ROOM)):
+        if any(usual != self._run(end, rooms=rooms) for rooms in (*zip(ROOM), ROOM)):
             return SET_ORDER
         return UNKNOWN_CAUSE
 
-    def _history(self, end: int, *, rooms: tuple[int, ...] = (), **surroundings: int) -> list[Parts]:
+    def _run(self, end: int, *, rooms: tuple[int, ...] = (), **surroundings: int) -> list[Parts]:
         """All results, and the last state."""
         replica = self.replicas.new(**surroundings)
         self._repeated.append(replica)
         found: list[Parts] = []
-        for number, data in enumerate(self._encoded[:end], start=1):
+        for index, step in enumerate(self._steps[:end], start=1):
             if rooms:
-                reorder_sets(replica.machine, room=rooms[number % len(rooms)])
-            found.append(replica.apply(number, data).parts)
+                reorder_sets(replica.machine, room=rooms[index % len(rooms)])
+            found.append(replica.apply(index, step).parts)
         return [*found, replica.state()]
 
     # ------------------------------------------------------------------------------------ snapshots
 
     def _check_snapshots(
-        self, number: int, data: bytes, plain: Replica, outcome: ApplyOutcome, replica: Replica
+        self, index: int, step: Step, plain: Replica, outcome: ApplyOutcome, replica: Replica
     ) -> tuple[Replica, Pieces]:
         """Apply the command to a machine that was restored after the last one.  Returns one that is restored now, and
         its snapshot.
@@ -297,10 +362,10 @@ class _Check:
         ``plain`` has applied the command, and never took a snapshot.
         """
         names = ("after a restore", "without")
-        difference = compare(replica.apply(number, data).parts, outcome.parts, names=names)
+        difference = compare(replica.apply(index, step).parts, outcome.parts, names=names)
         difference = difference or replica.difference(plain, names)
         if difference:
-            raise self._fail(number, "it has another effect after a restore", difference, HIDDEN)
+            raise self._fail(index, "it has another effect after a restore", difference, HIDDEN)
         doing = "snapshot()"
         try:
             pieces = replica.read_snapshot()
@@ -308,20 +373,20 @@ class _Check:
                 captured = [(count, replica.machine.snapshot()) for count in (1, LATER_COMMANDS)]
             changed = replica.difference(plain, ("after snapshot()", "without"))
             doing = "restore()"
-            restored = self._restore(pieces, number)
+            restored = self._restore(pieces, index)
         except Exception as error:
-            raise self._fail(number, f"{doing} after it raised {error_text(error)[:SHOWN]}") from error
+            raise self._fail(index, f"{doing} after it raised {error_text(error)[:SHOWN]}") from error
         if changed:
-            raise self._fail(number, "snapshot() after it changes the state", changed, CHANGING, self._hint)
+            raise self._fail(index, "snapshot() after it changes the state", changed, CHANGING, self._hint)
         difference = restored.difference(plain, names)
         if difference:
             problem = "a snapshot after it does not hold the whole state"
-            index = RESTORED_INDEX if self.replicas.have_files and not self.replicas.position_places else ""
-            raise self._fail(number, problem, difference, FORGOTTEN, index, self._hint)
-        self._read_late(number, replica, pieces, captured)
+            position = RESTORED_INDEX if self.replicas.have_files and not self.replicas.equality.ignored else ""
+            raise self._fail(index, problem, difference, FORGOTTEN, position, self._hint)
+        self._read_late(index, replica, pieces, captured)
         return restored, pieces
 
-    def _restore_otherwise(self, number: int, plain: Replica, used: Replica, pieces: Pieces) -> None:
+    def _restore_otherwise(self, index: int, plain: Replica, used: Replica, pieces: Pieces) -> None:
         """Restore the same snapshot as nodes do: with its bytes in other pieces, and into an older state.
 
         ``used`` holds the state before this command.
@@ -336,71 +401,69 @@ class _Check:
             (used, pieces, "restore() after it keeps a part of the older state", OLDER_STATE),
         ):
             try:
-                replica.restore(Pieces(state, pieces.version), number)
+                replica.restore(Pieces(state, pieces.version), index)
                 difference = replica.difference(plain, ("after this restore", "without"))
             except Exception as error:
                 difference = f"  restore() raised {error_text(error)[:SHOWN]}"
             if difference:
-                raise self._fail(number, problem, difference, advice)
+                raise self._fail(index, problem, difference, advice)
 
-    def _restore(self, pieces: Pieces, number: int) -> Replica:
+    def _restore(self, pieces: Pieces, index: int) -> Replica:
         replica = self.replicas.new()
-        replica.restore(pieces, number)
+        replica.restore(pieces, index)
         return replica
 
     def _read_late(
-        self, number: int, replica: Replica, pieces: Pieces, captured: list[tuple[int, Iterable[bytes]]]
+        self, index: int, replica: Replica, pieces: Pieces, captured: list[tuple[int, Iterable[bytes]]]
     ) -> None:
         """Read captured snapshots after further commands.  They must still hold the state at their capture."""
         # After the last command, the first ones follow again.
-        following = self._encoded[number:] + self._encoded[:number]
+        following = [*self._steps[index:], *(step for step in self._steps[:index] if step.data is not None)]
         applied = 0
         for count, capture in captured:
-            for data in following[applied:count]:
-                replica.apply(number + 1 + applied, data)
+            for step in following[applied:count]:
+                replica.apply(index + 1 + applied, step)
                 applied += 1
             try:
                 late = replica.read_snapshot(capture, pieces.version)
                 if b"".join(late) == b"".join(pieces):
                     continue
-                states = self._restore(late, number), self._restore(pieces, number)
+                states = self._restore(late, index), self._restore(pieces, index)
                 difference = states[0].difference(states[1], ("if it is read later", "if it is read at once"))
             except Exception as error:
                 difference = f"  reading it later raised {error_text(error)[:SHOWN]}"
             if difference:
-                raise self._fail(number, "a snapshot after it contains later commands", difference, LAZY)
+                raise self._fail(index, "a snapshot after it contains later commands", difference, LAZY)
 
     # ------------------------------------------------------------------------------------ in other processes
 
-    def compare_processes(self) -> None:
-        """Apply the commands in processes with other hash seeds.  Raises NotRepeatable."""
-        temporary = str(self.replicas.directory({}).path) if self.replicas.have_files else None
-        job = Assignment(self.replicas.make_machine, self._encoded, temporary)
-        for number, reports in enumerate(repeat(job), start=1):
+    def compare_reports(self, of_processes: Iterator[list[Report]]) -> None:
+        """Take the reports on this history, and compare them.  Raises NotRepeatable."""
+        for index, reports in enumerate(islice(of_processes, len(self._steps)), start=1):
             for other in reports[1:]:
                 names = ("in one process", "in another")
                 difference = compare(reports[0].outcome, other.outcome, names=names)
-                difference = difference or self._compare_states(number, reports[0], other, names)
+                difference = difference or self._compare_states(index, reports[0], other, names)
                 if difference:
-                    raise self._fail(number, "two processes differ", difference, PROCESS)
+                    raise self._fail(index, "two processes differ", difference, PROCESS)
 
-    def _compare_states(self, number: int, one: Report, other: Report, names: tuple[str, str]) -> str:
+    def _compare_states(self, index: int, one: Report, other: Report, names: tuple[str, str]) -> str:
         if one.state == other.state:
             return ""
-        if not (self._has_snapshots and self.replicas.equality_decides):
+        if not (self._has_snapshots and self.replicas.equality.by_method):
             return compare(one.state, other.state, names=names)
-        first, second = (self._restore(Pieces([each.snapshot], each.state_version), number) for each in (one, other))
+        first, second = (self._restore(Pieces([each.snapshot], each.state_version), index) for each in (one, other))
         return first.difference(second, names)
 
 
-def report_commands(make_machine: MakeMachine, encoded: Iterable[bytes]) -> Iterator[Report]:
+def report_commands(make_machine: MakeMachine, history: History) -> Iterator[Report]:
     """Apply the commands to one machine, and report each result and state.  Called in the other processes."""
     # The codec first: annotations in quotes must find the real classes of ``datetime``.
-    with closing(Replicas(make_machine)) as replicas, replaced_clocks():
+    with closing(Replicas(make_machine, history)) as replicas, replaced_clocks():
         replica = replicas.new()
-        with_snapshot = replicas.equality_decides and defines_snapshots(replica.machine)
-        for number, data in enumerate(encoded, start=1):
-            outcome = replica.apply(number, data).parts
+        with_snapshot = replicas.equality.by_method and defines_snapshots(replica.machine)
+        for index, step in enumerate(history.steps, start=1):
+            outcome = replica.apply(index, step).parts
             snapshot = b""
             if with_snapshot:
                 with suppress(Exception):  # the check of snapshots reports it

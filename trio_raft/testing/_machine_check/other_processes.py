@@ -22,7 +22,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from types import ModuleType
 from typing import IO, Any
 
@@ -32,6 +32,8 @@ import trio
 from trio_raft._errors import error_text
 from trio_raft._values.annotations import signature_of
 from trio_raft.testing._checks.value_comparison import Parts
+from trio_raft.testing._machine_check.histories import History, Step
+from trio_raft.testing._world.own_storage import MakeMachine, OwnStorage
 
 HASH_SEEDS = ("1", "2", "3")
 """Each costs a process.  Two members of a set have the same order in all three with a chance of one in four."""
@@ -50,7 +52,7 @@ from trio_raft.testing._machine_check import check, other_processes
 other_processes.work(job, check.report_commands)
 """
 
-ReportCommands = Callable[[Callable[[], Any], Iterable[bytes]], Iterable["Report"]]
+ReportCommands = Callable[[MakeMachine, History], Iterable["Report"]]
 
 
 class NotRepeatable(Exception):
@@ -65,8 +67,8 @@ class _Reached(SystemExit):
 class Assignment:
     """What to apply."""
 
-    make_machine: Callable[[], Any]
-    commands: list[bytes]
+    make_machine: MakeMachine
+    histories: list[History]
     temporary: str | None
     """A directory for the files of the machines: a killed process cannot remove them."""
 
@@ -85,24 +87,36 @@ class Report:
 # ------------------------------------------------------------------------------------ in the first process
 
 
-def repeat(job: Assignment) -> Iterator[list[Report]]:
-    """For each command, the reports of all processes.  Raises NotRepeatable."""
+def repeat(job: Assignment) -> Generator[list[Report], None, None]:
+    """For each step of each history, the reports of all processes.  Raises NotRepeatable."""
     question = json.dumps(
         {
             **_locate(job.make_machine),
             "path": sys.path,
             "arguments": sys.argv,
-            "commands": [base64.b64encode(data).decode() for data in job.commands],
+            "histories": [_as_json(history) for history in job.histories],
         }
     ).encode()
     with contextlib.ExitStack() as stack:
         answers = [stack.enter_context(_process(seed, question, job.temporary)) for seed in HASH_SEEDS]
-        for _ in job.commands:
+        for _ in range(sum(len(history.steps) for history in job.histories)):
             yield [_read(answer) for answer in answers]
+
+
+def _as_json(history: History) -> list[Any]:
+    steps = [[number, None if data is None else data.hex()] for number, data in history.steps]
+    return [steps, history.version, history.switch_index]
+
+
+def _from_json(steps: list[Any], version: int, switch_index: int) -> History:
+    decoded = [Step(number, None if data is None else bytes.fromhex(data)) for number, data in steps]
+    return History(decoded, version, switch_index)
 
 
 def _locate(make_machine: Any) -> dict[str, str]:
     """Where another process finds the class or the function.  Raises NotRepeatable."""
+    if isinstance(make_machine, OwnStorage):
+        raise NotRepeatable("another process cannot import OwnStorage. Pass a class or function that takes a path.")
     name = getattr(make_machine, "__qualname__", type(make_machine).__qualname__)
     module = sys.modules.get(getattr(make_machine, "__module__", None) or "")
     file = getattr(module, "__file__", None)
@@ -194,9 +208,10 @@ def work(job: dict[str, Any], report_commands: ReportCommands) -> None:
     with contextlib.redirect_stdout(sys.stderr):
         try:
             make_machine = _import(job["module"], job["file"], job["name"])
-            for report in report_commands(make_machine, map(base64.b64decode, job["commands"])):
-                snapshot = base64.b64encode(report.snapshot).decode()
-                answers.write(json.dumps({**attrs.asdict(report), "snapshot": snapshot}) + "\n")
+            for history in job["histories"]:
+                for report in report_commands(make_machine, _from_json(*history)):
+                    snapshot = base64.b64encode(report.snapshot).decode()
+                    answers.write(json.dumps({**attrs.asdict(report), "snapshot": snapshot}) + "\n")
         except Exception as error:
             answers.write(json.dumps({"problem": f"in another process, {error_text(error)}"}) + "\n")
         answers.flush()

@@ -2,9 +2,8 @@
 
 import math
 import weakref
-from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
-from functools import cached_property, partial
+from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from typing import Any
 
 import attrs
@@ -13,21 +12,19 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
 from trio_raft._errors import Rejected, error_text
 from trio_raft._server.machine.hooks import expire_of, hooks_of
-from trio_raft._server.machine.lifetime import defines_snapshots, next_expiry_of
+from trio_raft._server.machine.lifetime import next_expiry_of
+from trio_raft._server.machine.versioning import check_state_version, set_version, switch_version
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import signature_of
 from trio_raft.abc import Committed
-from trio_raft.testing._checks.state_comparison import (
-    AnyMachine,
-    MakeMachine,
-    defines_equality,
-    machine_parts,
-    restore_state,
-    state_difference,
-)
-from trio_raft.testing._checks.value_comparison import Parts, compare, parts
-from trio_raft.testing._machine_check.files import Directory, Image, connections_of
-from trio_raft.testing._world.surroundings import Surroundings
+from trio_raft.testing._checks.equality import AnyMachine, Compared, Equality, close_machine, find_equality
+from trio_raft.testing._checks.sqlite_rows import connections_of
+from trio_raft.testing._checks.state_comparison import restore_state
+from trio_raft.testing._checks.value_comparison import Parts, parts
+from trio_raft.testing._machine_check.histories import History, Step
+from trio_raft.testing._world.machine_files import Directory, Image
+from trio_raft.testing._world.own_storage import MakeMachine, Storage, needs_path
+from trio_raft.testing._world.surroundings import Surroundings, replace_sqlite_clock
 
 FIRST_TIME = 1_800_000_000.0
 """The log time of the first command.  Each further one comes a second later."""
@@ -52,11 +49,12 @@ class ApplyOutcome:
 
 
 class Replicas:
-    """Makes replicas with the user's class or function."""
+    """Makes replicas with the user's class or function, for one history."""
 
-    def __init__(self, make_machine: Callable[..., AnyMachine]) -> None:
+    def __init__(self, make_machine: MakeMachine, history: History) -> None:
         self.make_machine = make_machine
-        self.have_files = _needs_path(make_machine)
+        self.history = history
+        self.have_files = needs_path(make_machine)
         self._cleanups: list[Callable[[], object]] = []
         try:
             first = self.new()
@@ -70,7 +68,8 @@ class Replicas:
         """An empty one."""
         if self.have_files:
             return self.open({}, **surroundings)
-        replica = Replica(self, self.make_machine, Surroundings(**surroundings))
+        replica = Replica(self, {}, Surroundings(**surroundings))
+        replica.start()
         if hooks_of(replica.machine).node_closed:
             self._cleanups.append(weakref.finalize(replica, replica.machine.node_closed))
         return replica
@@ -83,17 +82,22 @@ class Replicas:
 
     def construct(self, image: Image, **surroundings: int) -> "StoredReplica":
         """One of which no method was called yet."""
-        directory = self.directory(image)
-        replica = StoredReplica(self, directory, Surroundings(**surroundings))
+        replica = StoredReplica(self, image, Surroundings(**surroundings))
         # A check makes thousands, so their files cannot stay open until its end.
-        self._cleanups.append(weakref.finalize(replica, _discard, replica.machine, directory))
+        self._cleanups.append(weakref.finalize(replica, _discard, replica.machine, replica.directory))
         return replica
 
-    def directory(self, image: Image) -> Directory:
-        """A directory that lasts until ``close``."""
-        directory = Directory(image)
-        self._cleanups.append(directory.remove)
-        return directory
+    def storage(self, image: Image) -> Storage:
+        """Its files last until ``close``."""
+        storage = Storage(self.make_machine, image)
+        if storage.directory is not None:
+            self._cleanups.append(storage.directory.remove)
+        return storage
+
+    def first_failure(self, steps: Sequence[Step]) -> Step | None:
+        """The first of these steps that raises an exception in a new machine."""
+        replica = self.new()
+        return next((step for index, step in enumerate(steps, start=1) if replica.apply(index, step).failed), None)
 
     def close(self) -> None:
         """Close all, and remove their files."""
@@ -101,22 +105,10 @@ class Replicas:
             cleanup()
 
     @cached_property
-    def equality_decides(self) -> bool:
-        """Whether ``__eq__`` compares states.  That of a dataclass with files compares their paths, too."""
+    def equality(self) -> Equality:
+        """How their states are compared."""
         one, other = self.new(), self.new()
-        return defines_equality(one.machine) and (not self.have_files or one.machine == other.machine)
-
-    @cached_property
-    def position_places(self) -> Collection[str]:
-        """The parts in which a machine stores its index and term.  They may differ between equal states."""
-        with suppress(Exception):  # the check of snapshots reports it
-            one, other = self.open({}), self.open({})
-            if defines_snapshots(one.machine):
-                pieces = one.read_snapshot()
-                restore_state(one.machine, pieces, version=pieces.version, index=1, term=1)
-                restore_state(other.machine, pieces, version=pieces.version, index=2, term=2)
-                return {place for place, _ in one.all_parts().items() ^ other.all_parts().items()}
-        return ()
+        return find_equality(one.compared, other.compared)
 
 
 class Pieces(list[bytes]):
@@ -130,24 +122,47 @@ class Pieces(list[bytes]):
 class Replica:
     """A state machine in its surroundings."""
 
-    def __init__(self, replicas: Replicas, make_machine: MakeMachine, here: Surroundings) -> None:
+    def __init__(self, replicas: Replicas, image: Image, here: Surroundings) -> None:
         self._replicas = replicas
         self.here = here
+        self._storage = replicas.storage(image)
         with here.entered():
-            self.machine = make_machine()
+            self.machine = self._storage.open(replicas.make_machine)
         command_type(self.machine)  # Raises for what is no state machine.
+        check_state_version(self.machine)
+        self.started_at: int | None = None
+        self.compared = Compared(self.machine, self._storage)
+        for connection in connections_of(self.machine):
+            replace_sqlite_clock(connection)
 
-    def apply(self, number: int, data: bytes) -> ApplyOutcome:
-        """Apply a command, as a node does.  Its number is its index."""
+    def start(self) -> None:
+        """Ask what a node asks at its start."""
+        with self.here.entered():
+            self.started_at = self.machine.applied_index()
+        self.note_index(0)
+
+    def note_index(self, index: int) -> None:
+        """The state is that of this index, or is about to be."""
+        set_version(self.machine, self._replicas.history.version_at(index))
+
+    def apply(self, index: int, step: Step) -> ApplyOutcome:
+        """Apply a command or the switch, as a node does."""
+        time, version = FIRST_TIME + index, self._replicas.history.version_at(index)
+        self.here.begin()
         with self.here.entered():
             try:
-                entry = Committed(LogIndex(number), Term(1), self._replicas.codec.decode(data), FIRST_TIME + number)
-                self._expire(entry.time, number - 1)
-                result = self.machine.apply(entry)
-                self._expire(entry.time, number)
-            except Rejected as rejection:
-                return ApplyOutcome(rejection, {"refused": str(rejection)})
+                command: Any = None if step.data is None else self._replicas.codec.decode(step.data)
+                entry = Committed(LogIndex(index), Term(1), command, time, version)
+                self._expire(time, index - 1)
+                result = None
+                if step.data is None:
+                    switch_version(self.machine, entry)
+                else:
+                    result = self.machine.apply(entry)
+                self._expire(time, index)
             except Exception as error:
+                if isinstance(error, Rejected) and step.data is not None:
+                    return ApplyOutcome(error, {"refused": str(error)})
                 return ApplyOutcome(error, {"raised": error_text(error)[:SHOWN]})
             return ApplyOutcome(result, parts(result, "result"))
 
@@ -170,28 +185,31 @@ class Replica:
             raise TypeError(f"snapshot() gave {type(wrong).__name__}, not bytes")
         return Pieces(found, version)
 
-    def restore(self, pieces: Pieces, number: int) -> None:
-        """Restore a snapshot that was taken after this command."""
+    def restore(self, pieces: Pieces, index: int) -> None:
+        """Restore a snapshot that was taken after this entry."""
+        self.note_index(index)
         with self.here.entered():
-            restore_state(self.machine, pieces, version=pieces.version, index=number)
+            restore_state(self.machine, pieces, version=pieces.version, index=index)
 
     def state(self) -> Parts:
         """The parts of the state."""
-        return machine_parts(self.machine)
+        return self._replicas.equality.parts(self.compared)
 
     def difference(self, other: "Replica", names: tuple[str, str]) -> str:
         """A few lines on how the two states differ; empty if they are equal."""
+        equality = self._replicas.equality
         with self.here.entered():
-            return state_difference(self.machine, other.machine, names=names)
+            return equality.difference(self.compared, other.compared, names)
 
 
 class StoredReplica(Replica):
     """A state machine with its own storage, in a directory of its own."""
 
-    def __init__(self, replicas: Replicas, directory: Directory, here: Surroundings) -> None:
-        super().__init__(replicas, partial(replicas.make_machine, directory.path / "state"), here)
-        self.directory = directory
-        self.started_at: int | None = None
+    def __init__(self, replicas: Replicas, image: Image, here: Surroundings) -> None:
+        super().__init__(replicas, image, here)
+        if self._storage.directory is None:
+            raise AssertionError("the machine takes a path")
+        self.directory = self._storage.directory
         self.expiries: list[tuple[int, float, int]] = []
         """Index and time of each, and ``_changed_at`` then.  A node keeps these in its ``MachineNotes``."""
         self._changed_at = 0
@@ -199,9 +217,10 @@ class StoredReplica(Replica):
         self._next_expiry = math.inf
 
     def start(self) -> None:
-        """Ask what a node asks at its start."""
+        super().start()
+        self.note_index(self.started_at or 0)
         with self.here.entered():
-            self.started_at, self._next_expiry = self.machine.applied_index(), next_expiry_of(self.machine)
+            self._next_expiry = next_expiry_of(self.machine)
 
     def resume(self, crashed: "StoredReplica") -> int:
         """The index after which a node goes on.  It makes up for an ``expire`` that has no index to store."""
@@ -209,7 +228,9 @@ class StoredReplica(Replica):
         if hooks_of(self.machine).expiry and "index" not in signature_of(self.machine.expire).parameters:
             self.expiries = list(crashed.expiries)
         done = [index for index, time, changed in self.expiries if changed <= applied and time < self._next_expiry]
-        return max([applied, *done])
+        index = max([applied, *done])
+        self.note_index(index)
+        return index
 
     def _expire(self, time: float, index: int) -> None:
         due = next_expiry_of(self.machine)
@@ -224,39 +245,6 @@ class StoredReplica(Replica):
     def in_transaction(self) -> bool:
         """Whether SQLite waits for a commit."""
         return any(connection.in_transaction for connection in connections_of(self.machine))
-
-    def all_parts(self) -> Parts:
-        """Attributes and rows, except those that say where the files are."""
-        found = {**machine_parts(self.machine), **self.directory.rows(self.machine)}
-        return {place: text for place, text in found.items() if self.directory.path.name not in text}
-
-    def state(self) -> Parts:
-        return {place: text for place, text in self.all_parts().items() if place not in self._replicas.position_places}
-
-    def difference(self, other: Replica, names: tuple[str, str]) -> str:
-        if not self._replicas.equality_decides:
-            return compare(self.state(), other.state(), names=names)
-        with self.here.entered():
-            if self.machine == other.machine:
-                return ""
-        return compare(self.state(), other.state(), names=names) or "  __eq__ says that the states differ"
-
-
-def _needs_path(make_machine: Callable[..., AnyMachine]) -> bool:
-    """Whether it cannot be called without an argument, but with one."""
-    for arguments in ((), ("path",)):
-        with suppress(TypeError, ValueError):
-            # A decorator may supply the arguments of the function that it wraps.
-            signature_of(make_machine, follow_wrapped=False).bind(*arguments)
-            return bool(arguments)
-    return False
-
-
-def close_machine(machine: AnyMachine) -> None:
-    """Call ``node_closed``, and close the SQLite connections that it leaves open."""
-    for close in (machine.node_closed, *(connection.close for connection in connections_of(machine))):
-        with suppress(Exception):  # It may be closed already, or belong to another thread.
-            close()
 
 
 def _discard(machine: AnyMachine, directory: Directory) -> None:

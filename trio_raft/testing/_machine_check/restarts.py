@@ -13,8 +13,9 @@ from operator import methodcaller
 
 from trio_raft._errors import Rejected, error_text
 from trio_raft._server.machine.lifetime import defines_snapshots, next_expiry_of, problem_of
+from trio_raft.testing._checks.equality import close_machine
 from trio_raft.testing._checks.value_comparison import compare
-from trio_raft.testing._machine_check.files import Image
+from trio_raft.testing._machine_check.histories import Step
 from trio_raft.testing._machine_check.replica import (
     FIRST_TIME,
     SHOWN,
@@ -23,8 +24,8 @@ from trio_raft.testing._machine_check.replica import (
     Replica,
     Replicas,
     StoredReplica,
-    close_machine,
 )
+from trio_raft.testing._world.machine_files import Image
 
 NAMES = ("after a restart", "without")
 
@@ -32,6 +33,7 @@ NO_INDEX = {
     "apply()": "Probably apply() does not store entry.index, so a restart applies commands again.",
     "expire()": "Probably expire() does not store its index, so a restart applies older commands to the state after "
     "the expiry.",
+    "switch_version()": "Probably switch_version() does not store entry.index, so a restart migrates the state again.",
     "restore()": "Probably restore() does not store state.index.",
 }
 TOGETHER = "Store the index in the same transaction as the changes, and return it from applied_index()."
@@ -67,23 +69,24 @@ class Restarts:
         self._commits_at_once = True
         """No accepted command has left a transaction open."""
 
-    def check_command(self, number: int, data: bytes) -> None:
-        """Apply the next command, with restarts."""
+    def check_step(self, index: int, step: Step) -> None:
+        """Apply the next command or the switch, with restarts."""
         steady = self._steady
-        self._log.append(methodcaller("apply", number, data))
-        expires = next_expiry_of(steady.machine) <= FIRST_TIME + number
+        self._log.append(methodcaller("apply", index, step))
+        expires = next_expiry_of(steady.machine) <= FIRST_TIME + index
         with steady.directory.watched() as crashes:
-            outcome = steady.apply(number, data)
+            outcome = steady.apply(index, step)
         self._before = crashes[0]
         self._check_transaction(outcome)
-        difference = compare(self._restarted.apply(number, data).parts, outcome.parts, names=NAMES)
+        difference = compare(self._restarted.apply(index, step).parts, outcome.parts, names=NAMES)
         if difference:
             raise RestartMistake("it has another result after a restart", difference, IN_MEMORY, TOGETHER)
         if not expires:
-            self._check_index_moves()
-        self._restarted = self._check_restart(steady, self._log, "apply()")
-        self._check_crashes(crashes, steady, self._log, "apply()")
-        self._check_expiry()
+            self._check_index_moves(step.method)
+        self._restarted = self._check_restart(steady, self._log, step.method)
+        self._check_crashes(crashes, steady, self._log, step.method)
+        if index + 1 != self._replicas.history.switch_index:  # The expiry would get the index of the switch.
+            self._check_expiry()
 
     def check_restore(self, pieces: Pieces) -> None:
         """Restore the snapshot of the last command into the state before it, with restarts."""
@@ -102,12 +105,12 @@ class Restarts:
             elif difference := self._open(self._steady.directory.image()).difference(self._steady, NAMES):
                 raise RestartMistake("it is rejected, but leaves uncommitted changes", difference, BEFORE_REJECTED)
 
-    def _check_index_moves(self) -> None:
+    def _check_index_moves(self, method: str) -> None:
         """A replay alone does not show this if the commands happen to be idempotent."""
         before, after = self._open(self._before), self._open(self._steady.directory.image())
         if before.started_at == after.started_at and (difference := before.difference(after, ("before", "after"))):
             problem = f"it changes the stored state, but applied_index() stays {after.started_at}"
-            raise RestartMistake(problem, difference, NO_INDEX["apply()"], TOGETHER)
+            raise RestartMistake(problem, difference, NO_INDEX[method], TOGETHER)
 
     def _check_expiry(self) -> None:
         """Suppose that no command comes until the next expiry, however far away that is."""
@@ -151,10 +154,11 @@ class Restarts:
         if index:
             # The crash may have come between a command and an expiry that it made due.
             replica.pass_time(index, FIRST_TIME + min(index, len(self._log)))
-        for entry in log[index:]:
+        for later, entry in enumerate(log[index:], start=index):
             outcome = entry(replica)
             if isinstance(outcome, ApplyOutcome) and outcome.failed:
-                problem = f"after a restart at index {index}, apply() raised {outcome.parts['raised']}"
+                method = self._replicas.history.steps[later].method
+                problem = f"after a restart at index {index}, {method} raised {outcome.parts['raised']}"
                 raise RestartMistake(problem, TOGETHER) from outcome.value
         return replica
 
@@ -165,19 +169,22 @@ class Restarts:
             raise RestartMistake(f"a start after a crash raised {error_text(error)[:SHOWN]}", HALF_WRITTEN) from error
 
 
-def check_threads(replicas: Replicas, data: bytes) -> None:
+def check_threads(replicas: Replicas, steps: Sequence[Step]) -> None:
     """Make the calls that a node makes in another thread than ``__init__``.  Raises RestartMistake."""
     replica = replicas.construct({})
     with ThreadPoolExecutor(1) as thread:
         if replica.machine.runs_in_thread:
             thread.submit(replica.start)  # A node tolerates the wrong thread here.
-            outcome = thread.submit(replica.apply, 1, data).result()
-            method, error = "apply()", outcome.value if outcome.failed else None
+            thread.submit(replica.note_index, 0)
+            calls = [thread.submit(replica.apply, index, step) for index, step in enumerate(steps, start=1)]
+            failures = [(step, call.result()) for step, call in zip(steps, calls, strict=True) if call.result().failed]
+            method, error = next(((step.method, outcome.value) for step, outcome in failures), ("", None))
             thread.submit(close_machine, replica.machine)
         elif defines_snapshots(replica.machine):
             replica.start()
-            replica.apply(1, data)
-            method, error = "restore()", thread.submit(replica.restore, replica.read_snapshot(), 1).exception()
+            for index, step in enumerate(steps, start=1):
+                replica.apply(index, step)
+            method, error = "restore()", thread.submit(replica.restore, replica.read_snapshot(), len(steps)).exception()
         else:
             return
     if isinstance(error, Exception):

@@ -14,6 +14,7 @@ hash, or on the real time.
 import math
 import random
 from collections.abc import Awaitable, Callable, Sequence
+from contextvars import ContextVar
 from typing import TypeVar, TypeVarTuple
 
 import attrs
@@ -29,6 +30,9 @@ Ts = TypeVarTuple("Ts")
 
 _SWITCH = "_ALLOW_DETERMINISTIC_SCHEDULING"
 _GENERATOR = "_r"
+
+seed_of_run: ContextVar[int | str] = ContextVar("seed_of_run", default=0)
+"""In the tasks of ``run``."""
 
 TAIL_SHAPE = 1.1
 """Shape of the Pareto distribution of slow cases.  Close to 1: very slow cases do happen."""
@@ -53,6 +57,8 @@ def run(
 ) -> T:
     """``trio.run`` on virtual time, with a schedule that ``seed`` decides; returns what the function returns.
 
+    It is also the seed of each ``running_cluster`` that names none.
+
     Time jumps forward whenever all tasks wait, unless you pass another ``clock``.  Raises DeterminismUnavailable before
     anything runs; otherwise what the function raises.
     """
@@ -61,9 +67,11 @@ def run(
     state, switch = generator.getstate(), getattr(scheduler, _SWITCH)
     generator.seed(f"scheduler/{seed}")
     setattr(scheduler, _SWITCH, True)
+    token = seed_of_run.set(seed)
     try:
         return trio.run(async_function, *args, clock=clock, instruments=instruments)
     finally:
+        seed_of_run.reset(token)
         setattr(scheduler, _SWITCH, switch)
         generator.setstate(state)
 

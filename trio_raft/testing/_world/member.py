@@ -4,7 +4,7 @@ The time from one start of the node to its end is called a *life*.  Each life ha
 random generators.  A life ends by a crash or a kill that the cluster ordered, or by an error.  The task that runs a
 life reports an error to the ``LifeObserver`` and never raises it.
 
-House rule: only the disk survives a life.
+House rule: only the disk and the storage survive a life.
 """
 
 from collections.abc import Callable
@@ -27,6 +27,7 @@ from trio_raft.abc import Recovered, StateMachine, StoreIdentity, Transport
 from trio_raft.testing._world.determinism import divide
 from trio_raft.testing._world.disk import PowerCut, SimDisk
 from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorkers
+from trio_raft.testing._world.own_storage import Storage
 from trio_raft.testing._world.settings import ClusterSettings
 
 MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
@@ -105,6 +106,8 @@ class SimulatedMember(Generic[MachineT]):
     """Where it listens from its next start on; empty: at its id, port 1."""
     drops_commit_index: bool = attrs.field(default=False, kw_only=True)
     """Whether its log store forgets the saved commit index, from its next start on."""
+    storage: Storage = attrs.field(factory=Storage, kw_only=True)
+    """That of its state machines.  It lasts as long as the disk."""
     paused: bool = False
     changed: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Wakes clients that wait for a paused member."""

@@ -1,13 +1,29 @@
-"""Storage of a state machine that outlives its node (``StateMachine.applied_index``)."""
+"""Storage of a state machine that outlives its node (``StateMachine.applied_index``).
 
+The simulator and ``check_machine`` take the same things to make a machine with:
+
+    the user passes                       and each machine gets
+    a function without arguments          nothing
+    a function that requires one          a path in a temporary directory
+    an ``OwnStorage``                     what its ``storage()`` has made
+"""
+
+import os
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
+from pathlib import Path
+from typing import Any, Generic, TypeVar, cast
 
+from trio_raft._values.annotations import signature_of
 from trio_raft.abc import StateMachine
+from trio_raft.testing._world.machine_files import Directory, Image, path_in
 
 MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
 StorageT = TypeVar("StorageT")
+
+MachineFactory = Callable[[], MachineT] | Callable[[Path], MachineT]
+MakeMachine = MachineFactory[StateMachine[Any, Any]]
 
 
 class OwnStorage(Generic[MachineT]):
@@ -15,7 +31,7 @@ class OwnStorage(Generic[MachineT]):
 
     ``storage()`` makes an empty storage, such as a dict or an SQLite connection to ``":memory:"``.  Each member has
     one, and each start of the member calls ``machine(storage)`` with it.  The checks make some more, to compare states.
-    Nothing here closes a storage.
+    Nothing here closes a storage.  A class or function that takes a path needs no ``OwnStorage``: pass it as it is.
 
     A crash comes between two calls of the machine, and leaves the storage as it is.  A member whose disk is wiped or
     replaced by an old copy gets an empty storage.
@@ -34,8 +50,48 @@ class OwnStorage(Generic[MachineT]):
         return partial(self._machine, self._storage())
 
 
-def on_storage_of(node_id: str, machine: OwnStorage[MachineT], storages: dict[str, object]) -> Callable[[], MachineT]:
-    """A function that makes machines on this member's storage.  Adds an empty one if the member has none."""
-    if node_id not in storages:
-        storages[node_id] = machine._storage()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
-    return partial(machine._machine, storages[node_id])  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+class Storage:
+    """What the machines of one member keep their state in.  ``image``: its first files, if they take a path."""
+
+    def __init__(self, make_machine: MakeMachine | None = None, image: Image | None = None) -> None:
+        self.directory = Directory(image or {}) if make_machine is not None and needs_path(make_machine) else None
+        self.is_kept = self.directory is not None or isinstance(make_machine, OwnStorage)
+        """False if the machines get no storage."""
+        self.value: Any = None
+        """What the machines get."""
+        self.path: Path | None = None
+        """A file or a directory that belongs to them alone."""
+        self.location = ""
+        """A text that is part of every path to their files, and of nothing else."""
+        if self.directory is not None:
+            self.value = self.directory.path / "state"
+            self.path = self.directory.path
+            self.location = self.directory.path.name
+        elif isinstance(make_machine, OwnStorage):
+            self.value = make_machine._storage()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+            self.path = path_in(self.value)
+            if self.path is not None and self.path.is_absolute():
+                self.location = os.fspath(self.path)
+
+    def open(self, make_machine: MachineFactory[MachineT]) -> MachineT:
+        """A machine on this storage.  After an upgrade, another function makes it than the first one."""
+        if isinstance(make_machine, OwnStorage):
+            own = cast("OwnStorage[MachineT]", make_machine)
+            return own._machine(self.value)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        make = cast("Callable[..., MachineT]", make_machine)
+        return make(self.value) if self.is_kept and needs_path(make) else make()
+
+    def close(self) -> None:
+        """Remove the files, if they were made here."""
+        if self.directory is not None:
+            self.directory.remove()
+
+
+def needs_path(make_machine: Callable[..., object]) -> bool:
+    """Whether it cannot be called without an argument, but with one."""
+    for arguments in ((), ("path",)):
+        with suppress(TypeError, ValueError):
+            # A decorator may supply the arguments of the function that it wraps.
+            signature_of(make_machine, follow_wrapped=False).bind(*arguments)
+            return bool(arguments)
+    return False

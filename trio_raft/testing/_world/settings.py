@@ -20,6 +20,10 @@ SIMULATION_SNAPSHOTS = Snapshots(threshold_entries=5, trailing_entries=2, keep=1
 """A snapshot every few commands, so that even a short test restores some.  Chunks fit into any frame."""
 
 
+class DefaultSeed(int):
+    """The 0 of settings that name no seed."""
+
+
 @attrs.frozen(kw_only=True)
 class ClusterSettings:
     """Settings of one simulated cluster.  Equal settings, including the seed, give the same run."""
@@ -27,8 +31,9 @@ class ClusterSettings:
     size: int = 3
     """Number of members.  Their ids are n1, n2 and so on."""
 
-    seed: int | str = 0
-    """Decides every random choice of the nodes, the disks and the network."""
+    seed: int | str = attrs.field(default=DefaultSeed())
+    """Decides every random choice of the nodes, the disks and the network.  If it is not given, it reads as 0, and
+    ``running_cluster`` takes the seed of ``run``."""
 
     timeouts: Timeouts = attrs.field(default=Timeouts())
     limits: Limits = SIMULATION_LIMITS

@@ -5,7 +5,8 @@ clock or random numbers.  In equal surroundings, all clocks and the module ``ran
 
 The functions of the modules ``time`` and ``datetime`` are replaced while ``replaced_clocks`` lasts.  Many programs
 import these functions or classes by name, so they are replaced in the modules of the program, too.  ``datetime`` itself
-stays as it is, because ``pickle`` looks up its classes there.
+stays as it is, because ``pickle`` looks up its classes there.  ``sqlite3.connect`` is replaced, too
+(``sqlite_clock``).
 
 House rule: only the thread that runs the check sees another time.
 """
@@ -43,6 +44,8 @@ class Surroundings:
 
     def __init__(self, *, clock: int = 0, draws: int = 0) -> None:
         self._now = START + clock * FAR
+        self._later = self._now
+        self._sqlite_time = START
         self._step = 3_607.0 if clock else 0.001
         self._draws = random.Random(f"surroundings/{draws}").getstate()
         self.thread = threading.get_ident()
@@ -52,6 +55,16 @@ class Surroundings:
         """The time in seconds.  Each look at the clock moves it."""
         self._now += self._step
         return self._now
+
+    def begin(self) -> None:
+        """The machine has started.  Until now SQLite's clock was the same everywhere: a schema may record its date."""
+        self._sqlite_time = self._later
+
+    @classmethod
+    def sqlite_time(cls) -> float | None:
+        """What SQLite's clock shows in the calling thread, if that is not the real time.  It stands still."""
+        here = cls.here()
+        return None if here is None else here._sqlite_time  # noqa: SLF001
 
     @contextmanager
     def entered(self) -> Iterator[None]:
@@ -113,7 +126,18 @@ def _substitutes() -> dict[tuple[ModuleType, str], Any]:
         found[time, f"{name}_ns"] = _reader(getattr(time, f"{name}_ns"), _nanoseconds)
     for name, place in (("localtime", 0), ("gmtime", 0), ("ctime", 0), ("asctime", 0), ("strftime", 1)):
         found[time, name] = _converter(getattr(time, name), place=place)
+    if sqlite3 := sys.modules.get("sqlite3"):  # Python may be built without it.
+        from trio_raft.testing._world.sqlite_clock import connect_with_clock  # noqa: PLC0415
+
+        found[sqlite3, "connect"] = found[sqlite3.dbapi2, "connect"] = connect_with_clock(Surroundings.sqlite_time)
     return found
+
+
+def replace_sqlite_clock(connection: Any) -> None:
+    """For a connection that ``sqlite3.connect`` has not made in any surroundings."""
+    from trio_raft.testing._world.sqlite_clock import replace_clock  # noqa: PLC0415
+
+    replace_clock(connection, Surroundings.sqlite_time)
 
 
 # ------------------------------------------------------------------------------------ the classes of ``datetime``
@@ -169,7 +193,7 @@ def replaced_clocks() -> Iterator[None]:
     by_real = {id(getattr(module, name)): substitute for (module, name), substitute in substitutes.items()}
     by_real |= {id(datetime): _moved_datetime(), id(datetime.date): _Date, id(datetime.datetime): _Datetime}
     replaced: list[tuple[dict[str, Any], str, Any]] = []
-    namespaces = [vars(module) for module in (time, trio)] + _program_modules()
+    namespaces = [vars(module) for module in dict.fromkeys(module for module, _ in substitutes)] + _program_modules()
     try:
         for namespace in namespaces:
             for name, value in list(namespace.items()):

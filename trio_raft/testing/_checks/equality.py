@@ -1,0 +1,211 @@
+"""When two of the user's state machines hold the same state.  ``check_machine`` and the simulator both decide it here.
+
+If their class defines ``__eq__``, this decides.  Otherwise all their attributes decide, also those of objects inside
+(``value_comparison``), and the rows of their SQLite databases (``sqlite_rows``).  Two things are no part of a state:
+where its files are, and the index and term that are stored with it.
+"""
+
+import os
+from collections.abc import Callable, Collection, Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+import attrs
+
+from trio_raft._server.core.versions import FIRST_VERSION
+from trio_raft._server.machine.lifetime import defines_snapshots
+from trio_raft._server.machine.versioning import code_of, set_version, switch_version
+from trio_raft._types.entry import LogIndex, Term
+from trio_raft.abc import Committed, SavedState, StateMachine
+from trio_raft.testing._checks.sqlite_rows import connections_of, rows_of
+from trio_raft.testing._checks.value_comparison import Parts, compare, fields, parts, values_in
+from trio_raft.testing._world.machine_files import path_in
+from trio_raft.testing._world.own_storage import MakeMachine, Storage
+
+AnyMachine = StateMachine[Any, Any]
+AnswerT = TypeVar("AnswerT")
+
+DEFINE_EQUALITY = (
+    "If this attribute is not part of the state, define `__eq__` in the class, and compare only what is part of it."
+)
+
+_METHODS = ("apply", "snapshot", "restore")
+"""The simulation replaces them in each machine that it watches."""
+
+
+class Compared:
+    """A machine, and what is known about its storage.  Make it before the machine gets an entry."""
+
+    def __init__(self, machine: AnyMachine, storage: Storage) -> None:
+        self.machine = machine
+        self.storage = storage
+        self._paths: dict[str, Path] = {}
+        """By their descriptions.  A new machine has no replicated data, so these say where its files are."""
+        if storage.directory is None:
+            for value in values_in(self.attributes()):
+                if path := path_in(value, is_storage=value is storage.value):
+                    self._paths[repr(value)] = path
+        self._path_places: Parts = {}
+        if self._paths:
+            with suppress(Exception):  # With ``__eq__``, its attributes need no description.
+                first = self._attribute_parts()
+                self._path_places = {place: text for place, text in first.items() if text in self._paths}
+
+    @property
+    def has_storage(self) -> bool:
+        """Whether a part of its state may be outside of its attributes."""
+        return self.storage.is_kept or bool(self._paths) or bool(connections_of(self.machine))
+
+    def attributes(self) -> dict[str, Any]:
+        """By their names."""
+        return {name: value for name, value in fields(self.machine).items() if name not in _METHODS}
+
+    def parts(self) -> Parts:
+        """Attributes and rows, except what says where the files are."""
+        found = {
+            place: "its first path" if self._path_places.get(place) == text else text
+            for place, text in self._attribute_parts().items()
+        }
+        return {**self._without_location(found), **self.rows()}
+
+    def rows(self) -> Parts:
+        """The rows alone."""
+        # A directory that the machine has found by itself may hold the files of others, too.
+        files = [path for path in self._paths.values() if os.path.isfile(path)]
+        own = [] if self.storage.path is None else [self.storage.path]
+        return self._without_location(rows_of(self.machine, [*own, *files]))
+
+    def _attribute_parts(self) -> Parts:
+        return {place: text for name, value in self.attributes().items() for place, text in parts(value, name).items()}
+
+    def _without_location(self, found: Parts) -> Parts:
+        location = self.storage.location
+        if not location:
+            return found
+        return {place: text for place, text in found.items() if location not in place and location not in text}
+
+
+@attrs.frozen
+class Equality:
+    """How the machines of one function are compared."""
+
+    by_method: bool
+    """Whether ``__eq__`` decides."""
+    ignored: Collection[str] = ()
+    """Places that may differ between equal states."""
+
+    def parts(self, one: Compared) -> Parts:
+        """The parts of its state."""
+        return self._relevant(one.parts())
+
+    def difference(self, one: Compared, other: Compared, names: tuple[str, str]) -> str:
+        """A few lines on how the two states differ; empty if they are equal.  Raises what their ``__eq__`` raises.
+
+        ``names`` says where each state was seen, for example ("after a restore", "without").
+        """
+        if self.by_method:
+            if one.machine == other.machine:
+                return ""
+            lines = compare(self.parts(one), self.parts(other), names=names)
+            return lines or f"  {type(one.machine).__name__}.__eq__ says that two machines with equal attributes differ"
+        if _have_equal_attributes(one, other):
+            return self.row_difference(one, other, names)
+        return compare(self.parts(one), self.parts(other), names=names)
+
+    def row_difference(self, one: Compared, other: Compared, names: tuple[str, str]) -> str:
+        """As ``difference``, for the rows alone."""
+        return compare(self._relevant(one.rows()), self._relevant(other.rows()), names=names)
+
+    def _relevant(self, found: Parts) -> Parts:
+        return {place: text for place, text in found.items() if place not in self.ignored}
+
+
+def _have_equal_attributes(one: Compared, other: Compared) -> bool:
+    """Much faster than their parts, for a large state."""
+    with suppress(Exception):
+        return one.attributes() == other.attributes()
+    return False
+
+
+def find_equality(one: Compared, other: Compared) -> Equality:
+    """Find it out with two new machines, which are of no use afterwards."""
+    by_method = defines_equality(one.machine)
+    if not one.has_storage:
+        return Equality(by_method)
+    with suppress(Exception):  # The comparison of two states reports it.
+        # The ``__eq__`` of a dataclass compares paths and connections, too.
+        by_method = by_method and bool(one.machine == other.machine)
+    return Equality(by_method, _position_places(one, other))
+
+
+def defines_equality(machine: AnyMachine) -> bool:
+    """Whether the class defines ``__eq__``."""
+    return type(machine).__eq__ is not object.__eq__
+
+
+def _position_places(one: Compared, other: Compared) -> set[str]:
+    """Where a machine stores its index and term: in the first version, and in its latest one."""
+    places: set[str] = set()
+    # If a new machine is not empty, its storage belongs to another one.
+    if one.machine.applied_index() or not defines_snapshots(one.machine):
+        return places
+    with suppress(Exception):  # The checks of snapshots report it.
+        places |= _restore_apart(one, other, version=FIRST_VERSION, index=1)
+    with suppress(Exception):
+        latest = code_of(one.machine).announced
+        if latest > FIRST_VERSION:
+            for each in (one, other):
+                switch_version(each.machine, Committed(LogIndex(3), Term(3), None, version=latest))
+            places |= _restore_apart(one, other, version=latest, index=4)
+    return places
+
+
+def _restore_apart(one: Compared, other: Compared, *, version: int, index: int) -> set[str]:
+    """Restore the same state at two positions.  Returns the places that differ then."""
+    for each in (one, other):
+        set_version(each.machine, version)
+    written_in = one.machine.state_version
+    pieces = list(one.machine.snapshot())
+    for position, each in enumerate((one, other), start=index):
+        each.machine.restore(SavedState(LogIndex(position), Term(position), written_in, iter(pieces)))
+    return {place for place, _ in one.parts().items() ^ other.parts().items()}
+
+
+@contextmanager
+def spare(make_machine: MakeMachine) -> Iterator[Compared]:
+    """A new machine on an empty storage, which no node has.  Files that were made for it last as long as the block."""
+    with closing(Storage(make_machine)) as storage:
+        machine = storage.open(make_machine)
+        try:
+            if storage.is_kept:
+                machine.applied_index()  # A node asks this first, so the machine may open its storage only now.
+            yield Compared(machine, storage)
+        finally:
+            if storage.directory is not None:
+                close_machine(machine)
+
+
+def ask_new(make_machine: MakeMachine, question: Callable[[AnyMachine], AnswerT]) -> AnswerT:
+    """Learn something from a new machine, such as its types.  Faster than ``spare``."""
+    with closing(Storage(make_machine)) as storage:
+        machine = storage.open(make_machine)
+        try:
+            return question(machine)
+        finally:
+            if storage.directory is not None:
+                close_machine(machine)
+
+
+def close_machine(machine: AnyMachine) -> None:
+    """Call ``node_closed``, and close the SQLite connections that it leaves open."""
+    with suppress(Exception):
+        machine.node_closed()
+    close_connections(machine)
+
+
+def close_connections(machine: AnyMachine) -> None:
+    """As the end of its process would."""
+    for connection in connections_of(machine):
+        with suppress(Exception):  # It may belong to another thread.
+            connection.close()

@@ -1,0 +1,79 @@
+"""Describes the rows of SQLite databases as parts of a state (``value_comparison``).
+
+House rule: nothing here changes a database, or ends a transaction.
+"""
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from trio_raft.testing._checks.value_comparison import Parts, fields, objects_in
+from trio_raft.testing._world.machine_files import sqlite_files
+
+if TYPE_CHECKING:
+    import sqlite3
+
+
+def rows_of(machine: object, paths: Iterable[Path]) -> Parts:
+    """The rows that the machine's connections see; if it keeps none open, those of the databases at these paths."""
+    module = sys.modules.get("sqlite3")
+    found: dict[str, str] = {}
+    if module is None:
+        return found
+    for connection in connections_of(machine):
+        with suppress(module.Error):  # It may be closed, or belong to another thread.
+            found.update(_rows(connection))
+    if not found:
+        for file in sqlite_files(paths):
+            with suppress(module.Error), closing(module.connect(file, timeout=0)) as connection:
+                found.update(_rows(connection))
+    return found
+
+
+def connections_of(machine: object) -> "list[sqlite3.Connection]":
+    """The SQLite connections in the machine's attributes."""
+    module = sys.modules.get("sqlite3")  # Python may be built without it.
+    if module is None:
+        return []
+    return [each for each in objects_in(fields(machine)) if issubclass(type(each), module.Connection)]
+
+
+def _rows(connection: "sqlite3.Connection") -> Parts:
+    """Each value by its place, as SQLite has stored it."""
+    text_factory = connection.text_factory
+    connection.text_factory = _decode
+    try:
+        with closing(connection.cursor()) as cursor:
+            cursor.row_factory = None
+            tables = cursor.execute("select name, rootpage from sqlite_master where type = 'table'").fetchall()
+            # Statistics, and the tables behind a virtual one, depend on how the rows came there.
+            internal = ("sqlite_stat", *(f"{table}_" for table, page in tables if not page))
+            names = [table for table, _ in tables if not table.startswith(internal)]
+            return {place: text for table in names for place, text in _values(cursor, table)}
+    finally:
+        connection.text_factory = text_factory
+
+
+def _values(cursor: "sqlite3.Cursor", table: str) -> Iterator[tuple[str, str]]:
+    """Places are like ``seats['a1'].owner``.  Rows without a primary key are sorted and counted."""
+    columns: dict[str, int] = dict(cursor.execute("select name, pk from pragma_table_info(?)", (table,)))
+    keys = [name for name, is_key in columns.items() if is_key]
+    # The plus sign changes no value, but keeps the program's converters away.
+    selected = ", ".join(f"+{_quoted(name)} as value" for name in columns)
+    rows = sorted(cursor.execute(f"select {selected} from {_quoted(table)}"), key=repr)
+    for number, row in enumerate(rows):
+        values = dict(zip(columns, row, strict=True))
+        place = f"{table}[{', '.join(repr(values.pop(key)) for key in keys) or number}]"
+        if not values:
+            yield place, "present"
+        yield from ((f"{place}.{column}", repr(value)) for column, value in values.items())
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def _decode(text: bytes) -> str:
+    return text.decode(errors="backslashreplace")

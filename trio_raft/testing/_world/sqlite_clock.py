@@ -1,0 +1,76 @@
+"""Gives SQLite connections another clock.
+
+SQLite asks the operating system for the time, and Python cannot change that.  But a connection may replace SQLite's
+date and time functions.  Then statements, triggers, views and the defaults of columns all call the replacements.
+
+House rule: a call that does not ask for the present time has the result of SQLite's own function.
+"""
+
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any
+
+Now = Callable[[], float | None]
+"""Seconds since 1970; None for the real time."""
+
+_TIME_ARGUMENTS = {"date": 0, "time": 0, "datetime": 0, "julianday": 0, "unixepoch": 0, "strftime": 1, "timediff": 0}
+"""The place of each function's first time value.  If it is missing, the function uses the present time."""
+
+_KEYWORDS = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
+
+_connect = sqlite3.connect
+
+
+def replace_clock(connection: sqlite3.Connection, now: Now) -> None:
+    """Functions that the program has replaced itself, or replaces later, stay its own."""
+    with suppress(sqlite3.Error):  # It may be closed, or belong to another thread.
+        with closing(connection.cursor()) as cursor:
+            cursor.row_factory = None
+            listed = cursor.execute("pragma function_list").fetchall()
+        builtin = {name for name, is_builtin, *_ in listed if is_builtin}
+        replaceable = builtin - {name for name, is_builtin, *_ in listed if not is_builtin}
+        for name in replaceable.intersection(_TIME_ARGUMENTS):
+            # Indexes and generated columns accept only deterministic functions.
+            connection.create_function(name, -1, partial(_call, name, now), deterministic=True)
+        for keyword in replaceable.intersection(_KEYWORDS):
+            connection.create_function(keyword, 0, partial(_call, _KEYWORDS[keyword], now))
+        if replaceable.intersection(_KEYWORDS):
+            connection.execute("pragma trusted_schema = on").close()
+
+
+def connect_with_clock(now: Now) -> Callable[..., sqlite3.Connection]:
+    """What to use in place of ``sqlite3.connect``."""
+
+    def connect(*arguments: Any, **options: Any) -> sqlite3.Connection:
+        connection: sqlite3.Connection = _connect(*arguments, **options)
+        if now() is not None:
+            connection.set_authorizer(_keep_schema_trusted)
+            replace_clock(connection, now)
+        return connection
+
+    return connect
+
+
+def _keep_schema_trusted(action: int, name: str | None, value: str | None, *_: object) -> int:
+    """A schema that is not trusted may not call the replacements."""
+    distrusts = action == sqlite3.SQLITE_PRAGMA and str(name).lower() == "trusted_schema" and value not in ("on", None)
+    return sqlite3.SQLITE_IGNORE if distrusts else sqlite3.SQLITE_OK
+
+
+def _call(name: str, now: Now, *arguments: Any) -> Any:
+    with closing(_connect(":memory:")) as plain:
+        values = list(arguments)
+        if (seconds := now()) is not None:
+            [present] = plain.execute("select datetime(?, 'unixepoch')", (seconds,)).fetchone()
+            values = _with_present(values, _TIME_ARGUMENTS[name], present)
+        return plain.execute(f"select {name}({', '.join('?' * len(values))})", values).fetchone()[0]
+
+
+def _with_present(arguments: list[Any], place: int, present: str) -> list[Any]:
+    """The arguments, with this time wherever they mean the present one."""
+    before, times = arguments[:place], arguments[place:]
+    if not times or str(times[0]).lower() in ("subsec", "subsecond"):
+        times.insert(0, "now")
+    return [*before, *(present if str(each).lower() == "now" else each for each in times)]
