@@ -13,6 +13,7 @@ from tests.store.test_restores import open_site  # noqa: F401
 from tests.support import outcomes
 from trio_raft import Snapshots, Timeouts
 from trio_raft.store import StoreMachine, use_store
+from trio_raft.store._client.last_runs import LastRuns
 from trio_raft.store._client.values import unpack
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
@@ -204,6 +205,11 @@ async def test_a_restore_repeats_no_run_whichever_process_gets_the_lock(
                 await trio.sleep(40)
                 assert len(await other.holders("job")) == 1
     assert len(dues.instants) == 1
+
+
+def test_a_process_can_tell_a_run_by_hand_for_an_instant_that_is_now_ahead():
+    """It has repeated a run that failed before the clocks were set back."""
+    LastRuns(calls=None).with_instant("job", instant=8.0 * HOUR, following=1.0 * HOUR).validate()
 
 
 # ---------------------------------------------------------------------------------------- the machine

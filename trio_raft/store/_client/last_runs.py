@@ -32,6 +32,7 @@ class LastRuns:
         """Those of this schedule, and a run by cron."""
         earlier = self._by_name[name].spans if name in self._by_name else []
         history = RunHistory(spans=tuple(Span(*span) for span in earlier)).without_far_future(instant, 0.0)
+        following = max(following, instant)  # A run by hand may repeat one from before the clocks were set back.
         history = history.with_spans([Span(instant, instant, following)])
         return v4.LastRunsV4(name, started=0.0, spans=[(*span,) for span in history.spans])
 
