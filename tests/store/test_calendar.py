@@ -158,6 +158,14 @@ async def test_instants_that_have_run_are_skipped_with_a_warning(raft_cluster, c
     assert set(periodic.gaps()) <= {30, 31, 32}
 
 
+async def test_clocks_that_are_set_forward_log_no_skipped_run(raft_cluster, caplog):
+    async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", Dues(), cron="0 9 * * *"):
+        await trio.sleep(1)
+        set_dates(cluster, 8 * HOUR)
+        await trio.sleep(40)
+    assert lines(caplog, "singleton") == []
+
+
 async def test_waiting_for_log_time_to_meet_the_clocks_writes_nothing(raft_cluster):
     async with cluster_and_store(raft_cluster) as (cluster, store):
         async with store.singleton("job", Dues(), cron="0 3 * * *"):

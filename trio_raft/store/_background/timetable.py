@@ -43,6 +43,9 @@ REPORT_SECONDS = 0.5
 QUIET_SECONDS = 60.0
 """Between two warnings of one kind.  With a short period, each run may be late."""
 
+EARLY_SECONDS = 30.0
+"""If an instant comes so much sooner than the store has said, the members' clocks were set forward."""
+
 Rule = float | Cron
 """A period in seconds, or instants."""
 
@@ -127,13 +130,14 @@ class Timetable:
         if self._place is not None:
             self._place.has_news = trio.Event()
         command = self._claim_command(lock)
+        is_early = trio.current_time() < self.next_at - EARLY_SECONDS
         claim = await self._attempt.claim(command)
         self._claim = claim
         self._claim_received = trio.current_time()
         self._time = claim.time
         self._forget_future_run(claim.time)
         if command.cron and claim.next:
-            self._note_instant(command, claim)
+            self._note_instant(command, claim, is_early=is_early)
         if claim.lost:
             text = "%s: the run that started at %s was cut off, because its process died or lost the lock. %s"
             logger.warning(text, self._title, self._text(claim.lost), self._outlook())
@@ -148,9 +152,9 @@ class Timetable:
         elif self._last_due > time + WEEK:
             self._last_due = 0.0
 
-    def _note_instant(self, command: v3.StoreClaimV3, claim: Claim) -> None:
+    def _note_instant(self, command: v3.StoreClaimV3, claim: Claim, *, is_early: bool) -> None:
         is_final = claim.next == command.following  # Otherwise the store holds the run back.
-        if is_final and not claim.due and command.instant == self._awaited > 0:
+        if is_final and not claim.due and not is_early and command.instant == self._awaited > 0:
             text = f"it skips {self._text(command.instant)}, which had its run before the members' clocks were set back"
             self.warn("skipped", text)
         self._awaited = claim.next if is_final else 0.0
