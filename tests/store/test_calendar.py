@@ -226,7 +226,8 @@ def test_a_process_can_tell_a_run_by_hand_for_an_instant_that_is_now_ahead():
 class Hourly:
     """One holder of an hourly schedule, on a machine without a cluster."""
 
-    def __init__(self, *, format_4=True):
+    def __init__(self, *, format_4=True, hours=1):
+        self.step = hours * HOUR
         self.driver = Driver()
         self.driver.time = 1000 * DAY + 1800
         self.offset = 0
@@ -237,8 +238,9 @@ class Hourly:
 
     def claim(self):
         """The hour that it gets a run for, counted from the first; or None."""
-        instant = (self.driver.time + self.offset) // HOUR * HOUR
-        command = v3.StoreClaimV3("job", "lease", "run", b"", cron="@hourly", instant=instant, following=instant + HOUR)
+        instant = (self.driver.time + self.offset) // self.step * self.step
+        following = instant + self.step
+        command = v3.StoreClaimV3("job", "lease", "run", b"", cron="@hourly", instant=instant, following=following)
         self.driver.restore(self.driver.saved())
         due = Claim(*unpack(self.driver.apply(command)[0])).due
         return round((due - 1000 * DAY) / HOUR) if due else None
@@ -281,6 +283,15 @@ def test_a_run_in_a_wrong_year_is_made_again_at_its_true_time():
 def test_a_visit_to_a_past_year_repeats_no_run():
     job = Hourly()
     assert (job.live(1), job.set_clocks(-YEAR), job.set_clocks(0), job.live(1)) == ([1], None, None, [2])
+
+
+def test_a_second_visit_to_a_past_year_repeats_no_monthly_run():
+    job = Hourly(hours=720)
+    job.driver.advance(30 * DAY)
+    assert job.claim() is not None
+    for _ in range(2):
+        assert (job.set_clocks(-YEAR), job.set_clocks(0)) == (None, None)
+        job.driver.advance(8 * DAY)
 
 
 @pytest.mark.parametrize(("offset", "expected"), [(-2 * HOUR, [None, None, 4]), (-YEAR, [-8756, -8755, -8754])])

@@ -43,9 +43,16 @@ class RunHistory(NamedTuple):
     """Until this log time, those instants still count as run."""
 
     def has_run(self, instant: float, log_time: float) -> bool:
-        if instant in self.forgotten and log_time < self.forgotten_until:
-            return True
-        return any(span.first <= instant <= span.last for span in self.spans)
+        return self._is_recalled(instant, log_time) or any(span.first <= instant <= span.last for span in self.spans)
+
+    def with_recalled(self, instant: float, following: float, log_time: float) -> "RunHistory":
+        """If the calendar is back at a forgotten instant so soon, it was the other date that was wrong."""
+        if not self._is_recalled(instant, log_time):
+            return self
+        return self.with_spans([Span(instant, instant, following)])
+
+    def _is_recalled(self, instant: float, log_time: float) -> bool:
+        return instant in self.forgotten and log_time < self.forgotten_until
 
     def first_owed(self, date: float) -> float:
         """From when on instants lack their run, if the calendar goes back to this date."""

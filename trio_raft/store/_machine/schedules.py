@@ -198,6 +198,7 @@ class Schedules:
         told = self.told_starts.pop(claim.name, 0.0)
         if claim.cron:
             history = self._history(claim.name).without_far_future(time, self._leases.time)
+            history = history.with_recalled(claim.instant, claim.following, self._leases.time)
             self.histories[claim.name] = history
             has_run = history.has_run(claim.instant, self._leases.time) or claim.instant <= claim.last <= time
             return run_rules.by_calendar(schedule, claim, time, has_run=has_run, is_changed=is_changed)
