@@ -300,6 +300,17 @@ def test_a_schedule_of_format_3_repeats_no_run_and_is_not_silenced(offset, expec
     assert (job.live(3), job.set_clocks(offset), job.live(3)) == ([1, 2, 3], None, expected)
 
 
+@pytest.mark.parametrize(("told", "is_due"), [(-1, True), (1, False)])
+def test_a_request_in_a_backup_starts_no_run_if_a_process_has_made_that(told, is_due):
+    job = Hourly()
+    job.driver.apply(v3.StoreRepairScheduleV3("job", remove=False))
+    job.driver.apply(v4.StoreRestoredV4())
+    started = job.driver.time + told
+    job.driver.apply(v4.StoreLastRunsV4([v4.LastRunsV4("job", 0.0, [(started, started, started + 1800)])]))
+    job.driver.advance(10)
+    assert (job.claim() is not None) == is_due
+
+
 def test_a_run_that_is_given_back_stays_due():
     job = Hourly()
     assert job.live(2) == [1, 2]

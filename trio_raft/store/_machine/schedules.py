@@ -321,6 +321,14 @@ class Schedules:
                 self._record(each.name, [Span(*span) for span in each.spans])
             if each.started:
                 self.told_starts[each.name] = max(each.started, self.told_starts.get(each.name, 0.0))
+            self._end_met_request(each)
+
+    def _end_met_request(self, runs: v4.LastRunsV4) -> None:
+        """The backup may have a request whose run was made since."""
+        schedule = self.by_name.get(runs.name)
+        latest = max([runs.started, *(last for _, last, _ in runs.spans)])
+        if schedule is not None and 0 < schedule.requested <= latest:
+            self.put(schedule._replace(requested=0.0))
 
     def _begin_hold(self) -> None:
         if self._is_restored:
