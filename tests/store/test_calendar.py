@@ -114,6 +114,31 @@ async def test_a_long_outage_while_log_time_is_ahead_starts_no_early_run(raft_cl
     assert min(dues.delays) > -8 * HOUR - 0.6
 
 
+async def test_a_long_pause_while_log_time_is_ahead_starts_no_early_run(raft_cluster):
+    dues = Dues()
+    async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
+        set_dates(cluster, -5)
+        await trio.sleep(40)
+        cluster.pause("n1")
+        await trio.sleep(510)
+        cluster.resume("n1")
+        await trio.sleep(60)
+    assert len(dues.delays) == 3
+    assert min(dues.delays[1:]) > 5 - 0.6
+
+
+async def test_a_short_start_with_an_old_date_changes_nothing_while_log_time_is_behind(raft_cluster):
+    dues = Dues()
+    async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
+        set_dates(cluster, 5 * HOUR)
+        await trio.sleep(70)
+        await boot(cluster, -YEAR)
+        await trio.sleep(25)
+        set_dates(cluster, 5 * HOUR)
+        await trio.sleep(60)
+    assert min(dues.instants) > EPOCH
+
+
 async def test_a_first_schedule_makes_up_no_instant_from_before_it(raft_cluster):
     dues = Dues()
     async with raft_cluster(StoreMachine, SLOW, size=1) as cluster:

@@ -5,7 +5,8 @@ the latest date that a majority vouches for, as in ``log_time.py``.  So one wron
 
     the leader finds                                              and then
     the calendar wrong, by the same amount for PATIENCE_SECONDS   sets it to the nearest such date
-    the calendar in doubt                                         does that at once
+    the calendar in doubt, and log time at the clocks             does that at once, because log time may have stepped
+    the calendar in doubt otherwise                               confirms it
     log time slewed, or no longer slewed                          changes the calendar's rate, so that it keeps pace
 """
 
@@ -57,9 +58,9 @@ class CalendarWatch:
         if calendar is None:
             return None
         rate = _rate_for(dates)
-        if has_lasted or calendar.is_in_doubt:
+        if has_lasted or (calendar.is_in_doubt and rate == 1):
             offset -= error
-        elif rate == calendar.rate:
+        elif rate == calendar.rate and not calendar.is_in_doubt:
             return None
         if rate == 1 and abs(offset) <= 2 * TOLERANCE:
             offset = 0.0  # Log time has met the clocks.

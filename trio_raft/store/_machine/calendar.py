@@ -34,7 +34,10 @@ class Calendar(NamedTuple):
         return not self.offset and self.rate == 1
 
     def offset_at(self, log_time: float) -> float:
-        return self.offset + (log_time - self.set_at) * (self.rate - 1)
+        offset = self.offset + (log_time - self.set_at) * (self.rate - 1)
+        if self.offset < 0:
+            return min(offset, 0.0)  # In a long pause, log time meets the clocks before a leader can change the rate.
+        return offset
 
     def date_at(self, log_time: float) -> float:
         return log_time + self.offset_at(log_time)
@@ -43,7 +46,10 @@ class Calendar(NamedTuple):
         """At which ``date_at`` has certainly reached this date."""
         if self.is_log_time:
             return date
-        return self.set_at + (date - self.set_at - self.offset) / self.rate + _ROUNDING
+        log_time = self.set_at + (date - self.set_at - self.offset) / self.rate + _ROUNDING
+        if self.offset < 0:
+            return max(log_time, date)
+        return log_time
 
     def in_term(self, term: int, log_time: float) -> "Calendar":
         is_ahead = self.offset > 0 or self.offset_at(log_time) > _GAIN_WHILE_WAITING
