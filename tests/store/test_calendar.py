@@ -305,6 +305,23 @@ def test_a_run_in_a_wrong_year_is_made_again_at_its_true_time():
     assert (job.claim(), job.live(2)) == (8760, [8761, 8762])
 
 
+def test_a_first_instant_that_passes_while_the_clocks_are_ahead_is_made_up():
+    job = Hourly()
+    job.set_clocks(YEAR)
+    job.driver.advance(HOUR)
+    assert job.set_clocks(0) == 1
+
+
+def test_the_duration_of_a_run_leaves_out_a_correction():
+    job = Hourly()
+    job.live(1)
+    job.driver.advance(20)
+    job.set_clocks(-8 * HOUR)
+    job.driver.apply(v3.StoreEndRunV3("job", "run", outcomes.DONE, b"", 0.0, 20.0))
+    last = job.driver.machine._state.schedules.by_name["job"].last
+    assert last.ended - last.started == 20
+
+
 def test_a_visit_to_a_past_year_repeats_no_run():
     job = Hourly()
     assert (job.live(1), job.set_clocks(-YEAR), job.set_clocks(0), job.live(1)) == ([1], None, None, [2])

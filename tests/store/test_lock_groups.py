@@ -148,6 +148,18 @@ async def test_leaving_a_block_frees_its_lock_at_once(raft_cluster):
                 pass
 
 
+async def test_each_of_a_hundred_blocks_in_a_row_frees_its_lock_before_it_ends(raft_cluster):
+    async with two_stores(raft_cluster) as (cluster, store, other):
+        cluster.network.set_delay("app", "n1", 0.02)
+        blocks = {name: store.singleton(name, Runs(), every="1d") for name in map(str, range(100))}
+        for block in blocks.values():
+            await block.__aenter__()
+        await trio.sleep(3)
+        for name, block in reversed(blocks.items()):
+            await block.__aexit__(None, None, None)
+            assert await other.holders(name) == ()
+
+
 async def test_many_blocks_end_quickly_in_an_outage(raft_cluster):
     async with two_stores(raft_cluster) as (cluster, store, _):
         async with singletons(store, Runs(), 50, every="1d"):

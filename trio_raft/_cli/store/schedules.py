@@ -1,4 +1,4 @@
-"""``trio-raft schedule list``, ``start`` and ``remove``.  All times are log time."""
+"""``trio-raft schedule list``, ``start`` and ``remove``.  Times are calendar time for cron, and otherwise log time."""
 
 import argparse
 import sys

@@ -15,6 +15,9 @@ from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases, Tries
 BLOCKS_IN_A_ROW = 200
 """So many blocks of singletons begin before other tasks get a turn.  That takes some 50 ms."""
 
+MANY_PLACES = 200
+"""With so many, a commit for each would make a shutdown take seconds."""
+
 
 class LockGroups:
     """See the top of this module."""
@@ -23,7 +26,7 @@ class LockGroups:
         self._holding = holding
         self._by_ttl: dict[float, LockGroup] = {}
         self._waited = 0.0
-        """Seconds for which the blocks that have ended in a row have waited for their releases."""
+        """Seconds for which the blocks that have ended in a row have waited, as far as that is shared."""
         self._last_left = -math.inf
         self._blocks = 0
 
@@ -78,7 +81,10 @@ class LockGroups:
         return group.places if group is not None and group.is_open else {}
 
     async def _leave(self, place: Place) -> None:
-        """Nested blocks end one by one, and share one wait.  The last of a group has its own, for all of them."""
+        """Nested blocks end one by one.  In an outage, or if they are many, they share one wait for their releases.
+
+        The last of a group has its own, for all of them.
+        """
         if not place.group.leave(place):
             return
         began = trio.current_time()
@@ -89,4 +95,5 @@ class LockGroups:
             with trio.move_on_after(seconds, shield=True):
                 await place.released.wait()
         self._last_left = trio.current_time()
-        self._waited += self._last_left - began
+        if not place.released.is_set() or len(place.group.places) >= MANY_PLACES:
+            self._waited += self._last_left - began

@@ -181,6 +181,9 @@ class Schedules:
         if is_new_expression and self._leases.format >= 4:
             self.histories[claim.name] = self._history(claim.name)._replace(since=self._leases.time)
         if old is None:
+            if is_new_expression and self._leases.format >= 4:
+                # No instant, but it shows from when on runs are owed if the calendar comes back from the future.
+                self._record(claim.name, [Span(self.date, self.date, claim.following)])
             return self._new(claim)
         if old.cron and not claim.cron:
             # The calendar may have gone back since the last run.  A period must not count from the future.
@@ -273,7 +276,11 @@ class Schedules:
         correct = self._set_back if self.date < before else self._set_forward
         for _, name in list(self._by_cron.by_overdue):
             schedule = self.by_name[name]
-            if (corrected := correct(schedule)) != schedule:
+            corrected = correct(schedule)
+            if schedule.last.outcome == RUNNING:  # Its duration must not include the correction.
+                started = schedule.last.started + self.date - before
+                corrected = corrected._replace(last=schedule.last._replace(started=started))
+            if corrected != schedule:
                 self.put(corrected)
 
     def _set_back(self, schedule: Schedule) -> Schedule:
