@@ -13,6 +13,7 @@ from tests.store.test_restores import open_site  # noqa: F401
 from tests.support import outcomes
 from trio_raft import Snapshots, Timeouts
 from trio_raft.store import StoreMachine, use_store
+from trio_raft.store._client.last_runs import LastRuns
 from trio_raft.store._client.values import unpack
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
@@ -113,6 +114,31 @@ async def test_a_long_outage_while_log_time_is_ahead_starts_no_early_run(raft_cl
     assert min(dues.delays) > -8 * HOUR - 0.6
 
 
+async def test_a_long_pause_while_log_time_is_ahead_starts_no_early_run(raft_cluster):
+    dues = Dues()
+    async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
+        set_dates(cluster, -5)
+        await trio.sleep(40)
+        cluster.pause("n1")
+        await trio.sleep(510)
+        cluster.resume("n1")
+        await trio.sleep(60)
+    assert len(dues.delays) == 3
+    assert min(dues.delays[1:]) > 5 - 0.6
+
+
+async def test_a_short_start_with_an_old_date_changes_nothing_while_log_time_is_behind(raft_cluster):
+    dues = Dues()
+    async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
+        set_dates(cluster, 5 * HOUR)
+        await trio.sleep(70)
+        await boot(cluster, -YEAR)
+        await trio.sleep(25)
+        set_dates(cluster, 5 * HOUR)
+        await trio.sleep(60)
+    assert min(dues.instants) > EPOCH
+
+
 async def test_a_first_schedule_makes_up_no_instant_from_before_it(raft_cluster):
     dues = Dues()
     async with raft_cluster(StoreMachine, SLOW, size=1) as cluster:
@@ -155,6 +181,14 @@ async def test_instants_that_have_run_are_skipped_with_a_warning(raft_cluster, c
     assert dues.instants == [dues.instants[0] + 60 * minute for minute in range(7)]
     assert "which had its run before the members' clocks were set back" in lines(caplog, "singleton")[0]
     assert set(periodic.gaps()) <= {30, 31, 32}
+
+
+async def test_clocks_that_are_set_forward_log_no_skipped_run(raft_cluster, caplog):
+    async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", Dues(), cron="0 9 * * *"):
+        await trio.sleep(1)
+        set_dates(cluster, 8 * HOUR)
+        await trio.sleep(40)
+    assert lines(caplog, "singleton") == []
 
 
 async def test_waiting_for_log_time_to_meet_the_clocks_writes_nothing(raft_cluster):
@@ -206,13 +240,19 @@ async def test_a_restore_repeats_no_run_whichever_process_gets_the_lock(
     assert len(dues.instants) == 1
 
 
+def test_a_process_can_tell_a_run_by_hand_for_an_instant_that_is_now_ahead():
+    """It has repeated a run that failed before the clocks were set back."""
+    LastRuns(calls=None).with_instant("job", instant=8.0 * HOUR, following=1.0 * HOUR).validate()
+
+
 # ---------------------------------------------------------------------------------------- the machine
 
 
 class Hourly:
     """One holder of an hourly schedule, on a machine without a cluster."""
 
-    def __init__(self, *, format_4=True):
+    def __init__(self, *, format_4=True, hours=1):
+        self.step = hours * HOUR
         self.driver = Driver()
         self.driver.time = 1000 * DAY + 1800
         self.offset = 0
@@ -223,8 +263,9 @@ class Hourly:
 
     def claim(self):
         """The hour that it gets a run for, counted from the first; or None."""
-        instant = (self.driver.time + self.offset) // HOUR * HOUR
-        command = v3.StoreClaimV3("job", "lease", "run", b"", cron="@hourly", instant=instant, following=instant + HOUR)
+        instant = (self.driver.time + self.offset) // self.step * self.step
+        following = instant + self.step
+        command = v3.StoreClaimV3("job", "lease", "run", b"", cron="@hourly", instant=instant, following=following)
         self.driver.restore(self.driver.saved())
         due = Claim(*unpack(self.driver.apply(command)[0])).due
         return round((due - 1000 * DAY) / HOUR) if due else None
@@ -264,15 +305,52 @@ def test_a_run_in_a_wrong_year_is_made_again_at_its_true_time():
     assert (job.claim(), job.live(2)) == (8760, [8761, 8762])
 
 
+def test_a_first_instant_that_passes_while_the_clocks_are_ahead_is_made_up():
+    job = Hourly()
+    job.set_clocks(YEAR)
+    job.driver.advance(HOUR)
+    assert job.set_clocks(0) == 1
+
+
+def test_the_duration_of_a_run_leaves_out_a_correction():
+    job = Hourly()
+    job.live(1)
+    job.driver.advance(20)
+    job.set_clocks(-8 * HOUR)
+    job.driver.apply(v3.StoreEndRunV3("job", "run", outcomes.DONE, b"", 0.0, 20.0))
+    last = job.driver.machine._state.schedules.by_name["job"].last
+    assert last.ended - last.started == 20
+
+
 def test_a_visit_to_a_past_year_repeats_no_run():
     job = Hourly()
     assert (job.live(1), job.set_clocks(-YEAR), job.set_clocks(0), job.live(1)) == ([1], None, None, [2])
+
+
+def test_a_second_visit_to_a_past_year_repeats_no_monthly_run():
+    job = Hourly(hours=720)
+    job.driver.advance(30 * DAY)
+    assert job.claim() is not None
+    for _ in range(2):
+        assert (job.set_clocks(-YEAR), job.set_clocks(0)) == (None, None)
+        job.driver.advance(8 * DAY)
 
 
 @pytest.mark.parametrize(("offset", "expected"), [(-2 * HOUR, [None, None, 4]), (-YEAR, [-8756, -8755, -8754])])
 def test_a_schedule_of_format_3_repeats_no_run_and_is_not_silenced(offset, expected):
     job = Hourly(format_4=False)
     assert (job.live(3), job.set_clocks(offset), job.live(3)) == ([1, 2, 3], None, expected)
+
+
+@pytest.mark.parametrize(("told", "is_due"), [(-1, True), (1, False)])
+def test_a_request_in_a_backup_starts_no_run_if_a_process_has_made_that(told, is_due):
+    job = Hourly()
+    job.driver.apply(v3.StoreRepairScheduleV3("job", remove=False))
+    job.driver.apply(v4.StoreRestoredV4())
+    started = job.driver.time + told
+    job.driver.apply(v4.StoreLastRunsV4([v4.LastRunsV4("job", 0.0, [(started, started, started + 1800)])]))
+    job.driver.advance(10)
+    assert (job.claim() is not None) == is_due
 
 
 def test_a_run_that_is_given_back_stays_due():

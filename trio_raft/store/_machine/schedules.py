@@ -181,6 +181,9 @@ class Schedules:
         if is_new_expression and self._leases.format >= 4:
             self.histories[claim.name] = self._history(claim.name)._replace(since=self._leases.time)
         if old is None:
+            if is_new_expression and self._leases.format >= 4:
+                # No instant, but it shows from when on runs are owed if the calendar comes back from the future.
+                self._record(claim.name, [Span(self.date, self.date, claim.following)])
             return self._new(claim)
         if old.cron and not claim.cron:
             # The calendar may have gone back since the last run.  A period must not count from the future.
@@ -198,6 +201,7 @@ class Schedules:
         told = self.told_starts.pop(claim.name, 0.0)
         if claim.cron:
             history = self._history(claim.name).without_far_future(time, self._leases.time)
+            history = history.with_recalled(claim.instant, claim.following, self._leases.time)
             self.histories[claim.name] = history
             has_run = history.has_run(claim.instant, self._leases.time) or claim.instant <= claim.last <= time
             return run_rules.by_calendar(schedule, claim, time, has_run=has_run, is_changed=is_changed)
@@ -272,7 +276,11 @@ class Schedules:
         correct = self._set_back if self.date < before else self._set_forward
         for _, name in list(self._by_cron.by_overdue):
             schedule = self.by_name[name]
-            if (corrected := correct(schedule)) != schedule:
+            corrected = correct(schedule)
+            if schedule.last.outcome == RUNNING:  # Its duration must not include the correction.
+                started = schedule.last.started + self.date - before
+                corrected = corrected._replace(last=schedule.last._replace(started=started))
+            if corrected != schedule:
                 self.put(corrected)
 
     def _set_back(self, schedule: Schedule) -> Schedule:
@@ -320,6 +328,14 @@ class Schedules:
                 self._record(each.name, [Span(*span) for span in each.spans])
             if each.started:
                 self.told_starts[each.name] = max(each.started, self.told_starts.get(each.name, 0.0))
+            self._end_met_request(each)
+
+    def _end_met_request(self, runs: v4.LastRunsV4) -> None:
+        """The backup may have a request whose run was made since."""
+        schedule = self.by_name.get(runs.name)
+        latest = max([runs.started, *(last for _, last, _ in runs.spans)])
+        if schedule is not None and 0 < schedule.requested <= latest:
+            self.put(schedule._replace(requested=0.0))
 
     def _begin_hold(self) -> None:
         if self._is_restored:
