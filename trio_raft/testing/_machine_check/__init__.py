@@ -1,6 +1,6 @@
 """``check_machine``: test a user's state machine without a cluster.
 
-Reading order: ``check``, ``histories`` (the logs that it makes of the commands), ``replica`` (calls the machine as a
+Reading order: ``check``, ``timelines`` (the logs that it makes of the commands), ``replica`` (calls the machine as a
 node does), ``restarts`` (crashes it), ``round_trips`` (encodes its commands and outcomes), ``other_processes`` (repeats
 it in other processes).
 """

@@ -10,7 +10,7 @@ applied in several ways, and all results and states must be equal:
 In addition, each snapshot is read after further commands were applied, as a node's thread does; a new machine must
 start empty; and a result must not change after it was returned.  Commands and results must survive their encoding
 (``round_trips``), and a machine with its own storage its crashes (``restarts``).  All this is repeated with
-the switch of the version at several places (``histories``).
+the switch of the version at several places (``timelines``).
 
 House rule: a machine that is correct passes.  So every difference that can be harmless is ignored, and each message
 names the mistake that probably causes the difference.
@@ -34,11 +34,11 @@ from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.equality import DEFINE_EQUALITY
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts, reorder_sets
 from trio_raft.testing._linearizability.history import shortened
-from trio_raft.testing._machine_check.histories import History, Step, histories
 from trio_raft.testing._machine_check.other_processes import Assignment, NotRepeatable, Report, is_repeating, repeat
 from trio_raft.testing._machine_check.replica import SHOWN, ApplyOutcome, Pieces, Replica, Replicas
 from trio_raft.testing._machine_check.restarts import IN_MEMORY, RestartMistake, Restarts, check_threads
 from trio_raft.testing._machine_check.round_trips import command_change, outcome_change, results_travel
+from trio_raft.testing._machine_check.timelines import Step, Timeline, timelines
 from trio_raft.testing._world.errors import without_libraries
 from trio_raft.testing._world.own_storage import MakeMachine
 from trio_raft.testing._world.surroundings import replaced_clocks
@@ -167,30 +167,30 @@ def check_machine(
 
 
 def _prepare(make_machine: MakeMachine, commands: list[Any]) -> "list[_Check]":
-    """A check for each history."""
+    """A check for each timeline."""
     if not commands:
         raise ValueError("check_machine needs commands: pass a few dozen that use every feature of the machine")
-    with closing(Replicas(make_machine, History())) as replicas:
+    with closing(Replicas(make_machine, Timeline())) as replicas:
         one, other = replicas.new(), replicas.new()
         if one.machine is other.machine:
             raise TypeError("the function must make a new machine in each call, but it returned the same one twice")
         encoded = [replicas.codec.encode(command) for command in commands]
-        found = histories(one.machine, encoded, replicas.first_failure)
-    return [_Check(Replicas(make_machine, history), commands) for history in found]
+        found = timelines(one.machine, encoded, replicas.first_failure)
+    return [_Check(Replicas(make_machine, timeline), commands) for timeline in found]
 
 
 def _compare_processes(checks: "list[_Check]") -> None:
     """Apply the commands in processes with other hash seeds.  Raises NotRepeatable."""
     replicas = checks[0].replicas
     temporary = str(replicas.storage({}).path) if replicas.have_files else None
-    job = Assignment(replicas.make_machine, [check.replicas.history for check in checks], temporary)
+    job = Assignment(replicas.make_machine, [check.replicas.timeline for check in checks], temporary)
     with closing(repeat(job)) as reports:
         for check in checks:
             check.compare_reports(reports)
 
 
 class _Check:
-    """The check of one state machine with one history."""
+    """The check of one state machine with one timeline."""
 
     def __init__(self, replicas: Replicas, commands: list[Any]) -> None:
         self.replicas = replicas
@@ -199,7 +199,7 @@ class _Check:
         first = replica.machine
         self._name = type(first).__name__
         self._commands = commands
-        self._steps = replicas.history.steps
+        self._steps = replicas.timeline.steps
         self._version = code_of(first).announced
         self._outcomes = OutcomeCodec[Any](result_type(first))
         self._results_travel = results_travel(result_type(first))
@@ -220,16 +220,16 @@ class _Check:
         return MachineCheckFailed(text, number=number, command=self._commands[number - 1])
 
     def _describe(self, index: int) -> str:
-        history = self.replicas.history
+        timeline = self.replicas.timeline
         number, data = self._steps[index - 1]
         place = f"command {number} of {len(self._commands)}"
         if data is None:
             when = f"after {place}" if number else "before the first command"
-            return f"the switch from version {FIRST_VERSION} to {history.version} {when}"
+            return f"the switch from version {FIRST_VERSION} to {timeline.version} {when}"
         command = f"{place}, {shortened(self._commands[number - 1])}"
-        if history.version_at(index) < self._version:
+        if timeline.version_at(index) < self._version:
             return f"{command}, in version {FIRST_VERSION}"
-        return f"{command}, after an upgrade to version {history.version}" if history.switch_index > 1 else command
+        return f"{command}, after an upgrade to version {timeline.version}" if timeline.switch_index > 1 else command
 
     # ------------------------------------------------------------------------------------ in this process
 
@@ -438,7 +438,7 @@ class _Check:
     # ------------------------------------------------------------------------------------ in other processes
 
     def compare_reports(self, of_processes: Iterator[list[Report]]) -> None:
-        """Take the reports on this history, and compare them.  Raises NotRepeatable."""
+        """Take the reports on this timeline, and compare them.  Raises NotRepeatable."""
         for index, reports in enumerate(islice(of_processes, len(self._steps)), start=1):
             for other in reports[1:]:
                 names = ("in one process", "in another")
@@ -456,13 +456,13 @@ class _Check:
         return first.difference(second, names)
 
 
-def report_commands(make_machine: MakeMachine, history: History) -> Iterator[Report]:
+def report_commands(make_machine: MakeMachine, timeline: Timeline) -> Iterator[Report]:
     """Apply the commands to one machine, and report each result and state.  Called in the other processes."""
     # The codec first: annotations in quotes must find the real classes of ``datetime``.
-    with closing(Replicas(make_machine, history)) as replicas, replaced_clocks():
+    with closing(Replicas(make_machine, timeline)) as replicas, replaced_clocks():
         replica = replicas.new()
         with_snapshot = replicas.equality.by_method and defines_snapshots(replica.machine)
-        for index, step in enumerate(history.steps, start=1):
+        for index, step in enumerate(timeline.steps, start=1):
             outcome = replica.apply(index, step).parts
             snapshot = b""
             if with_snapshot:

@@ -32,7 +32,7 @@ import trio
 from trio_raft._errors import error_text
 from trio_raft._values.annotations import signature_of
 from trio_raft.testing._checks.value_comparison import Parts
-from trio_raft.testing._machine_check.histories import History, Step
+from trio_raft.testing._machine_check.timelines import Step, Timeline
 from trio_raft.testing._world.own_storage import MakeMachine, OwnStorage
 
 HASH_SEEDS = ("1", "2", "3")
@@ -52,7 +52,7 @@ from trio_raft.testing._machine_check import check, other_processes
 other_processes.work(job, check.report_commands)
 """
 
-ReportCommands = Callable[[MakeMachine, History], Iterable["Report"]]
+ReportCommands = Callable[[MakeMachine, Timeline], Iterable["Report"]]
 
 
 class NotRepeatable(Exception):
@@ -68,7 +68,7 @@ class Assignment:
     """What to apply."""
 
     make_machine: MakeMachine
-    histories: list[History]
+    timelines: list[Timeline]
     temporary: str | None
     """A directory for the files of the machines: a killed process cannot remove them."""
 
@@ -88,29 +88,29 @@ class Report:
 
 
 def repeat(job: Assignment) -> Generator[list[Report], None, None]:
-    """For each step of each history, the reports of all processes.  Raises NotRepeatable."""
+    """For each step of each timeline, the reports of all processes.  Raises NotRepeatable."""
     question = json.dumps(
         {
             **_locate(job.make_machine),
             "path": sys.path,
             "arguments": sys.argv,
-            "histories": [_as_json(history) for history in job.histories],
+            "timelines": [_as_json(timeline) for timeline in job.timelines],
         }
     ).encode()
     with contextlib.ExitStack() as stack:
         answers = [stack.enter_context(_process(seed, question, job.temporary)) for seed in HASH_SEEDS]
-        for _ in range(sum(len(history.steps) for history in job.histories)):
+        for _ in range(sum(len(timeline.steps) for timeline in job.timelines)):
             yield [_read(answer) for answer in answers]
 
 
-def _as_json(history: History) -> list[Any]:
-    steps = [[number, None if data is None else data.hex()] for number, data in history.steps]
-    return [steps, history.version, history.switch_index]
+def _as_json(timeline: Timeline) -> list[Any]:
+    steps = [[number, None if data is None else data.hex()] for number, data in timeline.steps]
+    return [steps, timeline.version, timeline.switch_index]
 
 
-def _from_json(steps: list[Any], version: int, switch_index: int) -> History:
+def _from_json(steps: list[Any], version: int, switch_index: int) -> Timeline:
     decoded = [Step(number, None if data is None else bytes.fromhex(data)) for number, data in steps]
-    return History(decoded, version, switch_index)
+    return Timeline(decoded, version, switch_index)
 
 
 def _locate(make_machine: Any) -> dict[str, str]:
@@ -208,8 +208,8 @@ def work(job: dict[str, Any], report_commands: ReportCommands) -> None:
     with contextlib.redirect_stdout(sys.stderr):
         try:
             make_machine = _import(job["module"], job["file"], job["name"])
-            for history in job["histories"]:
-                for report in report_commands(make_machine, _from_json(*history)):
+            for timeline in job["timelines"]:
+                for report in report_commands(make_machine, _from_json(*timeline)):
                     snapshot = base64.b64encode(report.snapshot).decode()
                     answers.write(json.dumps({**attrs.asdict(report), "snapshot": snapshot}) + "\n")
         except Exception as error:

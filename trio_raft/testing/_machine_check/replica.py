@@ -21,7 +21,7 @@ from trio_raft.testing._checks.equality import AnyMachine, Compared, Equality, c
 from trio_raft.testing._checks.sqlite_rows import connections_of
 from trio_raft.testing._checks.state_comparison import restore_state
 from trio_raft.testing._checks.value_comparison import Parts, parts
-from trio_raft.testing._machine_check.histories import History, Step
+from trio_raft.testing._machine_check.timelines import Step, Timeline
 from trio_raft.testing._world.machine_files import Directory, Image
 from trio_raft.testing._world.own_storage import MakeMachine, Storage, needs_path
 from trio_raft.testing._world.surroundings import Surroundings, replace_sqlite_clock
@@ -49,11 +49,11 @@ class ApplyOutcome:
 
 
 class Replicas:
-    """Makes replicas with the user's class or function, for one history."""
+    """Makes replicas with the user's class or function, for one timeline."""
 
-    def __init__(self, make_machine: MakeMachine, history: History) -> None:
+    def __init__(self, make_machine: MakeMachine, timeline: Timeline) -> None:
         self.make_machine = make_machine
-        self.history = history
+        self.timeline = timeline
         self.have_files = needs_path(make_machine)
         self._cleanups: list[Callable[[], object]] = []
         try:
@@ -143,11 +143,11 @@ class Replica:
 
     def note_index(self, index: int) -> None:
         """The state is that of this index, or is about to be."""
-        set_version(self.machine, self._replicas.history.version_at(index))
+        set_version(self.machine, self._replicas.timeline.version_at(index))
 
     def apply(self, index: int, step: Step) -> ApplyOutcome:
         """Apply a command or the switch, as a node does."""
-        time, version = FIRST_TIME + index, self._replicas.history.version_at(index)
+        time, version = FIRST_TIME + index, self._replicas.timeline.version_at(index)
         self.here.begin()
         with self.here.entered():
             try:

@@ -15,7 +15,6 @@ from trio_raft._errors import Rejected, error_text
 from trio_raft._server.machine.lifetime import defines_snapshots, next_expiry_of, problem_of
 from trio_raft.testing._checks.equality import close_machine
 from trio_raft.testing._checks.value_comparison import compare
-from trio_raft.testing._machine_check.histories import Step
 from trio_raft.testing._machine_check.replica import (
     FIRST_TIME,
     SHOWN,
@@ -25,6 +24,7 @@ from trio_raft.testing._machine_check.replica import (
     Replicas,
     StoredReplica,
 )
+from trio_raft.testing._machine_check.timelines import Step
 from trio_raft.testing._world.machine_files import Image
 
 NAMES = ("after a restart", "without")
@@ -85,7 +85,7 @@ class Restarts:
             self._check_index_moves(step.method)
         self._restarted = self._check_restart(steady, self._log, step.method)
         self._check_crashes(crashes, steady, self._log, step.method)
-        if index + 1 != self._replicas.history.switch_index:  # The expiry would get the index of the switch.
+        if index + 1 != self._replicas.timeline.switch_index:  # The expiry would get the index of the switch.
             self._check_expiry()
 
     def check_restore(self, pieces: Pieces) -> None:
@@ -157,7 +157,7 @@ class Restarts:
         for later, entry in enumerate(log[index:], start=index):
             outcome = entry(replica)
             if isinstance(outcome, ApplyOutcome) and outcome.failed:
-                method = self._replicas.history.steps[later].method
+                method = self._replicas.timeline.steps[later].method
                 problem = f"after a restart at index {index}, {method} raised {outcome.parts['raised']}"
                 raise RestartMistake(problem, TOGETHER) from outcome.value
         return replica

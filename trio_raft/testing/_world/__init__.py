@@ -8,4 +8,5 @@ the ways in which a simulation fails.  ``own_storage`` lets the state of a machi
 ``machine_files`` has its real files.
 
 ``surroundings`` is for ``check_machine``, which runs no node: it replaces the clocks and random numbers of a program.
+``sqlite_clock`` does that for SQLite's clock.
 """

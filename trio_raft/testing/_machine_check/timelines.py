@@ -35,7 +35,7 @@ class Step(NamedTuple):
 
 
 @attrs.frozen
-class History:
+class Timeline:
     """A log, whose first step has index 1."""
 
     steps: Sequence[Step] = ()
@@ -51,20 +51,20 @@ FirstFailure = Callable[[Sequence[Step]], Step | None]
 """Applies steps to a new machine in version 1, and returns the first one that raises an exception."""
 
 
-def histories(machine: AnyMachine, encoded: Sequence[bytes], first_failure: FirstFailure) -> list[History]:
+def timelines(machine: AnyMachine, encoded: Sequence[bytes], first_failure: FirstFailure) -> list[Timeline]:
     """That of a new cluster comes first.  Raises ConfigurationError for a wrong ``state_version``."""
     steps = [Step(number, data) for number, data in enumerate(encoded, start=1)]
     version = code_of(machine).announced
     if version == FIRST_VERSION:
-        return [History(steps)]
+        return [Timeline(steps)]
     old = list(steps)
     while failing := first_failure(old):
         old.remove(failing)
     if not defines_switch(machine):
-        return [History(steps, version), History(old)]
-    found: list[History] = []
+        return [Timeline(steps, version), Timeline(old)]
+    found: list[Timeline] = []
     for last in sorted({0, len(steps) // 2, len(steps)}):
         before = [step for step in old if step.number <= last]
         if before or not last:
-            found.append(History([*before, Step(last, None), *steps[last:]], version, len(before) + 1))
+            found.append(Timeline([*before, Step(last, None), *steps[last:]], version, len(before) + 1))
     return found
