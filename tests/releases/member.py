@@ -31,6 +31,38 @@ class ComparedLedger(Ledger):
         return list(self.lines)
 
 
+class SecondLedger(ComparedLedger):
+    """The next version.  It notes the switch, gives each later line its version, and has another snapshot format."""
+
+    state_version = 2
+
+    def switch_version(self, entry):
+        self.lines.append([f"switch from {self.state_version} to {entry.version}", entry.time])
+
+    def apply(self, entry):
+        if entry.version < 2:
+            return super().apply(entry)
+        self.lines.append([repr(entry.command), "second"])
+        return entry.command
+
+    def snapshot(self):
+        return super().snapshot() if self.state_version < 2 else [json.dumps({"lines": self.lines}).encode()]
+
+    def restore(self, state):
+        super().restore(state)
+        if state.version >= 2:
+            self.lines = self.lines["lines"]
+
+
+class SecondAllAlong(ComparedLedger):
+    """It had this version before clusters switched."""
+
+    state_version = 2
+
+
+MACHINES = {each.__name__: each for each in (ComparedLedger, SecondLedger, SecondAllAlong)}
+
+
 async def until(condition):
     while not condition():  # noqa: ASYNC110
         await trio.sleep(0.05)
@@ -111,6 +143,19 @@ class Member:
         status = await self.node.status()
         return [status.leader, [[each.code, each.member] for each in status.problems]]
 
+    async def wait_version(self, version):
+        while (await self.node.status()).state_version != version:  # noqa: ASYNC110
+            await trio.sleep(0.05)
+        await self.node.barrier()
+
+    async def wait_snapshot(self, version):
+        """A member that is behind gets the leader's, and takes none."""
+        snapshots = self.node._server.snapshots
+        await until(lambda: snapshots.newest and snapshots.newest.meta.version_in_force == version)
+
+    async def lines(self):
+        return await self.node.read(lambda ledger: list(ledger.lines))
+
     async def restores(self):
         return self.node.machine.restores
 
@@ -118,8 +163,8 @@ class Member:
         return await self.node.read(lambda ledger: [command for command, _ in ledger.lines])
 
 
-async def main(config, file, outages):
-    async with trio_raft.open_node(config, ComparedLedger()) as node, trio.open_nursery() as nursery:
+async def main(config, machine, file, outages):
+    async with trio_raft.open_node(config, machine) as node, trio.open_nursery() as nursery:
         member = Member(node, nursery)
         nursery.start_soon(partial(member.write, file, outages=outages))
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
@@ -132,5 +177,6 @@ if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO)
     root, settings = Path(sys.argv[1]), json.loads(sys.argv[3])
     outages = settings.pop("outages")
+    machine = MACHINES[settings.pop("machine", "ComparedLedger")]()
     with (root / "acknowledged").open("a") as acknowledged:
-        trio.run(main, config_of(root, sys.argv[2], **SETTINGS | settings), acknowledged, outages)
+        trio.run(main, config_of(root, sys.argv[2], **SETTINGS | settings), machine, acknowledged, outages)

@@ -23,18 +23,34 @@ class Cluster:
         self.root, self.python_of, self.processes = root, python_of, {}
         self.addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
         self.has_outages = False
+        self.machine = "ComparedLedger"
 
-    async def start(self, name, release):
+    def command(self, name):
         settings = {"members": {each: self.addresses[each] for each in FOUNDERS}}
         if name not in FOUNDERS:
             settings = {"address": self.addresses[name], "join": [self.addresses["n1"]]}
         settings["outages"] = self.has_outages
-        command = [sys.executable, "-m", "tests.releases.member", self.root, name, json.dumps(settings)]
+        settings["machine"] = self.machine
+        return [sys.executable, "-m", "tests.releases.member", self.root, name, json.dumps(settings)]
+
+    async def start(self, name, release):
         options = self.python_of(release)
         self.processes[name] = await trio.lowlevel.open_process(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **options
+            self.command(name), stdin=subprocess.PIPE, stdout=subprocess.PIPE, **options
         )
         assert Path(await self.call(name, "source")).parents[1].samefile(options["cwd"])
+
+    async def failure_of(self, name, release):
+        """What a member prints that must end by itself."""
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        process = await trio.lowlevel.open_process(self.command(name), **pipes, **self.python_of(release))
+        self.processes[name] = process
+        output = b""
+        with trio.fail_after(60):
+            async for data in process.stdout:
+                output += data
+        await self.kill(name)
+        return output.decode()
 
     async def kill(self, name):
         process = self.processes.pop(name)
@@ -215,3 +231,64 @@ async def test_mixed_versions_are_reported_until_the_upgrade_ends(cluster, old):
     await cluster.restart("n1", NEW)
     for _, problems in await cluster.call_all("status"):
         assert ["mixed_versions", ""] not in problems
+
+
+@pytest.mark.parametrize("old", ["3f7d2314"])
+async def test_a_machine_gets_its_second_version_in_the_same_upgrade(cluster, old):
+    """The old release holds the switch back, and cannot return after it (C7)."""
+
+    async def install(name, release):
+        cluster.machine = "ComparedLedger" if release else "SecondLedger"
+        await cluster.restart(name, release)
+
+    cluster.has_outages = True
+    for name in FOUNDERS:
+        await cluster.start(name, old)
+    await cluster.call_all("wait_writes")
+    await install("n1", NEW)
+    await install("n2", NEW)
+    await cluster.call("n1", "lead")
+    await cluster.call_all("wait_writes")
+    _, problems = await cluster.call("n1", "status")
+    assert [member for code, member in problems if code == "version_held_back"] == ["n3"]
+
+    # The old release reads the snapshot that the new class has written.
+    await cluster.call("n2", "snapshot")
+    await install("n2", old)
+    assert await cluster.call("n2", "restores") == 1
+    await install("n2", NEW)
+    assert "second" not in [mark for _, mark in await cluster.call("n1", "lines")]
+
+    await install("n3", NEW)
+    await cluster.call("n3", "wait_snapshot", 2)
+    await cluster.kill("n3")
+    cluster.machine = "ComparedLedger"
+    assert "has format version 2, but this version of ComparedLedger" in await cluster.failure_of("n3", old)
+    cluster.machine = "SecondLedger"
+    await cluster.start("n3", NEW)
+    await cluster.call_all("wait_writes")
+
+    first, *later = await cluster.call_all("lines")
+    assert [each[: len(first)] for each in later] == [first] * 2
+    [switch] = [place for place, (command, _) in enumerate(first) if command == "switch from 1 to 2"]
+    assert [place for place, (_, mark) in enumerate(first) if mark == "second"] == [*range(switch + 1, len(first))]
+    assert switch < len(first) - 1
+    await cluster.check_nothing_is_lost()
+
+
+@pytest.mark.parametrize("old", ["3f7d2314"])
+async def test_a_machine_that_had_its_second_version_all_along_upgrades_and_goes_back(cluster, old):
+    cluster.has_outages = True
+    cluster.machine = "SecondAllAlong"
+    for name in FOUNDERS:
+        await cluster.start(name, old)
+    await cluster.call_all("wait_writes")
+    for name in FOUNDERS:
+        await cluster.restart(name, NEW)
+    for name in FOUNDERS:
+        await cluster.call(name, "wait_version", 2)
+    # One member goes back to a snapshot with the version in force, and the others to a log with the switch.
+    await cluster.call("n1", "snapshot")
+    for name in FOUNDERS:
+        await cluster.restart(name, old)
+    await cluster.check_nothing_is_lost()
