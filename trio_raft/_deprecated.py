@@ -18,7 +18,12 @@ from typing import Any, cast
 import attrs
 import msgpack
 
-from trio_raft._types.configuration import Configuration, configuration_from_plain, configuration_to_plain
+from trio_raft._types.configuration import (
+    VERSION_MARK,
+    Configuration,
+    configuration_from_plain,
+    configuration_to_plain,
+)
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, LogPosition
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import (
@@ -205,9 +210,16 @@ def begin_snapshot(store: SnapshotStore, meta: SnapshotMeta) -> SnapshotWriter:
     """``SnapshotStore.begin``, with a header that this store keeps whole."""
     if any(_uses_old_names(cls.__module__) for cls in type(store).__mro__):
         packed = msgpack.packb([configuration_to_plain(meta.configuration), meta.time, meta.has_sessions])
-        incarnations = {**meta.configuration.incarnations, _PACKED: Incarnation(packed.hex())}
-        meta = attrs.evolve(meta, configuration=attrs.evolve(meta.configuration, incarnations=incarnations))
+        meta = _with_incarnations(meta, {**meta.configuration.incarnations, _PACKED: Incarnation(packed.hex())})
+    if meta.version_in_force > 1:
+        # A store for any release up to 0.5.0 may lose this field.  The machine would then be migrated twice.
+        version = Incarnation(str(meta.version_in_force))
+        meta = _with_incarnations(meta, {**meta.configuration.incarnations, VERSION_MARK: version})
     return store.begin(meta)
+
+
+def _with_incarnations(meta: SnapshotMeta, incarnations: Mapping[ServerId, Incarnation]) -> SnapshotMeta:
+    return attrs.evolve(meta, configuration=attrs.evolve(meta.configuration, incarnations=incarnations))
 
 
 def _accept_packed_meta(cls: Any) -> None:
@@ -215,6 +227,9 @@ def _accept_packed_meta(cls: Any) -> None:
 
     @functools.wraps(initialize)
     def unpacking(self: object, meta: SnapshotMeta, *args: Any, **fields: Any) -> None:
+        incarnations = dict(meta.configuration.incarnations)
+        if version := incarnations.pop(VERSION_MARK, None):
+            meta = attrs.evolve(_with_incarnations(meta, incarnations), version_in_force=int(version))
         if packed := meta.configuration.incarnations.get(_PACKED):
             plain, time, sessions = cast("list[Any]", msgpack.unpackb(bytes.fromhex(packed)))
             meta = attrs.evolve(meta, configuration=configuration_from_plain(plain), time=time, has_sessions=sessions)

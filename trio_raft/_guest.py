@@ -25,8 +25,10 @@ from trio_raft._calls.machine_types import (
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._client.client import Client, take_command, take_question
 from trio_raft._errors import ConfigurationError
+from trio_raft._server.core.versions import FIRST_VERSION
 from trio_raft._server.machine.hooks import defines_expiry, expire_of, hooks_of
 from trio_raft._server.machine.lifetime import defines_check, defines_digest, defines_snapshots, next_expiry_of
+from trio_raft._server.machine.switches import migrate
 from trio_raft._server.machine.versioning import check_state_version, set_version, switch_version
 from trio_raft._values import classes
 from trio_raft._values.hints import Hint, Resolver
@@ -81,6 +83,8 @@ class Guest(_Outcomes):
         check_state_version(machine)
         self.latest_version = latest_state_version(machine)
         self.set_version, self.switch_version = partial(set_version, machine), partial(switch_version, machine)
+        self.catch_up = partial(migrate, machine, FIRST_VERSION)
+        """For a machine that has missed all switches."""
         self.has_snapshots, self.has_digest = defines_snapshots(machine), defines_digest(machine)
         self.has_check, self.has_node_closed = defines_check(machine), hooks_of(machine).node_closed
         self.has_figures = hooks_of(machine).status_figures

@@ -548,7 +548,7 @@ class SnapshotMeta:
     lineage: str = ""
     """Tells ``snapshot restore`` whose clients the new cluster may serve.  A store of your own need not keep it."""
     version_in_force: int = 1
-    """``Committed.version`` at that position.  A store of your own must keep it, if the machine relies on that."""
+    """``Committed.version`` at that position.  A store that lacks this field keeps it in ``configuration``."""
     guest_version: int = 1
     """In a store with a machine of the program's own: the ``state_version`` that this one had."""
 

@@ -102,6 +102,12 @@ class Member:
     async def add_learner(self, name, address):
         await self.node.add_member(name, address, voter=False)
 
+    async def refusal_of(self, name, address):
+        try:
+            return await self.node.add_member(name, address)
+        except trio_raft.MembershipRefused as error:
+            return str(error)
+
     async def begin(self, method, *arguments):
         """Begin a change of the members that cannot end yet.  Returns when its plan is committed."""
         before = self.node.statistics().configuration_index

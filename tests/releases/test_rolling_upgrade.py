@@ -264,6 +264,9 @@ async def test_a_machine_gets_its_second_version_in_the_same_upgrade(cluster, ol
     await cluster.kill("n3")
     cluster.machine = "ComparedLedger"
     assert "has format version 2, but this version of ComparedLedger" in await cluster.failure_of("n3", old)
+    await cluster.start("n4", old)
+    assert "trio_raft on n4 is too old" in await cluster.call("n1", "refusal_of", "n4", cluster.addresses["n4"])
+    await cluster.kill("n4")
     cluster.machine = "SecondLedger"
     await cluster.start("n3", NEW)
     await cluster.call_all("wait_writes")

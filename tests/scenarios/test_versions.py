@@ -1,7 +1,9 @@
 """The cluster agrees on the version of its state machine, and switches at one entry."""
 
+import enum
 import json
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 from typing import ClassVar
 
 import attrs
@@ -9,8 +11,10 @@ import pytest
 import trio
 
 import trio_raft
-from trio_raft import ConfigurationError, IncompatibleVersion, Snapshots, StateMachineError
+from trio_raft import ConfigurationError, IncompatibleVersion, MembershipRefused, Snapshots, StateMachineError, recovery
 from trio_raft._cli.cluster.output import status_lines
+from trio_raft._server.core import snapshot_io
+from trio_raft._storage.snapshot_store import FileSnapshotStore
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings
 
@@ -241,13 +245,88 @@ async def test_a_member_refuses_a_snapshot_of_a_newer_machine_beside_the_store(r
         await deploy.install(NewFormat, "n3")
 
 
+async def test_changes_have_their_version_on_a_member_that_learnt_it_from_a_snapshot(raft_cluster):
+    settings = ClusterSettings(heals=False, snapshots=Snapshots(threshold_entries=1000, trailing_entries=5))
+    async with deployed(raft_cluster, Cents, settings) as deploy:
+        cluster = deploy.cluster
+        for _ in range(20):
+            await deploy.add()
+        await cluster.kill("n3")
+        await trio.sleep(5)
+        for member in ("n1", "n2"):
+            await cluster.nodes[member].snapshot()
+        await cluster.restart("n3", disk="wiped")
+        await trio.sleep(10)
+        for _ in range(20):
+            await deploy.add()
+        await cluster.nodes["n3"].barrier()
+        covered = cluster.nodes["n3"].last_applied
+        await cluster.nodes["n3"].snapshot()
+        await deploy.install(Cents, "n3")
+        node = cluster.nodes["n3"]
+        change = await anext(node.changes(after=covered - 3))
+        assert (change.index, change.version) == (covered - 2, 2)
+
+
+@pytest.mark.parametrize("wrap", [lambda machine: machine, StoreMachine])
+async def test_a_restore_that_replaces_all_attributes_keeps_the_version_in_force(raft_cluster, wrap):
+    class Resetting(Cents):
+        def restore(self, state):
+            vars(self).clear()
+            super().restore(state)
+
+    async with deployed(raft_cluster, Euros, MANY_SNAPSHOTS, wrap) as deploy:
+        leader = await deploy.cluster.wait_leader()
+        async with use_store(leader) if wrap is StoreMachine else nullcontext(leader) as caller:
+            for _ in range(10):
+                await caller.propose(1)
+        await deploy.install(Resetting, "n1")
+        machine = deploy.cluster.machines["n1"]
+        assert getattr(machine, "own", machine).state_version == 1
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+async def test_a_server_with_an_older_class_is_not_added(raft_cluster, replaces):
+    async with deployed(raft_cluster, Cents) as deploy:
+        cluster = deploy.cluster
+        await deploy.add()
+        leader = await cluster.wait_leader()
+        change = partial(leader.replace_member, "n3") if replaces else leader.add_member
+        deploy.kind = Euros
+        new = await cluster.start_new(address="n4:7000")
+        with pytest.raises(MembershipRefused, match=r"switched to state version 2, but n4 knows only versions up to 1"):
+            await change(new, "n4:7000")
+        assert sorted(leader.members) == ["n1", "n2", "n3"]
+        await deploy.install(Cents, new)
+        await change(new, "n4:7000")
+        await trio.sleep(1)
+        assert cluster.machines[new].total == 100
+
+
+async def test_a_server_with_an_older_class_joins_before_the_switch_and_holds_it_until_it_leaves(raft_cluster):
+    async with deployed(raft_cluster, Euros) as deploy:
+        cluster = deploy.cluster
+        await deploy.install(Cents, "n1", "n2")
+        deploy.kind = Euros
+        new = await cluster.start_new(address="n4:7000")
+        await cluster.nodes["n1"].add_member(new, "n4:7000", voter=False)
+        await deploy.install(Cents, "n3")
+        for member in sorted({"n1", "n2", "n3"} - {cluster.nodes["n1"].leader}):
+            await cluster.nodes[member].transfer_leadership(member)
+            await trio.sleep(1)
+            assert await deploy.add() == 1
+        await cluster.nodes["n1"].remove_member(new)
+        await trio.sleep(1)
+        assert await deploy.add() == 2
+
+
 # ---------------------------------------------------------------------------------------- with real files
 
 
-def alone(directory, machine, **snapshots):
+def alone(directory, machine, cluster_id="bank", **snapshots):
     config = trio_raft.Config(
         node_id="n1",
-        cluster_id="bank",
+        cluster_id=cluster_id,
         members={"n1": "127.0.0.1:7101"},
         listen="127.0.0.1:0",
         data_directory=directory,
@@ -323,6 +402,131 @@ async def test_a_machine_with_its_own_storage_is_migrated_once(tmp_path):
             await trio.sleep(0.01)
     assert await add_alone(tmp_path, machine := Migrating()) == (3, 101)
     assert machine.state_version == 3
+
+
+async def test_own_storage_is_asked_for_its_expiry_in_the_version_that_it_has(tmp_path):
+    disk = {"index": 0, "total": 0}
+
+    class Stored(trio_raft.StateMachine[int, int]):
+        total = 0
+
+        def applied_index(self):
+            return disk["index"]
+
+        def apply(self, entry):
+            disk.update(index=entry.index)
+            return entry.version
+
+    class Expiring(Stored):
+        state_version = 2
+
+        def switch_version(self, entry):
+            disk.update(index=entry.index, expiry=None)
+
+        def next_expiry(self):
+            return disk["expiry"] if self.state_version >= 2 else None
+
+        def expire(self, time):
+            pytest.fail("nothing expires")
+
+    await add_alone(tmp_path, Stored())
+    assert [await add_alone(tmp_path, Expiring()) for _ in range(2)] == [(2, 0)] * 2
+
+
+async def test_a_late_migration_beside_the_store_that_raises_stops_the_node(tmp_path):
+    class Broken(Cents):
+        def switch_version(self, entry):
+            raise trio_raft.Rejected("no such column")
+
+    async def add(own):
+        async with alone(tmp_path, StoreMachine(own)) as node, use_store(node) as store:
+            await store.propose(1)
+        return own.total
+
+    with pytest.raises(StateMachineError, match=r"the switch from version 1 to 2 at entry \d+ .* no such column"):
+        await add(Broken())
+    assert await add(Cents()) == 200
+
+
+@pytest.mark.parametrize("tool", ["restore", "recover"])
+async def test_a_rebuilt_cluster_keeps_the_version(tmp_path, tool):
+    old, new = tmp_path / "old", tmp_path / "new"
+    await add_alone(old, Euros())
+    async with alone(old, Cents()) as node:
+        await node.propose(0)
+        await node.propose(1)
+        await node.snapshot()
+    if tool == "restore":
+        recovery.save_snapshot(old, tmp_path / "saved.snapshot")
+        recovery.restore_snapshot(tmp_path / "saved.snapshot", to=new, node_id="n1", cluster_id="next")
+    else:
+        recovery.recover([old], to=new, node_id="n1", cluster_id="next", accept_data_loss=True)
+    with pytest.raises(IncompatibleVersion, match=r"version 2, but this version of Euros"):
+        await add_alone(new, Euros(), cluster_id="next")
+    assert await add_alone(new, Cents(), cluster_id="next") == (2, 300)
+
+
+async def test_a_snapshot_store_of_an_earlier_release_keeps_the_version(tmp_path, monkeypatch):
+    """It writes only the fields that it knows."""
+    begin = FileSnapshotStore.begin
+    monkeypatch.setattr(
+        FileSnapshotStore, "begin", lambda own, meta: begin(own, attrs.evolve(meta, version_in_force=1))
+    )
+    await add_alone(tmp_path, Euros())
+    async with alone(tmp_path, Cents()) as node:
+        await node.propose(0)
+        await node.propose(1)
+        await node.snapshot()
+    (tmp_path / "versions.notes").unlink()
+    assert await add_alone(tmp_path, Cents()) == (2, 300)
+
+
+async def test_a_snapshot_without_the_version_does_not_repeat_the_switch(tmp_path, monkeypatch):
+    """A member that went back to 0.5.0 has taken it."""
+    await add_alone(tmp_path, Euros())
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            snapshot_io, "begin_snapshot", lambda store, meta: store.begin(attrs.evolve(meta, version_in_force=1))
+        )
+        async with alone(tmp_path, Cents()) as node:
+            await node.propose(0)
+            await node.propose(1)
+            await node.snapshot()
+    assert await add_alone(tmp_path, Cents()) == (2, 300)
+
+
+class Format(enum.IntEnum):
+    SECOND = 2
+
+
+@attrs.define
+class InSlot(Euros):
+    total: int = 0
+    state_version: int = 2
+
+
+class AsProperty(Euros):
+    state_version = property(lambda _: 2)
+
+
+class AsEnum(Euros):
+    state_version = Format.SECOND
+
+
+@attrs.define
+class WithSlots(Cents):
+    total: int = 0
+    state_version: ClassVar[int] = Format.SECOND
+
+
+@pytest.mark.parametrize("kind", [InSlot, AsProperty, AsEnum, WithSlots])
+async def test_each_way_to_declare_a_version_switches(raft_cluster, kind):
+    async with deployed(raft_cluster, kind, MANY_SNAPSHOTS) as deploy:
+        assert [await deploy.add() for _ in range(10)] == [2] * 10
+        await deploy.install(kind, "n1")
+        status = await deploy.status()
+        assert (status.state_version, status.problems) == (2, ())
+        assert [type(each.state_version) for each in status.members] == [int] * 3
 
 
 @pytest.mark.parametrize("version", [0, -1, 1.5, "2", None, True, 1 << 63])

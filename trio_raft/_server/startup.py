@@ -32,7 +32,7 @@ from trio_raft._server.core.snapshot_io import SnapshotIO
 from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._server.core.versions import Switch, Versions
 from trio_raft._server.machine.history import MachineHistory
-from trio_raft._server.machine.lifetime import MachineInfo
+from trio_raft._server.machine.lifetime import MachineInfo, ask_next_expiry
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.recall import is_recalled
 from trio_raft._settings.config import Config
@@ -113,11 +113,7 @@ async def recover(
     await _check_applied(config, machine, stores, recovered, found.newest, environment)
     bootstrap = _recovered_bootstrap(config, recovered)
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
-    try:
-        configurations = _configurations(bootstrap, found.newest, recovered)
-    except BadRecord as error:
-        # The checksum was right, so this is no damage of the disk: perhaps a newer version wrote it.
-        raise LogCorrupt(stores.directory or Path("the log"), offset=0, index=0, problem=error.reason) from error
+    configurations = _configurations(stores, bootstrap, found.newest, recovered)
     if bootstrap.done and not configurations[-1].index:
         _check_no_new_members(config, configurations[-1])
     await run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
@@ -141,6 +137,7 @@ async def recover(
         told_addresses=lambda: server.addresses.told,
         follows=lambda peer: state.leader == peer,
         clients=lambda: server.clients,
+        state_version=machine.code.latest_for_peers,
         runs_elsewhere=lambda peer, process: server.runs_elsewhere(peer, process),  # noqa: PLW0108
     )
     server = Server(
@@ -231,7 +228,8 @@ async def recover_notes(
             type(stores.log).__name__,
         )
     notes = MachineNotes(Notes(stores.log, "machine", state.incarnation, stores.directory), server, history)
-    affected_by = await run_blocking(Worker.JOURNAL, notes.load, machine.applied_index, machine.next_expiry)
+    next_expiry = await ask_next_expiry(instance, server.versions.at(machine.applied_index), server.environment)
+    affected_by = await run_blocking(Worker.JOURNAL, notes.load, machine.applied_index, next_expiry)
     # Only committed entries reach the machine.
     server.start_index = max(server.start_index, min(affected_by, state.log.last_index))
     state.raise_commit(server.start_index)
@@ -429,17 +427,23 @@ def _recovered_bootstrap(config: Config, recovered: Recovered) -> Bootstrap:
     )
 
 
-def _configurations(bootstrap: Bootstrap, snapshot: StoredSnapshot | None, recovered: Recovered) -> list[Configuration]:
+def _configurations(
+    stores: Stores, bootstrap: Bootstrap, snapshot: StoredSnapshot | None, recovered: Recovered
+) -> list[Configuration]:
     """The configuration of the snapshot (N6), or the first one if there is no snapshot, and those in the log after it.
 
-    The last one is in force, committed or not (M2).
+    The last one is in force, committed or not (M2).  Raises LogCorrupt.
     """
     if snapshot is not None:
         oldest = snapshot.meta.configuration
     else:
         oldest = bootstrap.configuration if bootstrap.done else Configuration(voters=tuple(bootstrap.members))
     covered = snapshot.position.index if snapshot is not None else LogIndex(0)
-    return [oldest, *(decode_configuration(entry) for entry in recovered.configurations if entry.index > covered)]
+    try:
+        return [oldest, *(decode_configuration(entry) for entry in recovered.configurations if entry.index > covered)]
+    except BadRecord as error:
+        # The checksum was right, so this is no damage of the disk: perhaps a newer version wrote it.
+        raise LogCorrupt(stores.directory or Path("the log"), offset=0, index=0, problem=error.reason) from error
 
 
 def _needs_init(config: Config) -> ConfigurationError:

@@ -153,6 +153,8 @@ class Handshake:
     """Gets each reply that accepts."""
     vocabulary: Callable[[], bytes] = bytes
     """See ``HelloReply``."""
+    state_version: int = 1
+    """See ``HelloReply``."""
     has_diverged: bool = False
     """See ``Hello``."""
     purposes: frozenset[Purpose] = frozenset(Purpose)
@@ -203,6 +205,7 @@ class Handshake:
         code, reason = refusal or ("", "")
         if hello.cluster_id == self.config.cluster_id and not self.certificate_problem(hello.sender, names):
             self.note_hello(hello, refusal is None)
+        is_for_member = refusal is None and hello.purpose not in _FOR_OUTSIDERS
         reply = HelloReply(
             accepted=refusal is None,
             refusal=reason,
@@ -217,8 +220,9 @@ class Handshake:
             kinds=_KINDS,
             origin=self.origin(),
             role=self.role(),
-            vocabulary=self.vocabulary() if refusal is None and hello.purpose not in _FOR_OUTSIDERS else b"",
+            vocabulary=self.vocabulary() if is_for_member else b"",
             clients=self.clients() if refusal is None and hello.sender == CLIENT else 0,
+            state_version=self.state_version if is_for_member else 1,
         )
         if reply.accepted and hello.follows_restores:
             reply = attrs.evolve(reply, cluster_id=self.config.cluster_id, lineage=str(self.lineage() or ""))

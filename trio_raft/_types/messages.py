@@ -128,6 +128,9 @@ class Feature(enum.IntFlag):
     SPARES = 32
     """The field ``is_spare`` of Hello, and the calls on such a connection."""
 
+    VERSIONS = 64
+    """Switches of the state machine's version (C7).  An earlier release passes over them."""
+
 
 # ---------------------------------------------------------------------------------------------- handshake
 
@@ -220,6 +223,8 @@ class HelloReply:
     """The text of the cluster's ``Lineage``."""
     clients: int = 0
     """How many the sender has.  Only for a client, which does not move to a leader that has a crowd."""
+    state_version: int = 1
+    """The latest whose entries the sender's machine can apply (C7).  Only for members."""
 
 
 # ---------------------------------------------------------------------------------------------- elections

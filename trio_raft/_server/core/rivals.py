@@ -16,6 +16,7 @@ from trio_raft._errors import HandshakeRefused, ProtocolError, shown_id
 from trio_raft._server.core.server import Server
 from trio_raft._settings.config import same_address
 from trio_raft._transport.channel import Channel, ChannelBroken, dial
+from trio_raft._transport.handshake import Handshake
 from trio_raft._types.messages import CLIENT, Hello, Purpose, ServerId
 
 SECOND_CLUSTER = "it belongs to a second cluster"
@@ -87,12 +88,14 @@ def give_way(server: Server, evidence: str) -> None:
     server.standing.quarantine(f"{SECOND_CLUSTER} named {server.config.cluster_id!r}: {evidence}")
 
 
-async def dial_given(server: Server, address: str, receiver: ServerId, purpose: Purpose) -> Channel:
-    """Connect to an address that the user gave.  Raises what ``dial`` raises."""
+async def dial_given(
+    server: Server, address: str, receiver: ServerId, purpose: Purpose, *, handshake: Handshake | None = None
+) -> Channel:
+    """Connect to an address that the user gave, by default with the server's handshake.  Raises as ``dial`` does."""
     return await dial(
         server.transport,
         address,
-        server.handshake,
+        handshake or server.handshake,
         receiver=receiver,
         purpose=purpose,
         environment=server.environment,

@@ -45,6 +45,13 @@ class Code:
     """It can apply the entries of this version, and read its snapshots.  A plain store has no such limit."""
     latest_format: float = math.inf
     """Of a snapshot as a whole.  In a store, that is the store format."""
+    migrates: bool = False
+    """Does it define ``switch_version``?"""
+
+    @property
+    def latest_for_peers(self) -> int:
+        """``HelloReply.state_version``.  A plain store lacks the machine that a later version would be of."""
+        return FIRST_VERSION if self.latest == math.inf else int(self.latest)
 
     def require_version(self, version: int) -> None:
         """Raises IncompatibleVersion."""

@@ -224,10 +224,17 @@ class Applier(Generic[CommandT, ResultT]):
         server, snapshot = self._server, self._server.snapshots.newest
         if snapshot is None:
             raise RaftInternalError(f"there is no snapshot {server.snapshots.restore_index} to restore")
-        server.versions.code.require_version(snapshot.meta.version_in_force)
+        await self._switches.prepare_restore(snapshot.meta)
         work, began = server.snapshots.io, server.environment.clock.now()
         thread, index = server.machine_thread, snapshot.position.index
-        restore = partial(restore_machine, self._machine, work.store, snapshot, stored_through=self._stored_through)
+        restore = partial(
+            restore_machine,
+            self._machine,
+            work.store,
+            snapshot,
+            stored_through=self._stored_through,
+            in_force=self._switches.version,
+        )
         async with nullcontext() if thread is None else thread.turn:
             try:
                 with server.machine_calls.waiting_for("restore"):
@@ -237,7 +244,6 @@ class Applier(Generic[CommandT, ResultT]):
                 if server.snapshots.newest is snapshot:
                     raise
                 return
-            self._switches.note_restored(snapshot.meta)
             if thread is None:
                 self._continue_at(snapshot.position)
             else:
@@ -611,11 +617,17 @@ def _check_positions(records: list[bytes], applied: LogIndex, term: Term) -> Non
 
 
 def restore_machine(
-    machine: StateMachine[Any, Any], store: SnapshotStore, snapshot: StoredSnapshot, *, stored_through: int = 0
+    machine: StateMachine[Any, Any],
+    store: SnapshotStore,
+    snapshot: StoredSnapshot,
+    *,
+    stored_through: int = 0,
+    in_force: int | None = None,
 ) -> Sessions:
     """Replace the machine's state by a snapshot, and return its table of sessions.  Runs in a thread.
 
     A machine that has stored the entries up to ``stored_through`` itself keeps its state if it is not older.
+    ``in_force`` is the version after the snapshot's last entry; by default, what its header says.
 
     Raises StateMachineError if the machine's ``restore`` fails, IncompatibleVersion if a later ``state_version`` wrote
     the snapshot, SnapshotCorrupt, and StorageError.
@@ -634,8 +646,10 @@ def restore_machine(
                 raise SnapshotCorrupt(Path(snapshot.name), offset=0, problem=str(error)) from error
         sessions.time = snapshot.meta.time
         if point.index > stored_through:
-            set_version(machine, snapshot.meta.version_in_force)
+            in_force = in_force or snapshot.meta.version_in_force
+            set_version(machine, in_force)
             machine.restore(SavedState(point.index, point.term, version, pieces))
+            set_version(machine, in_force)  # ``restore`` may have replaced all attributes.
         return sessions
     except (IncompatibleVersion, SnapshotCorrupt, StorageError):
         raise

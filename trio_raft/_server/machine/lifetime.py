@@ -13,7 +13,7 @@ from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.core.versions import Code
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.versioning import code_of
+from trio_raft._server.machine.versioning import code_of, set_version
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import (
     StateMachine,
@@ -31,8 +31,6 @@ class MachineInfo:
     """Does it define ``snapshot`` and ``restore``?"""
     applied_index: LogIndex | None
     """``StateMachine.applied_index``: the last entry in the state that the machine itself keeps on disk, or None."""
-    next_expiry: float = math.inf
-    """``StateMachine.next_expiry`` of that state."""
     restores_only: bool = False
     """Does it take no snapshots, but restore those that exist?"""
     code: Code = attrs.field(factory=Code)
@@ -45,21 +43,28 @@ class MachineInfo:
 async def ask_machine(machine: StateMachine[Any, Any], environment: Environment) -> MachineInfo:
     """What recovery must know about the machine.  Raises what the machine raises."""
     code = code_of(machine)
+    applied = await _ask_applied_index(machine, environment)
+    return MachineInfo(defines_snapshots(machine), applied, _restores_only(machine), code)
+
+
+async def _ask_applied_index(machine: StateMachine[Any, Any], environment: Environment) -> LogIndex | None:
     if not machine.runs_in_thread:
-        return _info(machine, machine.applied_index(), code)
+        return machine.applied_index()
     try:
-        applied = await environment.run_blocking(Worker.MACHINE, machine.applied_index)
+        return await environment.run_blocking(Worker.MACHINE, machine.applied_index)
     except Exception as error:
         if not is_wrong_thread(error):
             raise
         # Earlier releases asked on the event loop, so a machine may use a connection from ``__init__`` just for this.
-        applied = machine.applied_index()
-    return await environment.run_blocking(Worker.MACHINE, _info, machine, applied, code)
+        return machine.applied_index()
 
 
-def _info(machine: StateMachine[Any, Any], applied: LogIndex | None, code: Code) -> MachineInfo:
-    next_expiry = math.inf if applied is None else next_expiry_of(machine)
-    return MachineInfo(defines_snapshots(machine), applied, next_expiry, _restores_only(machine), code)
+async def ask_next_expiry(machine: StateMachine[Any, Any], version: int, environment: Environment) -> float:
+    """Of a machine with its own storage, whose state has this version.  Raises what the machine raises."""
+    set_version(machine, version)
+    if not machine.runs_in_thread:
+        return next_expiry_of(machine)
+    return await environment.run_blocking(Worker.MACHINE, next_expiry_of, machine)
 
 
 def defines_snapshots(machine: StateMachine[Any, Any]) -> bool:

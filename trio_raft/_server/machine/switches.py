@@ -11,13 +11,11 @@ House rule: the note comes before the migration.  So older code never starts on 
 from contextlib import suppress
 from typing import Any
 
-from trio_raft._calls.machine_types import Host
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.versions import FIRST_VERSION, Switch
-from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._server.machine.versioning import set_version, switch_version
 from trio_raft._types.entry import LogIndex
@@ -25,6 +23,15 @@ from trio_raft.abc import Committed, SnapshotMeta, StateMachine
 
 FOUNDING_ENTRIES = 2
 """A switch among the first so many entries follows no command."""
+
+
+def migrate(machine: StateMachine[Any, Any], before: int, entry: Committed[None]) -> None:
+    """Switch a machine from the version ``before`` to the entry's.  Raises StateMachineError, also for ``Rejected``."""
+    try:
+        switch_version(machine, entry)
+    except Exception as error:
+        doing = f"the switch from version {before} to {entry.version} at entry"
+        raise machine_failure(error, entry.index, entry.term, doing) from error
 
 
 class Switches:
@@ -44,11 +51,13 @@ class Switches:
         self.is_just_applied = False
         set_version(machine, server.versions.at(stored_through))
 
-    def note_restored(self, meta: SnapshotMeta) -> None:
-        """This snapshot was restored."""
+    async def prepare_restore(self, meta: SnapshotMeta) -> None:
+        """The next entry will follow this snapshot.  Raises IncompatibleVersion if the machine is older than that."""
         versions = self._server.versions
-        versions.note([Switch(meta.position.index, meta.version_in_force)])
-        self.version = meta.version_in_force
+        if meta.version_in_force > FIRST_VERSION:
+            await self._note(Switch(meta.position.index, meta.version_in_force))
+        # The notes may know better: an earlier release writes no version into its snapshots.
+        self.version = versions.at(meta.position.index)
         self.ahead = None
 
     def apply(self, entry: Committed[None]) -> bool:
@@ -60,28 +69,29 @@ class Switches:
         if entry.index <= self._stored_through:
             set_version(self._machine, self._server.versions.at(self._stored_through))
         else:
-            try:
-                switch_version(self._machine, entry)
-            except Exception as error:
-                doing = f"the switch from version {self.version} to {entry.version} at entry"
-                raise machine_failure(error, entry.index, entry.term, doing) from error
+            migrate(self._machine, self.version, entry)
         self.version = entry.version
         self.is_just_applied = True
         return True
 
     async def prepare(self) -> None:
         """Raises IncompatibleVersion if the machine is older than the switch that is ahead."""
-        switch, versions = self.ahead, self._server.versions
+        switch = self.ahead
         if switch is None:
             return
+        await self._note(switch)
+        self._prepared = switch
+        self.ahead = None
+
+    async def _note(self, switch: Switch) -> None:
+        """Raises IncompatibleVersion."""
+        versions = self._server.versions
         versions.note([switch])
         if self._notes is not None:
             # Without the note, older code starts, and stops at the switch.
             with suppress(StorageError, StorageFull):
                 await self._server.environment.run_blocking(Worker.READ, self._notes.replace, versions.switches)
         versions.code.require_version(switch.version)
-        self._prepared = switch
-        self.ahead = None
 
     def follow_up(self) -> None:
         """An earlier release passes over a switch.  Only a snapshot of the new version keeps it from starting.
@@ -93,7 +103,6 @@ class Switches:
         server.waiters.wake_all()
         settings = snapshots.settings
         is_automatic = bool(settings.threshold_entries or settings.threshold_bytes or settings.interval)
-        whole: object = self._machine
-        has_hook = hooks_of(whole.own if isinstance(whole, Host) else self._machine).switch_version
+        has_hook = server.versions.code.migrates
         if has_hook and is_automatic and self._prepared is not None and self._prepared.index > FOUNDING_ENTRIES:
             snapshots.want(self._prepared.index)

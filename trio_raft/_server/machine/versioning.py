@@ -25,13 +25,14 @@ def code_of(machine: StateMachine[Any, Any]) -> Code:
     whole = cast("object", machine)
     if isinstance(whole, Host):
         own = code_of(whole.own)
-        return Code(own.name, own.announced, own.latest, whole.latest_format)
+        return Code(own.name, own.announced, own.latest, whole.latest_format, own.migrates)
     if isinstance(whole, StoreHooks):
         return Code(type(machine).__name__, FIRST_VERSION, math.inf, latest_state_version(machine))
     check_state_version(machine)
-    latest = latest_state_version(machine)
-    announced = latest if hooks_of(machine).switch_version else machine.state_version
-    return Code(type(machine).__name__, announced, latest, latest)
+    latest = int(latest_state_version(machine))  # It may be a member of an IntEnum.
+    migrates = hooks_of(machine).switch_version
+    announced = latest if migrates else int(machine.state_version)
+    return Code(type(machine).__name__, announced, latest, latest, migrates)
 
 
 def check_state_version(machine: StateMachine[Any, Any]) -> None:
@@ -46,7 +47,7 @@ def check_state_version(machine: StateMachine[Any, Any]) -> None:
         raise ConfigurationError(
             "",
             f"{name} defines switch_version, so the node sets the state_version of its instance. Put "
-            f"state_version = {version} into the class statement",
+            f"state_version = {version} into the class statement, as a plain attribute and not as a field",
         )
 
 

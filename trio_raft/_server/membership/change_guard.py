@@ -16,6 +16,7 @@ from trio_raft._errors import ConfigurationChangeInProgress, MembershipRefused, 
 from trio_raft._rules import membership
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
+from trio_raft._server.core.versions import FIRST_VERSION
 from trio_raft._transport.backoff import Backoff
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex
@@ -124,4 +125,21 @@ def require_reads_log(server: Server, newcomer: ServerId, features: int) -> None
     if not features & (Feature.EXACT_VALUES if server.features.is_upgraded else Feature.LOG_TIME):
         raise MembershipRefused(
             f"the version of trio_raft on {newcomer} is too old to read the log of this cluster. Upgrade {newcomer}"
+        )
+
+
+def require_knows_version(server: Server, newcomer: ServerId, features: int, state_version: int) -> None:
+    """Raise MembershipRefused if a server could not follow the switch to the version in force (C7)."""
+    in_force = server.versions.newest
+    if in_force == FIRST_VERSION:
+        return
+    switched = f"the cluster has switched to state version {in_force}"
+    if not features & Feature.VERSIONS:
+        # It does not say which class it has.  Only a machine without a migration can be right there.
+        if server.versions.code.migrates:
+            raise MembershipRefused(f"{switched}, but trio_raft on {newcomer} is too old for that. Upgrade {newcomer}")
+    elif state_version < in_force:
+        raise MembershipRefused(
+            f"{switched}, but {newcomer} knows only versions up to {state_version}. Start it with the code that the "
+            f"members run"
         )

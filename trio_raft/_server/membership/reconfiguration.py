@@ -34,14 +34,14 @@ from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.peers import note_vocabulary
 from trio_raft._server.core.rivals import dial_given
 from trio_raft._server.core.server import Server
-from trio_raft._server.membership.change_guard import Plan, append_change, require_reads_log
+from trio_raft._server.membership.change_guard import Plan, append_change, require_knows_version, require_reads_log
 from trio_raft._server.replication.sending import replicate_to, start_followers
 from trio_raft._settings.config import canonical_address
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import ChannelBroken
 from trio_raft._transport.handshake import FEATURES
 from trio_raft._types.configuration import Configuration
-from trio_raft._types.messages import Incarnation, LogIndex, Purpose, ServerId
+from trio_raft._types.messages import HelloReply, Incarnation, LogIndex, Purpose, ServerId
 from trio_raft.events import CatchingUp, MemberAwaited
 
 REMOVAL_NOTICE_TIMEOUTS = 2
@@ -300,12 +300,14 @@ class _Met:
     address: str
     incarnation: Incarnation
     features: int
+    state_version: int
 
     def make_way(self, server: Server, configuration: Configuration) -> Configuration:
         """Check a new server's version, and free its address: the handshake proved that no other member is there."""
         if self.id in configuration.members:
             return configuration
         require_reads_log(server, self.id, self.features)
+        require_knows_version(server, self.id, self.features, self.state_version)
         server.features.note(self.id, self.features)
         return membership.vacate(configuration, self.id, self.address)
 
@@ -327,14 +329,16 @@ async def _dial_newcomer(server: Server, member: ServerId, address: str, awaited
     backoff = Backoff(server.config.timeouts)
     clock, timeouts = server.environment.clock, server.config.timeouts
     refused_since: float | None = None
+    replies: list[HelloReply] = []
+    handshake = attrs.evolve(server.handshake, note_reply=replies.append)
     while True:
         _require_leadership(server)
         configuration = server.state.configuration
         if member in configuration.members:
-            return _Met(member, address, configuration.incarnations[member], FEATURES)
+            return _Met(member, address, configuration.incarnations[member], FEATURES, server.versions.newest)
         membership.check_newcomer(member, address)
         try:
-            channel = await dial_given(server, address, member, Purpose.CONTROL)
+            channel = await dial_given(server, address, member, Purpose.CONTROL, handshake=handshake)
         except ProtocolError as error:
             # A server that has just started asks the addresses in ``join``.  Until then it may not know this one.
             may_learn = isinstance(error, HandshakeRefused) and error.code == "certificate"
@@ -351,7 +355,7 @@ async def _dial_newcomer(server: Server, member: ServerId, address: str, awaited
         else:
             note_vocabulary(server, channel)
             await channel.drop()
-            return _Met(member, address, channel.peer_incarnation, channel.peer_features)
+            return _Met(member, address, channel.peer_incarnation, channel.peer_features, replies[-1].state_version)
         await clock.sleep(backoff.next_pause())
 
 

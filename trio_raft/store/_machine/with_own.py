@@ -64,7 +64,7 @@ class StoreWithOwn(PlainStore, Host):
         if not self._has_begun:
             self._has_begun = True
             if entry.version > 1:
-                self.switch_guest(Committed(entry.index, entry.term, None, entry.time, entry.version))
+                self._guest.catch_up(Committed(entry.index, entry.term, None, entry.time, entry.version))
             self._expire_own(entry.time, entry.index - 1, entry.term)
         result = self.own.apply(Committed(entry.index, entry.term, envelope.command, entry.time, entry.version))
         return [self._guest.results.encode(result)]
@@ -161,6 +161,7 @@ class StoreWithOwn(PlainStore, Host):
         _check_version(name, version, self._guest.latest_version, name)
         self._guest.set_version(self._version)
         self.own.restore(attrs.evolve(state, version=version, pieces=items))
+        self._guest.set_version(self._version)  # ``restore`` may have replaced all attributes.
         self._has_begun = True
 
 
