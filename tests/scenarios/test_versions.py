@@ -372,7 +372,8 @@ async def test_a_migration_that_raises_names_both_versions_and_loses_nothing(tmp
 
     await add_alone(tmp_path, Euros())
     with pytest.raises(StateMachineError, match=r"the switch from version 1 to 2 at entry \d+ .* no such column"):
-        await add_alone(tmp_path, Broken())
+        async with alone(tmp_path, Broken()):
+            await trio.sleep_forever()
     assert await add_alone(tmp_path, Cents()) == (2, 200)
 
 
