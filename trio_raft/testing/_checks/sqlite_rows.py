@@ -58,8 +58,10 @@ def _rows(connection: "sqlite3.Connection") -> Parts:
 
 def _values(cursor: "sqlite3.Cursor", table: str) -> Iterator[tuple[str, str]]:
     """Places are like ``seats['a1'].owner``.  Rows without a primary key are sorted and counted."""
-    columns: dict[str, int] = dict(cursor.execute("select name, pk from pragma_table_info(?)", (table,)))
-    keys = [name for name, is_key in columns.items() if is_key]
+    # Not the function pragma_table_info(): SQLite 3.40 crashes if it is used both before and after ``deserialize``.
+    described = cursor.execute(f"pragma table_info({_quoted(table)})").fetchall()
+    columns = [name for _, name, *_ in described]
+    keys = [name for _, name, *_, is_key in described if is_key]
     # The plus sign changes no value, but keeps the program's converters away.
     selected = ", ".join(f"+{_quoted(name)} as value" for name in columns)
     rows = sorted(cursor.execute(f"select {selected} from {_quoted(table)}"), key=repr)
