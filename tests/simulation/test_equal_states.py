@@ -129,6 +129,16 @@ async def test_rows_that_differ_are_found(raft_cluster, on_storage, snapshots):
             await write(cluster)
 
 
+async def test_index_may_be_the_key_of_its_row(raft_cluster):
+    """A snapshot that ends at a no-op has a higher index than the last command (S8)."""
+    schema = "create table if not exists marks (applied primary key); insert or ignore into marks select * from raft;"
+    schema += "create trigger if not exists t after update on raft begin update marks set applied = new.applied; end;"
+    async with raft_cluster(tickets(schema=schema), size=1) as cluster:
+        await write(cluster, 2)
+        await cluster.restart("n1")
+        await (await cluster.wait_leader()).snapshot()
+
+
 async def test_snapshot_that_forgets_rows_is_found(raft_cluster):
     audit = """
         create table if not exists audit (name);
@@ -238,6 +248,17 @@ async def test_odd_attributes_do_no_harm(raft_cluster):
         check(Odd, NAMES)
         async with raft_cluster(Odd) as cluster:
             await write(cluster)
+
+
+def test_snapshot_may_be_the_whole_database():
+    class Serialized(tickets()):
+        def snapshot(self):
+            return [self.db.serialize()]
+
+        def restore(self, state):
+            self.db.deserialize(b"".join(state))
+
+    check(lambda: Serialized(":memory:"), NAMES)
 
 
 def test_path_that_a_command_sets_is_state():

@@ -67,6 +67,8 @@ CHECK = "Every disk holds all committed entries (S1, S6, S8)"
 
 SAME_STATE = "The same commands lead to the same state (State Machine Safety, paper 5.4.3)"
 
+SNAPSHOT_AND_LOG = ("in the snapshot", "after the commands")
+
 AnyCluster = Cluster[Any]
 AnyMember = SimulatedMember[Any]
 
@@ -389,7 +391,9 @@ def _check_states(cluster: AnyCluster, contents: Mapping[str, DiskContents]) -> 
                 try:
                     restore_machine(machine, store, snapshot)
                     replay.advance(position.index)
-                    difference = equality.difference(restored, reference, ("in the snapshot", "after the commands"))
+                    difference = equality.difference(restored, reference, SNAPSHOT_AND_LOG)
+                    if difference and replay.move_to_stored_index(machine):
+                        difference = equality.difference(restored, reference, SNAPSHOT_AND_LOG)
                 except Exception as error:
                     reason = str(error) if isinstance(error, RaftError) else error_text(error)
                     _fail(cluster, f"the state in snapshot {position} of {node_id} could not be compared: {reason}")

@@ -140,6 +140,18 @@ class Replay:
         self._reached = index
         return self.machine
 
+    def move_to_stored_index(self, restored: AnyMachine) -> bool:
+        """Restore that machine's state again, at the index that this one has stored.  False if it has that index.
+
+        A snapshot may end after the last command, and a stored index may decide the key or the place of its row.
+        """
+        index = self.machine.applied_index()
+        if not index or index > self._reached or index == restored.applied_index():
+            return False
+        version, pieces = restored.state_version, list(restored.snapshot())
+        restore_state(restored, pieces, version=version, index=index, term=self._committed[index].term)
+        return True
+
     def repeat(self, index: int) -> None:
         """Apply the last few commands up to ``index`` once more, in the version that is in force there."""
         self._version = self._committed[index].version
