@@ -251,7 +251,7 @@ async def test_odd_attributes_do_no_harm(raft_cluster):
 
 
 def test_snapshot_may_be_the_whole_database():
-    class Serialized(tickets()):
+    class Serialized(tickets(schema="create virtual table if not exists words using fts5(word);")):
         def snapshot(self):
             return [self.db.serialize()]
 

@@ -58,7 +58,7 @@ def _rows(connection: "sqlite3.Connection") -> Parts:
 
 def _values(cursor: "sqlite3.Cursor", table: str) -> Iterator[tuple[str, str]]:
     """Places are like ``seats['a1'].owner``.  Rows without a primary key are sorted and counted."""
-    # Not the function pragma_table_info(): SQLite 3.40 crashes if it is used both before and after ``deserialize``.
+    # Not the function pragma_table_info(): with it, SQLite 3.40 can crash after ``deserialize``.
     described = cursor.execute(f"pragma table_info({_quoted(table)})").fetchall()
     columns = [name for _, name, *_ in described]
     keys = [name for _, name, *_, is_key in described if is_key]
