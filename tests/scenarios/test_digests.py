@@ -105,7 +105,7 @@ async def test_other_state_version_is_not_compared(autojump_clock):
     async with comparing() as (cluster, leader):
         name, cluster.make_machine = cluster.others(leader)[0], Next
         await cluster.restart(name)
-        await until_status(leader, "healthy")
+        await until_status(leader, "healthy", *(("version_held_back", each) for each in cluster.ids if each != name))
         spoil(cluster, name)
         for node in cluster.running():
             verification = await node.verify()
