@@ -12,6 +12,7 @@ from types import FrameType
 import pytest
 
 import trio_raft.testing
+from trio_raft._etcd.gateway import Gateway
 from trio_raft.store import StoreMachine, use_store
 
 ROOT = Path(__file__).parent.parent
@@ -36,7 +37,7 @@ class Counter(trio_raft.StateMachine[int, int]):
 
 
 async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster) -> None:
-    """Commands on the leader, on a follower, of a client and of a store pass through the routes."""
+    """Commands on the leader, on a follower, of a client, a store and the gateway pass through the routes."""
     route = re.findall(
         r"^\| \d+ \| `([^`]+)`: `([^`]+)` \|", ARCHITECTURE.read_text(encoding="utf-8"), flags=re.MULTILINE
     )
@@ -62,10 +63,12 @@ async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster)
         finally:
             sys.setprofile(None)
     async with raft_cluster(StoreMachine) as cluster, use_store(await cluster.wait_leader()) as store:
+        gateway = Gateway(store, "http://n1:2379")
         sys.setprofile(note_call)
         try:
-            for _ in range(3):  # Only later puts know the store's format, and pass the batcher.
-                await store.put("key", 1)
+            await store.put("key", 1)
+            for request in (b'{"key": "YQ=="}', b'{"key": "YQ==", "prev_kv": true}'):
+                assert (await gateway.respond("POST", "/v3/kv/put", request)).status == 200
         finally:
             sys.setprofile(None)
     assert len(route) > 10
