@@ -220,11 +220,70 @@ async def test_crash_loses_what_was_not_committed(raft_cluster):
 
 @pytest.mark.parametrize("snapshots", [True, False])
 async def test_schema_may_record_when_it_was_made(raft_cluster, snapshots):
-    schema = "create table if not exists migrations as select strftime('%Y-%m-%d %H:%M:%f') made;"
+    times = "strftime('%Y-%m-%d %H:%M:%f'), strftime('%H:%M:%f'), strftime('%s') + strftime('%f') / 100, julianday()"
+    schema = f"create table if not exists migrations as select {times};"
     machine = tickets(schema=schema, snapshots=snapshots)
     check(machine, NAMES)
     async with raft_cluster(machine) as cluster:
         await write(cluster)
+
+
+def after_each_command(statement):
+    return f"create trigger if not exists t after update on raft begin {statement}; end;"
+
+
+@pytest.mark.parametrize("first", ["1000000000", "2400000", "'1970-01-01'"])
+async def test_constant_that_looks_like_a_time_is_state(raft_cluster, first):
+    schema = f"create table if not exists bank as select {first} total;"
+    schema += after_each_command("update bank set total = random()")
+    with pytest.raises(InvariantViolation, match=r"bank\[0\]\.total"):
+        async with raft_cluster(tickets(schema=schema, snapshots=False)) as cluster:
+            await write(cluster, 1)
+
+
+@pytest.mark.parametrize(
+    "schema",
+    [
+        "create virtual table if not exists words using fts5(word);",
+        "create virtual table if not exists unreadable using fts5(word, content=missing);",
+    ],
+)
+def test_virtual_table_hides_no_other_table(schema):
+    schema += "create table if not exists words_seen (code);"
+    schema += after_each_command("insert into words_seen values (random())")
+    with pytest.raises(MachineCheckFailed, match=r"words_seen\[0\]\.code"):
+        check(tickets(schema=schema, snapshots=False), NAMES)
+
+
+def test_rows_with_a_null_key_hide_no_others():
+    schema = "create table if not exists codes (name text primary key, code);"
+    schema += after_each_command("insert into codes values (null, random() / 2), (null, x'00')")
+    with pytest.raises(MachineCheckFailed, match=r"codes\[0\]\.code"):
+        check(tickets(schema=schema, snapshots=False), NAMES)
+
+
+async def test_rollback_may_leave_tables_and_columns(raft_cluster):
+    """The rows that all members have are still compared (S8)."""
+    old = tickets(snapshots=False)
+
+    async def roll_back(new):
+        async with raft_cluster(old) as cluster:
+            await cluster.deploy(new, "n1")
+            await write(cluster, 1)
+            db = cluster.machines["n1"].db
+            await cluster.until(lambda: db.execute("select * from tickets").fetchall(), "n1 has the row")
+            await cluster.deploy(old, "n1")
+
+    schema = "create table if not exists totals as select 0 total; alter table tickets add column note;"
+
+    class Expands(old):
+        def __init__(self, storage):
+            super().__init__(storage)
+            self.db.executescript(schema)
+
+    await roll_back(Expands)
+    with pytest.raises(InvariantViolation, match=r"tickets\['name 0'\]\.code"):
+        await roll_back(tickets("0", snapshots=False))
 
 
 async def test_odd_attributes_do_no_harm(raft_cluster):

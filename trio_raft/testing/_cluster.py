@@ -171,6 +171,7 @@ class Cluster(Generic[MachineT_co]):
         if not member.storage.is_kept:
             member.storage = Storage(make_machine)
         machine = member.storage.open(make_machine)
+        member.storage.classes.add(type(machine))
         if member.storage.directory is not None:
             self._last_machines[member.id] = machine
         return machine

@@ -428,7 +428,12 @@ def _check_rows(cluster: AnyCluster) -> None:
 def _row_difference(cluster: AnyCluster, one: Compared, other: Compared, names: tuple[str, str]) -> str:
     if one.rows() == other.rows() or (defines_equality(one.machine) and one.machine == other.machine):
         return ""
-    return equality_of(cluster.make_machine, one).row_difference(one, other, names)
+    equality = equality_of(cluster.make_machine, one)
+    if one.storage.classes != other.storage.classes:
+        # A version that only one of them has run may have left its tables and columns.
+        unshared = one.rows().keys() ^ other.rows().keys()
+        equality = attrs.evolve(equality, ignored={*equality.ignored, *unshared})
+    return equality.row_difference(one, other, names)
 
 
 def _can_read(machine: StateMachine[Any, Any], snapshot: StoredSnapshot) -> bool:

@@ -3,6 +3,7 @@
 House rule: nothing here changes a database, or ends a transaction.
 """
 
+import re
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
@@ -14,6 +15,11 @@ from trio_raft.testing._world.machine_files import sqlite_files
 
 if TYPE_CHECKING:
     import sqlite3
+
+_OWN_MODULE = re.compile(r"\busing\s+(fts[345]|rtree)", re.IGNORECASE)
+
+_SHADOW_TABLE = re.compile(r"_(config|content|data|docsize|idx|node|parent|rowid|segdir|segments|stat)$")
+"""The name of a table behind a virtual table of SQLite's own modules."""
 
 
 def rows_of(machine: object, paths: Iterable[Path]) -> Parts:
@@ -47,13 +53,25 @@ def _rows(connection: "sqlite3.Connection") -> Parts:
     try:
         with closing(connection.cursor()) as cursor:
             cursor.row_factory = None
-            tables = cursor.execute("select name, rootpage from sqlite_master where type = 'table'").fetchall()
-            # Statistics, and the tables behind a virtual one, depend on how the rows came there.
-            internal = ("sqlite_stat", *(f"{table}_" for table, page in tables if not page))
-            names = [table for table, _ in tables if not table.startswith(internal)]
-            return {place: text for table in names for place, text in _values(cursor, table)}
+            found: dict[str, str] = {}
+            for table in _tables(cursor):
+                with suppress(connection.Error):  # It may need a module or a function that this connection lacks.
+                    found.update(_values(cursor, table))
+            return found
     finally:
         connection.text_factory = text_factory
+
+
+def _tables(cursor: "sqlite3.Cursor") -> Iterator[str]:
+    """Without statistics and the tables behind a virtual one, which depend on how the rows came there."""
+    tables = cursor.execute("select name, rootpage, sql from sqlite_master where type = 'table'").fetchall()
+    virtual = {table: sql for table, page, sql in tables if not page}
+    for table, page, _ in tables:
+        owners = [owner for owner in virtual if table.startswith(f"{owner}_")]
+        if page and not _SHADOW_TABLE.search(table):
+            owners = [owner for owner in owners if not _OWN_MODULE.search(virtual[owner])]
+        if not owners and not table.startswith("sqlite_stat"):
+            yield table
 
 
 def _values(cursor: "sqlite3.Cursor", table: str) -> Iterator[tuple[str, str]]:
@@ -67,7 +85,9 @@ def _values(cursor: "sqlite3.Cursor", table: str) -> Iterator[tuple[str, str]]:
     rows = sorted(cursor.execute(f"select {selected} from {_quoted(table)}"), key=repr)
     for number, row in enumerate(rows):
         values = dict(zip(columns, row, strict=True))
-        place = f"{table}[{', '.join(repr(values.pop(key)) for key in keys) or number}]"
+        # Any number of rows may have NULL in their key.
+        unique = keys if all(values[key] is not None for key in keys) else []
+        place = f"{table}[{', '.join(repr(values.pop(key)) for key in unique) or number}]"
         if not values:
             yield place, "present"
         yield from ((f"{place}.{column}", repr(value)) for column, value in values.items())

@@ -6,6 +6,7 @@ House rule: only new state machines are changed here, never one that belongs to 
 """
 
 import contextlib
+import datetime
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any, cast
@@ -15,6 +16,7 @@ import attrs
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import Host, command_type
 from trio_raft._errors import Rejected, error_text
+from trio_raft._runtime.environment import unix_time
 from trio_raft._server.core.versions import FIRST_VERSION, switch_in
 from trio_raft._server.machine.hooks import expire_of, hooks_of
 from trio_raft._server.machine.lifetime import next_expiry_of
@@ -28,8 +30,14 @@ from trio_raft.testing._world.own_storage import MakeMachine
 REPEATED_ENTRIES = 3
 """How many entries ``late_difference`` applies once more."""
 
-_TIME = re.compile(r"'(\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d).*|'?([12]\d{9}(\d{3})?|24\d{5})(\.\d+)?'?")
-"""A value of a row that is a date, a time of day, a Unix time or a Julian day."""
+DAY_SECONDS = 86_400
+
+JULIAN_DAY_OF_1970 = 2_440_587.5
+
+_TIME_OF_DAY = re.compile(r"'\d\d:\d\d:\d\d.*")
+_DATE = re.compile(r"'(\d{4}-\d\d-\d\d).*")
+_UNIX_TIME = re.compile(r"'?(\d{10})(\d{3})?(\.\d+)?'?")
+_JULIAN_DAY = re.compile(r"'?(\d{7})(\.\d+)?'?")
 
 
 def equality_of(make_machine: MakeMachine, sample: Compared) -> Equality:
@@ -40,9 +48,25 @@ def equality_of(make_machine: MakeMachine, sample: Compared) -> Equality:
         if one.machine is other.machine or type(one.machine) is not type(sample.machine):
             return Equality(defines_equality(sample.machine))
         # A schema may record when it was made, and a simulation does not replace the real clock.
-        stamps = {place for place, text in one.rows().items() if _TIME.fullmatch(text)}
+        stamps = {place for place, text in one.rows().items() if _may_be_now(text)}
         equality = find_equality(one, other)
     return attrs.evolve(equality, ignored={*equality.ignored, *stamps})
+
+
+def _may_be_now(text: str) -> bool:
+    """For a value of a row.  A balance that starts at a billion is no time, and a date in 1970 is a constant."""
+    if found := _DATE.fullmatch(text):
+        try:
+            seconds = datetime.datetime.fromisoformat(f"{found[1]}T12:00Z").timestamp()
+        except ValueError:
+            return False
+    elif found := _UNIX_TIME.fullmatch(text):
+        seconds = int(found[1])
+    elif found := _JULIAN_DAY.fullmatch(text):
+        seconds = (int(found[1]) - JULIAN_DAY_OF_1970) * DAY_SECONDS
+    else:
+        return bool(_TIME_OF_DAY.fullmatch(text))
+    return abs(seconds - unix_time()) < 2 * DAY_SECONDS  # In any time zone.
 
 
 def restore_state(machine: AnyMachine, pieces: Iterable[bytes], *, version: int, index: int, term: int = 1) -> None:

@@ -63,6 +63,8 @@ class Storage:
         """A file or a directory that belongs to them alone."""
         self.location = ""
         """A text that is part of every path to their files, and of nothing else."""
+        self.classes: set[type] = set()
+        """Of the members' machines that have used it."""
         if self.directory is not None:
             self.value = self.directory.path / "state"
             self.path = self.directory.path
