@@ -12,7 +12,7 @@ from starlette.routing import Route
 
 import trio_raft
 from tests.simulation.simulated import Counter, simulated
-from trio_raft.testing import ClusterSettings, Latency, run, running_cluster
+from trio_raft.testing import ClusterSettings, Latency, OwnStorage, run, running_cluster
 
 Node = trio_raft.Node[Counter]
 
@@ -164,3 +164,29 @@ async def test_web_request_outlives_its_client() -> None:
             assert (await http.get(f"http://{leader.node_id}/add")).text == "1"
             cluster.resume()
             await cluster.until(lambda: leader.machine.total == 2, "the late request")
+
+
+async def test_a_program_that_ends_a_few_seconds_after_the_block_is_not_cancelled(autojump_clock):
+    ended = []
+
+    async def program(node):
+        await trio.sleep(6)
+        ended.append(node.node_id)
+
+    async with running_cluster(Counter) as cluster:
+        await cluster.wait_leader()
+        cluster.run_beside(program)
+    assert sorted(ended) == ["n1", "n2", "n3"]
+
+
+async def test_a_subclass_of_own_storage_makes_the_machines(autojump_clock):
+    made = []
+
+    class Recording(OwnStorage):
+        def on_new_storage(self):
+            make = super().on_new_storage()
+            return lambda: made.append(machine := make()) or machine
+
+    async with running_cluster(Recording(lambda _: Counter(), dict), size=1) as cluster:
+        await cluster.restart("n1")
+        assert any(cluster.machines["n1"] is each for each in made)

@@ -640,7 +640,7 @@ class Cluster(Generic[MachineT_co]):
         It is your program, or a part of it.  It is cancelled when its member is killed, crashes or fails.  An error of
         the program fails the run.  A pause does not stop the program itself, only the node that it uses.
 
-        It may run for ever.  After the block, the final check repairs all faults, and then cancels it.
+        It may run for ever.  After the block, the final check repairs all faults, and cancels it a few seconds later.
         """
         self._programs.append(program)
         for member in self.members.values():
@@ -658,6 +658,8 @@ class Cluster(Generic[MachineT_co]):
                 # If the node has ended, the error is a consequence.  The reason is reported elsewhere.
                 if life.server is None or not life.server.closed:
                     raise
+            finally:
+                life.programs.remove(scope)
 
     def _stop_programs(self) -> None:
         """Cancel the programs of ``run_beside``, and start them no more."""

@@ -56,6 +56,9 @@ SETTLE_HEARTBEAT_TIMEOUTS = 2.0
 STABLE_ELECTION_TIMEOUTS = 4.0
 """For so many election timeouts the term must not change."""
 
+PROGRAM_ELECTION_TIMEOUTS = STABLE_ELECTION_TIMEOUTS + 1
+"""For so many, the programs of ``run_beside`` may go on in the repaired cluster."""
+
 CHANGES_END = "Every membership change ends, and removed servers stop (M5, M6)"
 
 SERVES = "A repaired cluster serves"
@@ -83,8 +86,7 @@ async def repair_and_check(cluster: AnyCluster) -> None:
             await cluster.start(node_id)
     # A leader that a fault had cut off may still step down after the repair, when its lease ends.
     await cluster.clock.sleep(SETTLE_HEARTBEAT_TIMEOUTS * cluster.settings.timeouts.heartbeat_timeout)
-    # While they write, there may be no moment at which all members have the whole log.
-    cluster._stop_programs()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    await _end_programs(cluster)
     leader = await _converge(cluster)
     await _check_service(cluster, leader)
     await _check_stable_term(cluster)
@@ -93,6 +95,14 @@ async def repair_and_check(cluster: AnyCluster) -> None:
     await _wait_for_outcomes(cluster)
     check_disks(cluster, required_members(cluster))
     _check_rows(cluster)
+
+
+async def _end_programs(cluster: AnyCluster) -> None:
+    """Let them finish if they do so soon.  While they write, there may be no moment at which all have the whole log."""
+    end = cluster.clock.now() + PROGRAM_ELECTION_TIMEOUTS * cluster.settings.timeouts.election_timeout
+    while cluster.clock.now() < end and any(each.life and each.life.programs for each in cluster.members.values()):
+        await cluster.clock.sleep(POLL_SECONDS)
+    cluster._stop_programs()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
 
 
 async def _converge(cluster: AnyCluster) -> Node[Any]:

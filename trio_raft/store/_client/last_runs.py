@@ -34,7 +34,8 @@ class LastRuns:
         history = RunHistory(spans=tuple(Span(*span) for span in earlier)).without_far_future(instant, 0.0)
         following = max(following, instant)  # A run by hand may repeat one from before the clocks were set back.
         history = history.with_spans([Span(instant, instant, following)])
-        return v4.LastRunsV4(name, started=0.0, spans=[(*span,) for span in history.spans])
+        spans = [(span.first, span.last, span.following) for span in history.spans]
+        return v4.LastRunsV4(name, started=0.0, spans=spans)
 
     def replace(self, name: str, runs: v4.LastRunsV4 | None) -> v4.LastRunsV4 | None:
         """Returns what was remembered before."""

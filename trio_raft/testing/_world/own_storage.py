@@ -65,10 +65,14 @@ class Storage:
         """A text that is part of every path to their files, and of nothing else."""
         self.classes: set[type] = set()
         """Of the members' machines that have used it."""
+        self._by_subclass: Callable[[], Any] | None = None
+        """Makes the machines, if a subclass of ``OwnStorage`` keeps their storage to itself."""
         if self.directory is not None:
             self.value = self.directory.path / "state"
             self.path = self.directory.path
             self.location = self.directory.path.name
+        elif isinstance(make_machine, OwnStorage) and _has_own_way(make_machine):
+            self._by_subclass = cast("OwnStorage[Any]", make_machine).on_new_storage()
         elif isinstance(make_machine, OwnStorage):
             self.value = make_machine._storage()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
             self.path = path_in(self.value)
@@ -77,6 +81,8 @@ class Storage:
 
     def open(self, make_machine: MachineFactory[MachineT]) -> MachineT:
         """A machine on this storage.  After an upgrade, another function makes it than the first one."""
+        if self._by_subclass is not None:
+            return cast("MachineT", self._by_subclass())
         if isinstance(make_machine, OwnStorage):
             own = cast("OwnStorage[MachineT]", make_machine)
             return own._machine(self.value)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
@@ -87,6 +93,10 @@ class Storage:
         """Remove the files, if they were made here."""
         if self.directory is not None:
             self.directory.remove()
+
+
+def _has_own_way(own: object) -> bool:
+    return getattr(type(own), "on_new_storage", None) is not vars(OwnStorage)["on_new_storage"]
 
 
 def needs_path(make_machine: Callable[..., object]) -> bool:
