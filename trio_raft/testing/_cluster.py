@@ -661,6 +661,10 @@ class Cluster(Generic[MachineT_co]):
             finally:
                 life.programs.remove(scope)
 
+    def _has_running_programs(self) -> bool:
+        """Of ``run_beside``."""
+        return bool(self._programs) and any(member.life and member.life.programs for member in self.members.values())
+
     def _stop_programs(self) -> None:
         """Cancel the programs of ``run_beside``, and start them no more."""
         self._programs.clear()

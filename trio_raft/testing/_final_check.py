@@ -100,7 +100,7 @@ async def repair_and_check(cluster: AnyCluster) -> None:
 async def _end_programs(cluster: AnyCluster) -> None:
     """Let them finish if they do so soon.  While they write, there may be no moment at which all have the whole log."""
     end = cluster.clock.now() + PROGRAM_ELECTION_TIMEOUTS * cluster.settings.timeouts.election_timeout
-    while cluster.clock.now() < end and any(each.life and each.life.programs for each in cluster.members.values()):
+    while cluster.clock.now() < end and cluster._has_running_programs():  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
         await cluster.clock.sleep(POLL_SECONDS)
     cluster._stop_programs()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
 
