@@ -23,12 +23,11 @@ from trio_raft._calls.machine_types import (
     result_type,
 )
 from trio_raft._calls.outcome_codec import OutcomeCodec
+from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._client.client import Client, take_command, take_question
 from trio_raft._errors import ConfigurationError
-from trio_raft._server.core.versions import FIRST_VERSION
 from trio_raft._server.machine.hooks import defines_expiry, expire_of, hooks_of
-from trio_raft._server.machine.lifetime import defines_check, defines_digest, defines_snapshots, next_expiry_of
-from trio_raft._server.machine.switches import migrate
+from trio_raft._server.machine.lifetime import defines_check, defines_digest, defines_snapshots, migrate, next_expiry_of
 from trio_raft._server.machine.versioning import check_state_version, set_version, switch_version
 from trio_raft._values import classes
 from trio_raft._values.hints import Hint, Resolver

@@ -16,6 +16,7 @@ from typing import Any
 
 import attrs
 
+from trio_raft._calls.versions import Switch, Versions
 from trio_raft._deprecated import open_log_store
 from trio_raft._errors import ConfigurationError, LogCorrupt, RaftError, Removed
 from trio_raft._rules.bootstrap import Bootstrap, incarnation_in
@@ -30,7 +31,6 @@ from trio_raft._server.core.quarantine import load_quarantine
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import SnapshotIO
 from trio_raft._server.core.snapshot_state import ServerSnapshots
-from trio_raft._server.core.versions import Switch, Versions
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.lifetime import MachineInfo, ask_next_expiry
 from trio_raft._server.machine.machine_notes import MachineNotes

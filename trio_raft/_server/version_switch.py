@@ -1,4 +1,4 @@
-"""The leader switches the cluster to the lowest version that its members announce (C7, ``core/versions.py``).
+"""The leader switches the cluster to the lowest version that its members announce (C7, ``_calls/versions.py``).
 
 Each reply to a heartbeat announces one.  A member that is down may come back with older code, so only those count that
 answer now.  A member of an earlier release announces the first version.
@@ -16,9 +16,9 @@ release in between has passed over the first.
 
 import math
 
+from trio_raft._calls.versions import FIRST_VERSION, switch_to
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
-from trio_raft._server.core.versions import FIRST_VERSION, switch_to
 
 
 class VersionSwitch:

@@ -28,6 +28,7 @@ import trio
 
 from trio_raft._calls.session_table import Sessions
 from trio_raft._calls.tickets import EndedCalls
+from trio_raft._calls.versions import FIRST_VERSION, Versions
 from trio_raft._errors import ConfigurationChangeInProgress, LeadershipLost, NotLeader, StorageFull
 from trio_raft._log_text import log_text
 from trio_raft._rules import append_entries, commit, divergence, membership, request_vote
@@ -66,7 +67,6 @@ from trio_raft._server.core.slow_links import SlowLinks
 from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._server.core.standbys import Standbys
 from trio_raft._server.core.standing import Standing
-from trio_raft._server.core.versions import FIRST_VERSION, Versions
 from trio_raft._server.core.waiters import Waiters
 from trio_raft._settings.config import Config
 from trio_raft._transport.handshake import Handshake

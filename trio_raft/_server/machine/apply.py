@@ -27,6 +27,7 @@ from trio_raft._calls.machine_types import latest_state_version, result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec, is_result
 from trio_raft._calls.session_table import Sessions, take_sessions
 from trio_raft._calls.tickets import Ticket
+from trio_raft._calls.versions import switch_in
 from trio_raft._errors import (
     IncompatibleVersion,
     RaftInternalError,
@@ -43,7 +44,6 @@ from trio_raft._server.core.digests import FRESH_SECONDS, MARK
 from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
-from trio_raft._server.core.versions import switch_in
 from trio_raft._server.machine.expiry import Expiry
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.hooks import hooks_of

@@ -14,10 +14,10 @@ from typing import Any, Generic, Self, TypeVar
 import trio
 
 from trio_raft._calls.session_table import Sessions
+from trio_raft._calls.versions import Switch, switch_in
 from trio_raft._errors import LogCompacted, NoLeader
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import why_no_leader
-from trio_raft._server.core.versions import Switch, switch_in
 from trio_raft._server.machine.history import Expired, MachineHistory
 from trio_raft._types.entry import (
     LogIndex,

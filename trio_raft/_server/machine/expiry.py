@@ -10,8 +10,8 @@ switch still to come, and then crashed, would lose that command or that migratio
 import math
 from typing import Any
 
+from trio_raft._calls.versions import switch_in
 from trio_raft._errors import Rejected, StateMachineError, StorageError, StorageFull
-from trio_raft._server.core.versions import switch_in
 from trio_raft._server.machine.history import ExpiryPlace, MachineHistory
 from trio_raft._server.machine.hooks import expire_of
 from trio_raft._server.machine.lifetime import machine_failure

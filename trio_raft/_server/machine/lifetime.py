@@ -8,14 +8,15 @@ from typing import Any
 import attrs
 
 from trio_raft._calls.machine_types import Host
+from trio_raft._calls.versions import Code
 from trio_raft._errors import ConfigurationError, StateMachineError, error_text
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
-from trio_raft._server.core.versions import Code
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.versioning import code_of, set_version
+from trio_raft._server.machine.versioning import code_of, set_version, switch_version
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import (
+    Committed,
     StateMachine,
 )
 
@@ -103,6 +104,15 @@ def machine_failure(error: Exception, index: int, term: int, doing: str = "entry
     )
     failure.__cause__ = error
     return with_log_text(failure, str(logged))
+
+
+def migrate(machine: StateMachine[Any, Any], before: int, entry: Committed[None]) -> None:
+    """Switch a machine from the version ``before`` to the entry's.  Raises StateMachineError, also for ``Rejected``."""
+    try:
+        switch_version(machine, entry)
+    except Exception as error:
+        doing = f"the switch from version {before} to {entry.version} at entry"
+        raise machine_failure(error, entry.index, entry.term, doing) from error
 
 
 def problem_of(error: Exception, text: Callable[[Exception], str] = error_text) -> str:

@@ -1,4 +1,4 @@
-"""Carrying out the switches of the version, for the apply task (C7, ``core/versions.py``).
+"""Carrying out the switches of the version, for the apply task (C7, ``_calls/versions.py``).
 
     a switch is     shown by              then
     ahead           ``ahead``             the batch has ended before it, and the task calls ``prepare``
@@ -11,27 +11,18 @@ House rule: the note comes before the migration.  So older code never starts on 
 from contextlib import suppress
 from typing import Any
 
+from trio_raft._calls.versions import FIRST_VERSION, Switch
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
-from trio_raft._server.core.versions import FIRST_VERSION, Switch
-from trio_raft._server.machine.lifetime import machine_failure
-from trio_raft._server.machine.versioning import set_version, switch_version
+from trio_raft._server.machine.lifetime import migrate
+from trio_raft._server.machine.versioning import set_version
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import Committed, SnapshotMeta, StateMachine
 
 FOUNDING_ENTRIES = 2
 """A switch among the first so many entries follows no command."""
-
-
-def migrate(machine: StateMachine[Any, Any], before: int, entry: Committed[None]) -> None:
-    """Switch a machine from the version ``before`` to the entry's.  Raises StateMachineError, also for ``Rejected``."""
-    try:
-        switch_version(machine, entry)
-    except Exception as error:
-        doing = f"the switch from version {before} to {entry.version} at entry"
-        raise machine_failure(error, entry.index, entry.term, doing) from error
 
 
 class Switches:

@@ -1,4 +1,4 @@
-"""A state machine's part in the version that the cluster agrees on (``core/versions.py``).
+"""A state machine's part in the version that the cluster agrees on (``_calls/versions.py``).
 
     a machine                     announces                       and its instance's ``state_version``
     without ``switch_version``    that of its instance            is left alone
@@ -12,8 +12,8 @@ import math
 from typing import Any, cast
 
 from trio_raft._calls.machine_types import Host, StoreHooks, latest_state_version
+from trio_raft._calls.versions import FIRST_VERSION, Code
 from trio_raft._errors import ConfigurationError
-from trio_raft._server.core.versions import FIRST_VERSION, Code
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft.abc import Committed, StateMachine
 

@@ -12,11 +12,11 @@ House rule: every change of the voters goes through ``append_change``.
 
 from collections.abc import Callable
 
+from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._errors import ConfigurationChangeInProgress, MembershipRefused, StorageFull
 from trio_raft._rules import membership
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
-from trio_raft._server.core.versions import FIRST_VERSION
 from trio_raft._transport.backoff import Backoff
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 import attrs
 
-from trio_raft._server.core.versions import FIRST_VERSION
+from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._server.machine.lifetime import defines_snapshots
 from trio_raft._server.machine.versioning import code_of, set_version, switch_version
 from trio_raft._types.entry import LogIndex, Term

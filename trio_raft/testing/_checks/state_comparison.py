@@ -15,9 +15,9 @@ import attrs
 
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import Host, command_type
+from trio_raft._calls.versions import FIRST_VERSION, switch_in
 from trio_raft._errors import Rejected, error_text
 from trio_raft._runtime.environment import unix_time
-from trio_raft._server.core.versions import FIRST_VERSION, switch_in
 from trio_raft._server.machine.hooks import expire_of, hooks_of
 from trio_raft._server.machine.lifetime import next_expiry_of
 from trio_raft._server.machine.versioning import set_version, switch_version

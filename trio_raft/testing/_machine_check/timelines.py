@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import attrs
 
-from trio_raft._server.core.versions import FIRST_VERSION
+from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._server.machine.versioning import code_of
 from trio_raft.testing._checks.equality import AnyMachine
 from trio_raft.testing._checks.state_comparison import defines_switch

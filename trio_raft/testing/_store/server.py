@@ -10,10 +10,10 @@ from typing import Any, Protocol
 import trio
 
 from trio_raft import Committed, ConfigurationError, Rejected, StateMachine, StateMachineError, Timeouts
+from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._client.outage import Outage
 from trio_raft._runtime.environment import TrioClock, unix_time
 from trio_raft._runtime.topics import listeners
-from trio_raft._server.core.versions import FIRST_VERSION
 from trio_raft._server.machine.hooks import expire_of
 from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._server.machine.versioning import code_of
