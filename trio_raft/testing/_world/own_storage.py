@@ -54,6 +54,7 @@ class Storage:
     """What the machines of one member keep their state in.  ``image``: its first files, if they take a path."""
 
     def __init__(self, make_machine: MakeMachine | None = None, image: Image | None = None) -> None:
+        own_way = _own_way_of(make_machine)
         self.directory = Directory(image or {}) if make_machine is not None and needs_path(make_machine) else None
         self.is_kept = self.directory is not None or isinstance(make_machine, OwnStorage)
         """False if the machines get no storage."""
@@ -71,8 +72,8 @@ class Storage:
             self.value = self.directory.path / "state"
             self.path = self.directory.path
             self.location = self.directory.path.name
-        elif isinstance(make_machine, OwnStorage) and _has_own_way(make_machine):
-            self._by_subclass = cast("OwnStorage[Any]", make_machine).on_new_storage()
+        elif own_way is not None:
+            self._by_subclass = own_way()
         elif isinstance(make_machine, OwnStorage):
             self.value = make_machine._storage()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
             self.path = path_in(self.value)
@@ -95,8 +96,13 @@ class Storage:
             self.directory.remove()
 
 
-def _has_own_way(own: object) -> bool:
-    return getattr(type(own), "on_new_storage", None) is not vars(OwnStorage)["on_new_storage"]
+def _own_way_of(make_machine: object) -> Callable[[], Callable[[], Any]] | None:
+    """The ``on_new_storage`` of a subclass of ``OwnStorage`` that overrides it."""
+    kind = type(make_machine)
+    is_overridden = getattr(kind, "on_new_storage", None) is not vars(OwnStorage)["on_new_storage"]
+    if OwnStorage in kind.__mro__ and is_overridden:
+        return cast("OwnStorage[Any]", make_machine).on_new_storage
+    return None
 
 
 def needs_path(make_machine: Callable[..., object]) -> bool:
