@@ -13,9 +13,9 @@ from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, OwnStorage
 
 
-@pytest.mark.parametrize("seed", range(extent(len(KINDS), 30)))
+@pytest.mark.parametrize("seed", [*range(extent(len(KINDS), 30)), 346])
 def test_under_random_faults(seed):
-    """Replicas stay equal, and each entry has one version (C7)."""
+    """Replicas stay equal, and each entry has one version (C7).  In the last seed, the switch brings an expiry."""
     run_seed(seed)
 
 

@@ -539,8 +539,10 @@ class Applier(Generic[CommandT, ResultT]):
     def _reach(self, index: LogIndex, term: Term, record: bytes, time: LogTime) -> bool:
         """This entry has a later time than the last one.  Before it is applied, leases and sessions expire (C2).
 
-        False if the entry must wait, because the disk has no room for the note of an expiry.
+        False if the entry must wait: the disk has no room for the note of an expiry, or it is a switch to be prepared.
         """
+        if self._switches.must_prepare(index, switch_in(record)):
+            return False  # Or the state after the entry before would include this one's expiry.
         if self._expiry is not None and index > self._stored_through:
             try:
                 self._expiry.before_entry(index, term, record, seconds_of(time))

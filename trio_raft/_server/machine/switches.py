@@ -51,11 +51,16 @@ class Switches:
         self.version = versions.at(meta.position.index)
         self.ahead = None
 
+    def must_prepare(self, index: LogIndex, version: int) -> bool:
+        """Must the batch end before this entry?  ``version`` is 0 if it is no switch."""
+        if version <= self.version or Switch(index, version) == self._prepared:
+            return False
+        self.ahead = Switch(index, version)
+        return True
+
     def apply(self, entry: Committed[None]) -> bool:
         """False if it must be prepared first.  Runs where the machine is called.  Raises StateMachineError."""
-        switch = Switch(entry.index, entry.version)
-        if switch != self._prepared:
-            self.ahead = switch
+        if self.must_prepare(entry.index, entry.version):
             return False
         if entry.index <= self._stored_through:
             set_version(self._machine, self._server.versions.at(self._stored_through))
