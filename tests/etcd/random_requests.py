@@ -54,7 +54,7 @@ class Requests:
             (1, "kv/txn", lambda: self.transaction(only_reads=True)),
             (0.2, "kv/txn", self.long_transaction),
             (2, "lease/grant", lambda: {"ID": pick(LEASES), "TTL": pick([LONG_TTL, 10**9, 9 * 10**9 + 1])}),
-            # Nothing uses these, so it does not matter when they end.
+            # Nothing uses these, and the comparison revokes each at once.
             (0.3, "lease/grant", lambda: self.some(0.8, TTL=pick([-(1 << 63), -1, 0, 1, 2, 3]))),
             (0.5, pick(["lease/revoke", "kv/lease/revoke"]), self.lease),
             (1, pick(["lease/timetolive", "kv/lease/timetolive"]), lambda: self.lease() | self.some(0.7, keys=True)),

@@ -40,14 +40,12 @@ def wording_for_a_malformed_body(path, request, answer):
         answer["error"] = answer["message"] = answer["error"] == answer["message"]
 
 
-def order_and_chosen_ids_in_a_list_of_leases(path, request, answer):
-    if "leases" in answer:
-        ids = [int(each.pop("ID")) for each in answer["leases"]]
-        answer["ids"] = sorted(each for each in ids if each in LEASES)
+def order_in_a_list_of_leases(path, request, answer):
+    answer.get("leases", []).sort(key=lambda lease: lease["ID"])
 
 
 DIFFERENCES = [
-    order_and_chosen_ids_in_a_list_of_leases,
+    order_in_a_list_of_leases,
     identity_and_term,
     id_that_the_server_chooses,
     remaining_time_and_order_of_keys,
@@ -98,6 +96,8 @@ class Pair:
                 connection.request("POST", url, body)
                 response = connection.getresponse()
                 lines = [response.readline()] if path == "watch" else response.read().splitlines()
+                if path == "lease/grant" and "ID" not in request and response.status == 200:
+                    end_short_lease(connection, json.loads(lines[0])["ID"])
                 return response, (response.status, [normalised(path, request, json.loads(line)) for line in lines])
 
             our_stream, ours = exchange(self.servers[1], body)
@@ -124,6 +124,13 @@ class Pair:
                 theirs = events_of(their_stream, last)
                 assert events_of(our_stream, last) == theirs, request
                 self.seen["events"] += len(theirs)
+
+
+def end_short_lease(connection, lease):
+    """Left alone, it would expire at a different moment on each server, and their lists of leases could differ."""
+    connection.request("POST", "/v3/lease/revoke", json.dumps({"ID": lease}))
+    response = connection.getresponse()
+    assert response.status == 200 or b"lease not found" in response.read()
 
 
 def normalised(path, request, answer):
