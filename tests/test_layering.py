@@ -46,7 +46,7 @@ KEEP_EXCEPTIONS = (
 )
 
 # trio_raft/__init__.py imports none of these, so they can use its names without a cycle.
-USE_PUBLIC_NAMES = ("__main__.py", "_cli/", "_etcd/", "aio/", "monitoring/", "store/", "sync.py", "testing/")
+USE_PUBLIC_NAMES = ("__main__.py", "_cli/", "_etcd/", "aio/", "monitoring/", "store/", "sync/", "testing/")
 
 # msgpack and sqlite3 have no class for two of their errors.  The swarm's own queries have no names that could mislead.
 READ_ERROR_TEXTS = ("_values/unpacking.py", "_server/machine/lifetime.py", "testing/_swarm/outside.py")

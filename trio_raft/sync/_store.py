@@ -1,15 +1,4 @@
-"""The store for plain Python: scripts, web applications such as Django's, notebooks::
-
-    with trio_raft.sync.connect_store("127.0.0.1:7101") as store, store.lock("report") as lock:
-        store.put("report/owner", "worker-1", holding=lock)
-
-The calls block, and many threads may share a store.  ``trio_raft.store.Store`` describes each call.  Here they also
-take a duration as ``timeout``, and raise TimeoutError after it.  A timeout or Ctrl-C has the effect of a cancel.
-With ``timeout=0``, ``lease``, ``lock``, ``take`` and a watch ask the cluster once, and get what is there now.
-
-Plain code cannot be cancelled when its lease is lost.  Call ``lock.check()``, or look at the event ``lock.lost``.  The
-end of the block raises LeaseLost.
-"""
+"""The store for plain Python."""
 
 import contextvars
 import inspect
@@ -17,7 +6,7 @@ import os
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from datetime import timedelta, tzinfo
+from datetime import tzinfo
 from functools import partial
 from typing import Any, Generic, Self, TypeVar, cast
 
@@ -34,34 +23,23 @@ from trio_raft.store import (
     TLS,
     Add,
     Batch,
-    Change,
     Config,
-    ConfigurationError,
     Conflict,
     Delete,
-    HistoryGone,
     Holder,
-    InvalidArgument,
     Item,
     Job,
     JobInfo,
     JobStatus,
     Lease,
-    LeaseLost,
     Lock,
     LockInfo,
     Mirror,
     NamespaceUsage,
-    NoLeader,
-    OutcomeUnknown,
     Page,
-    PermissionDenied,
     Push,
     Put,
     QueueInfo,
-    RaftError,
-    Rejected,
-    StoreFull,
     Timeouts,
     Usage,
 )
@@ -70,56 +48,13 @@ from trio_raft.store._client.blocks import Blocks, for_other_thread, must_be_ent
 from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
 from trio_raft.store._client.refusals import is_other_limit
-from trio_raft.store._client.values import Duration, Packed, TypeForm, as_seconds, held_id
+from trio_raft.store._client.values import Duration, Packed, TypeForm, held_id
 from trio_raft.store._machine.machine import OwnT, OwnT_co
 from trio_raft.store._store import Expect, take_changes, take_expect
 from trio_raft.store._typed.values import ANY
-
-__all__ = [
-    "open_store",
-    "connect_store",
-    "Store",
-    "Watch",
-    # From trio_raft.store, so that one import is enough.
-    "Put",
-    "Delete",
-    "Add",
-    "Push",
-    "Item",
-    "Page",
-    "Batch",
-    "Change",
-    "Mirror",
-    "Lease",
-    "Lock",
-    "Holder",
-    "Job",
-    "LockInfo",
-    "QueueInfo",
-    "JobInfo",
-    "JobStatus",
-    "Usage",
-    "NamespaceUsage",
-    "Conflict",
-    "LeaseLost",
-    "HistoryGone",
-    "StoreFull",
-    "InvalidArgument",
-    "Config",
-    "Timeouts",
-    "TLS",
-    "RaftError",
-    "ConfigurationError",
-    "NoLeader",
-    "OutcomeUnknown",
-    "Rejected",
-    "PermissionDenied",
-]
+from trio_raft.sync._timeouts import ANSWER_SECONDS, nothing_came, seconds_of
 
 T = TypeVar("T")
-
-_ANSWER_SECONDS = 3.0
-"""With ``timeout=0``, the cluster has so long to say what is there.  That is enough for an election."""
 
 
 class Store(Generic[OwnT_co]):
@@ -228,7 +163,7 @@ class Store(Generic[OwnT_co]):
     ) -> "Watch[ValueT]":
         """Follow the keys that begin with the prefix.  ``timeout`` is for each batch; you may go on after it."""
         return Watch(
-            self._store, self._store.get().value.watch(prefix, after=after, value_type=value_type), _seconds(timeout)
+            self._store, self._store.get().value.watch(prefix, after=after, value_type=value_type), seconds_of(timeout)
         )
 
     def lease(self, ttl: Duration = 10, *, timeout: Duration | None = None) -> Blocks[Lease]:
@@ -247,7 +182,7 @@ class Store(Generic[OwnT_co]):
     ) -> Blocks[Lock]:
         """Wait for a lock, and hold it during a block, with a lease.  ``timeout`` is for the wait."""
         packed = Packed(value, name)
-        seconds = _seconds(timeout)
+        seconds = seconds_of(timeout)
 
         def enter() -> Blocks[Lock]:
             owner = threading.current_thread()
@@ -447,7 +382,9 @@ class Store(Generic[OwnT_co]):
     def _call(self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:
         opened = self._store.get()
         store = opened.value
-        return call(opened.bridge, within, _seconds(timeout), lambda: store.why_not_connected, lambda: function(store))
+        return call(
+            opened.bridge, within, seconds_of(timeout), lambda: store.why_not_connected, lambda: function(store)
+        )
 
     def _blocks(
         self,
@@ -457,7 +394,7 @@ class Store(Generic[OwnT_co]):
         wait: bool = True,
     ) -> Blocks[T]:
         """``open_one`` is told whether it may wait."""
-        return Blocks(partial(self._enter, _seconds(timeout), open_one, wait=wait))
+        return Blocks(partial(self._enter, seconds_of(timeout), open_one, wait=wait))
 
     @contextmanager
     def _enter(
@@ -515,12 +452,8 @@ class Watch(Generic[ValueT]):
         while not self._batches:
             call(self._opened.bridge, _wait, timeout, self._opened.value, partial(self._fill, wait=timeout != 0))
             if timeout == 0 and not self._batches:
-                raise _nothing_came(0)
+                raise nothing_came(0)
         return self._pop()
-
-
-def _seconds(timeout: Duration | None) -> float | None:
-    return as_seconds(timeout, "timeout") if isinstance(timeout, str | timedelta) else timeout
 
 
 def _in_threads(function: Callable[[Any], object]) -> Any:
@@ -533,12 +466,12 @@ def _in_threads(function: Callable[[Any], object]) -> Any:
 async def _wait(seconds: float | None, store: on_trio.Store, function: Callable[[], Awaitable[T]]) -> T:
     """For a lock, job or change.  That none comes is no fault of the cluster, so the error does not blame it."""
     try:
-        longest = _ANSWER_SECONDS if seconds == 0 else seconds
+        longest = ANSWER_SECONDS if seconds == 0 else seconds
         return await within(longest, lambda: store.why_not_connected, function, may_write=False)
     except TimeoutError:
         if seconds == 0 or store.why_not_connected:
             raise
-        raise _nothing_came(seconds) from None
+        raise nothing_came(seconds) from None
 
 
 async def _try(enter: Callable[[], Awaitable[T]]) -> T:
@@ -548,11 +481,7 @@ async def _try(enter: Callable[[], Awaitable[T]]) -> T:
     except Conflict as error:
         if is_other_limit(error):  # No wait would help.
             raise
-        raise _nothing_came(0) from error
-
-
-def _nothing_came(seconds: float | None) -> TimeoutError:
-    return TimeoutError(f"the wait timed out after {seconds} s")
+        raise nothing_came(0) from error
 
 
 def open_store(place: Config | str | os.PathLike[str], *, machine: OwnT | None = None) -> Store[OwnT]:

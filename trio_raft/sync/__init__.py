@@ -1,0 +1,94 @@
+"""The store for plain Python: scripts, web applications such as Django's, notebooks::
+
+    with trio_raft.sync.connect_store("127.0.0.1:7101") as store, store.lock("report") as lock:
+        store.put("report/owner", "worker-1", holding=lock)
+
+The calls block, and many threads may share a store.  ``trio_raft.store.Store`` describes each call.  Here they also
+take a duration as ``timeout``, and raise TimeoutError after it.  A timeout or Ctrl-C has the effect of a cancel.
+With ``timeout=0``, ``lease``, ``lock``, ``take`` and a watch ask the cluster once, and get what is there now.
+
+Plain code cannot be cancelled when its lease is lost.  Call ``lock.check()``, or look at the event ``lock.lost``.  The
+end of the block raises LeaseLost.
+"""
+
+from trio_raft._errors import show_public_names
+from trio_raft.store import (
+    TLS,
+    Add,
+    Batch,
+    Change,
+    Config,
+    ConfigurationError,
+    Conflict,
+    Delete,
+    HistoryGone,
+    Holder,
+    InvalidArgument,
+    Item,
+    Job,
+    JobInfo,
+    JobStatus,
+    Lease,
+    LeaseLost,
+    Lock,
+    LockInfo,
+    Mirror,
+    NamespaceUsage,
+    NoLeader,
+    OutcomeUnknown,
+    Page,
+    PermissionDenied,
+    Push,
+    Put,
+    QueueInfo,
+    RaftError,
+    Rejected,
+    StoreFull,
+    Timeouts,
+    Usage,
+)
+from trio_raft.sync._store import Store, Watch, connect_store, open_store
+
+__all__ = [
+    "open_store",
+    "connect_store",
+    "Store",
+    "Watch",
+    # From trio_raft.store, so that one import is enough.
+    "Put",
+    "Delete",
+    "Add",
+    "Push",
+    "Item",
+    "Page",
+    "Batch",
+    "Change",
+    "Mirror",
+    "Lease",
+    "Lock",
+    "Holder",
+    "Job",
+    "LockInfo",
+    "QueueInfo",
+    "JobInfo",
+    "JobStatus",
+    "Usage",
+    "NamespaceUsage",
+    "Conflict",
+    "LeaseLost",
+    "HistoryGone",
+    "StoreFull",
+    "InvalidArgument",
+    "Config",
+    "Timeouts",
+    "TLS",
+    "RaftError",
+    "ConfigurationError",
+    "NoLeader",
+    "OutcomeUnknown",
+    "Rejected",
+    "PermissionDenied",
+]
+
+show_public_names(__name__, globals())
+del show_public_names
