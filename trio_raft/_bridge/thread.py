@@ -88,6 +88,11 @@ class Bridge(threading.Thread):
         """False once ``stop`` was called."""
         return not self._is_stopped
 
+    @property
+    def token(self) -> trio.lowlevel.TrioToken | None:
+        """Identifies this thread's run of Trio."""
+        return self._token
+
     def submit(self, calls: Sequence[BridgedCall]) -> None:
         """Begin these calls in one turn of Trio's event loop."""
         if not self.soon(self._begin, calls):

@@ -160,6 +160,11 @@ def end_thread_of(machine: object) -> None:
         _pinned[id(machine)].end()
 
 
+def is_worker_of(token: trio.lowlevel.TrioToken | None) -> bool:
+    """Does this thread run the application's code for the Trio run with this token, such as a machine's ``apply``?"""
+    return token is not None and getattr(_FROM_THREAD, "token", None) is token
+
+
 def _raise(error: BaseException) -> None:
     raise error
 

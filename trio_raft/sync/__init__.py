@@ -1,4 +1,4 @@
-"""The store for plain Python: scripts, web applications such as Django's, notebooks::
+"""Stores and nodes for plain Python: scripts, web applications such as Django's, notebooks::
 
     with trio_raft.sync.connect_store("127.0.0.1:7101") as store, store.lock("report") as lock:
         store.put("report/owner", "worker-1", holding=lock)
@@ -9,6 +9,9 @@ With ``timeout=0``, ``lease``, ``lock``, ``take`` and a watch ask the cluster on
 
 Plain code cannot be cancelled when its lease is lost.  Call ``lock.check()``, or look at the event ``lock.lost``.  The
 end of the block raises LeaseLost.
+
+``open_node`` runs a state machine of your own, in the same style.  That machine, and the functions that you pass to
+``read`` and ``wait_for``, run in the node's thread.
 """
 
 from trio_raft._errors import show_public_names
@@ -47,13 +50,24 @@ from trio_raft.store import (
     Timeouts,
     Usage,
 )
+from trio_raft.sync._feeds import EventReceiver, Feed
+from trio_raft.sync._leadership import LeadershipScope
+from trio_raft.sync._node import Node, open_node
 from trio_raft.sync._store import Store, Watch, connect_store, open_store
+from trio_raft.sync._writes import Session, Ticket
 
 __all__ = [
     "open_store",
     "connect_store",
     "Store",
     "Watch",
+    "open_node",
+    "Node",
+    "Session",
+    "Ticket",
+    "Feed",
+    "EventReceiver",
+    "LeadershipScope",
     # From trio_raft.store, so that one import is enough.
     "Put",
     "Delete",

@@ -82,16 +82,31 @@ class ChangeFeed(Generic[ChangeT]):
     async def __anext__(self) -> ChangeT:
         """The next change.  Raises what ``Node.changes`` says.  Cancelled: no change is skipped."""
         while not self._found:
-            if self._is_resuming:
-                await self._wait_until_applied(self._done_through)
-                self._found.extend(self._expiries(self._done_through, after_command=True))
-                self._is_resuming = False
-            elif self._records:
-                self._look_at_next()
-            else:
-                await self._read()
+            await self._search()
         change: ChangeT = self._found.popleft()
         return change
+
+    async def _next_if_applied(self) -> ChangeT:
+        """``__anext__``, but raises ``trio.WouldBlock`` where that would wait for a new entry."""
+        while not self._found:
+            self._server.check_open()
+            needed = self._done_through if self._is_resuming else self._read_through + 1
+            if not self._records and self._server.state.last_applied < needed:
+                raise trio.WouldBlock
+            await self._search()
+        return await anext(self)
+
+    @trio.lowlevel.enable_ki_protection
+    async def _search(self) -> None:
+        """Take one step towards the next change."""
+        if self._is_resuming:
+            await self._wait_until_applied(self._done_through)
+            self._found.extend(self._expiries(self._done_through, after_command=True))
+            self._is_resuming = False
+        elif self._records:
+            self._look_at_next()
+        else:
+            await self._read()
 
     def _look_at_next(self) -> None:
         """Find the changes of the next record.  After LogCompacted it is still the next one."""

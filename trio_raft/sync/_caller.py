@@ -1,0 +1,158 @@
+"""How the calls of plain threads reach a node, and how they end.
+
+a call ends because of          and raises
+its ``timeout``                 TimeoutError; also NoLeader if it needed the cluster, and has written nothing
+the end of its thread's job     LeadershipLost, in place of the cancel that a task would get
+the end of the node             ``trio.ClosedResourceError``, from the node's failure; a write, OutcomeUnknown
+a wait for itself, or a fork    RuntimeError, before it begins
+
+House rule: every call of a node, a session, a ticket or a feed goes through here.
+"""
+
+import os
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, TypeVar
+
+import trio
+
+import trio_raft
+from trio_raft._bridge.blocking import Opened, call, call_now, within
+from trio_raft._bridge.thread import refuse_green_threads
+from trio_raft._errors import TimedOutUnsent, error_text, note_in_doubt
+from trio_raft._runtime.threads import is_worker_of
+from trio_raft.store._client.values import Duration
+from trio_raft.sync._timeouts import ANSWER_SECONDS, nothing_came, seconds_of
+
+T = TypeVar("T")
+
+
+class JobCalls:
+    """The calls that belong to one leader job.  They end when it is over.  Only for the node's thread."""
+
+    def __init__(self) -> None:
+        self._scopes: set[trio.CancelScope] = set()
+
+    def cancel(self) -> None:
+        for scope in self._scopes:
+            scope.cancel()
+
+    async def run(self, leadership: "trio_raft.LeadershipScope", function: Callable[[], Awaitable[T]]) -> T:
+        if not leadership.is_over:
+            with trio.CancelScope() as scope:
+                self._scopes.add(scope)
+                try:
+                    return await function()
+                finally:
+                    self._scopes.remove(scope)
+        raise leadership.lost()
+
+
+InJob = Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]]
+"""``JobCalls.run``, with its leadership."""
+
+
+class Caller:
+    """Makes the calls of one node.  Any thread may use it."""
+
+    def __init__(self, opened: "Opened[trio_raft.Node[Any]]") -> None:
+        self._opened = opened
+        self._process = os.getpid()
+        self._jobs: dict[InJob, object] = {}
+        """The blocks of ``Node.leadership`` that run now, with their threads."""
+        self.bridge = opened.bridge
+
+    @property
+    def is_forked(self) -> bool:
+        """Is this a child of the process that has the node?"""
+        return os.getpid() != self._process
+
+    @property
+    def failure(self) -> BaseException | None:
+        """Why the node has stopped by itself.  The server knows it before its tasks have ended."""
+        return self._opened.value._server.crash or self._opened.problem  # noqa: SLF001
+
+    def ask(self, timeout: Duration | None, function: Callable[[], Awaitable[T]]) -> T:
+        """A call that needs the cluster.  If it writes, its cancel must say so: see ``in_doubt``."""
+        return self._call(partial(within, seconds_of(timeout), self._why_no_leader, function))
+
+    def wait(
+        self, timeout: Duration | None, function: Callable[[], Awaitable[T]], is_ready: Callable[[], object] = bool
+    ) -> T:
+        """A call whose timeout is no fault of the cluster.  With ``timeout=0``, it is made only if ``is_ready()``."""
+        return self._call(partial(self._wait, seconds_of(timeout), function, is_ready))
+
+    def now(self, function: Callable[[], T]) -> T:
+        """Call a quick function in the node's thread.  The state machine may do this, too."""
+        self.refuse_fork()
+        with self._naming_failure():
+            return call_now(self.bridge, function)
+
+    @contextmanager
+    def in_job(self, run: InJob) -> Iterator[None]:
+        """During the block, the calls of this thread belong to a leader job."""
+        try:
+            self._jobs[run] = threading.current_thread()
+            yield
+        finally:
+            self._jobs.pop(run, None)
+
+    def refuse_fork(self) -> None:
+        if self.is_forked:
+            raise RuntimeError(
+                f"this node was opened before a fork, and stays with process {self._process}. Open it after the fork, "
+                f"in one process: for gunicorn, use one worker with --threads, and no --preload. Further processes can "
+                f"use a trio_raft.SyncClient"
+            )
+
+    def refuse_to_block(self) -> None:
+        """Raise RuntimeError where a wait for the node would never end, or would stop an event loop of Trio."""
+        self.refuse_fork()
+        refuse_green_threads()  # The patch may have come after the thread.
+        if threading.current_thread() is self.bridge or is_worker_of(self.bridge.token):
+            raise RuntimeError(
+                "this call would wait for the node, which waits for the caller. A state machine, a log handler and a "
+                "function for read or wait_for must not make it. Make it in another thread, and do not wait for that"
+            )
+        if trio.lowlevel.in_trio_run():
+            raise RuntimeError("this call would block Trio's event loop. Use trio_raft.open_node instead")
+
+    def _call(self, function: Callable[[], Awaitable[T]]) -> T:
+        self.refuse_to_block()
+        for run, thread in self._jobs.copy().items():
+            if thread is threading.current_thread():
+                function = partial(run, function)
+        with self._naming_failure():
+            return call(self.bridge, function)
+
+    async def _wait(
+        self, seconds: float | None, function: Callable[[], Awaitable[T]], is_ready: Callable[[], object]
+    ) -> T:
+        longest = ANSWER_SECONDS if seconds == 0 and is_ready() else seconds
+        try:
+            return await within(longest, str, function, may_write=False)
+        except TimedOutUnsent:
+            raise nothing_came(seconds) from None
+
+    @contextmanager
+    def _naming_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except trio.ClosedResourceError:
+            if (failure := self.failure) is None:
+                raise
+            raise trio.ClosedResourceError(f"the node has failed: {error_text(failure)}") from failure
+
+    def _why_no_leader(self) -> str:
+        return self._opened.value.statistics().why_no_leader
+
+
+async def in_doubt(function: Callable[[], Awaitable[T]]) -> T:
+    """Await a write that may still take effect after a timeout."""
+    try:
+        return await function()
+    except trio.Cancelled as cancelled:
+        note_in_doubt(cancelled)
+        raise

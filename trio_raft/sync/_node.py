@@ -1,0 +1,387 @@
+"""Nodes for plain Python.
+
+The annotations that name a class of the server are quoted, so that a client of the store does not import it.
+"""
+
+import os
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from functools import partial
+from typing import Any, Generic, Literal, Self, TypeVar, overload
+
+import trio
+
+import trio_raft
+from trio_raft._bridge.blocking import Opened
+from trio_raft._calls.arguments import copy_of
+from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.session import SESSION_LIFETIME
+from trio_raft._types.event import Event
+from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
+from trio_raft.store._client.values import Duration
+from trio_raft.sync._caller import Caller, in_doubt
+from trio_raft.sync._feeds import EventReceiver, Feed
+from trio_raft.sync._leadership import LeadershipScope, hold_leadership, run_while_leading
+from trio_raft.sync._timeouts import seconds_of
+from trio_raft.sync._writes import Session, Ticket
+
+T = TypeVar("T")
+CommandT = TypeVar("CommandT")
+ResultT = TypeVar("ResultT")
+QuestionT = TypeVar("QuestionT")
+MachineT = TypeVar("MachineT", bound=StateMachine[Any, Any])
+MachineT_co = TypeVar("MachineT_co", bound=StateMachine[Any, Any], covariant=True)
+
+_RELOADERS = {"WERKZEUG_RUN_MAIN": "flask run --no-reload", "RUN_MAIN": "manage.py runserver --noreload"}
+"""The variable that each reloader sets in its child, and the command without that reloader."""
+
+
+class Node(Generic[MachineT_co]):
+    """One server of a cluster.  Created by ``open_node``.  ``trio_raft.Node`` describes each call.
+
+    Many threads may use one node.  There is no ``machine``, because the node's thread changes it: use ``read``.
+
+    Each call that waits raises TimeoutError after its ``timeout``.  It raises RuntimeError where it would wait for
+    itself: in the state machine, and in a function for ``read`` or ``wait_for``.
+    """
+
+    def __init__(self, opened: "Opened[trio_raft.Node[MachineT_co]]") -> None:
+        self._opened = opened
+        self._caller = Caller(opened)
+        self._take = opened.value._encoder.take  # noqa: SLF001
+
+    def __repr__(self) -> str:
+        inner = self._opened.value
+        return f"<trio_raft.sync.Node {inner.node_id}: {inner.role} in term {inner.term}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, KeyboardInterrupt | SystemExit):
+            self._opened.close()  # The failure of the node must not replace it.
+        else:
+            self.close()
+
+    @property
+    def _inner(self) -> "trio_raft.Node[MachineT_co]":
+        """A forked child's copy would show the role and the term of that moment for ever."""
+        self._caller.refuse_fork()
+        return self._opened.value
+
+    # ------------------------------------------------------------------------------------ state
+
+    @property
+    def node_id(self) -> trio_raft.ServerId:
+        """The id of this server."""
+        return self._inner.node_id
+
+    @property
+    def role(self) -> str:
+        """``follower``, ``candidate`` or ``leader``."""
+        return self._inner.role
+
+    @property
+    def leader(self) -> trio_raft.ServerId | None:
+        """The id of the leader, if this server knows one."""
+        return self._inner.leader
+
+    @property
+    def leader_address(self) -> str | None:
+        """The address at which other servers reach the leader, if it is known."""
+        return self._inner.leader_address
+
+    @property
+    def term(self) -> trio_raft.Term:
+        """The current term."""
+        return self._inner.term
+
+    @property
+    def commit_index(self) -> trio_raft.LogIndex:
+        """The highest log index known to be committed."""
+        return self._inner.commit_index
+
+    @property
+    def last_applied(self) -> trio_raft.LogIndex:
+        """The highest log index that this server has applied."""
+        return self._inner.last_applied
+
+    @property
+    def members(self) -> "Mapping[str, trio_raft.Member]":
+        """The members of the cluster by id."""
+        return self._caller.now(lambda: self._inner.members)
+
+    def statistics(self) -> "trio_raft.Statistics":
+        """The state of this server at this moment."""
+        return self._caller.now(self._inner.statistics)
+
+    def status(self, *, timeout: Duration | None = None) -> "trio_raft.ClusterStatus":
+        """Collect every member's status, and list the current problems with their remedies."""
+        return self._caller.wait(timeout, self._inner.status)
+
+    def verify(self, *, timeout: Duration | None = None) -> "trio_raft.Verification":
+        """Compare the members' states after one new entry of the log."""
+        return self._caller.wait(timeout, self._inner.verify)
+
+    def recent_events(self) -> list[tuple[float, Event]]:
+        """The last hundred events, oldest first, each with its age in seconds."""
+        return self._caller.now(self._inner.recent_events)
+
+    @contextmanager
+    def events(self, *, timeout: Duration | None = None) -> Iterator[EventReceiver]:
+        """Subscribe to events: ``with node.events() as events: for event in events: ...``.
+
+        ``timeout`` is for each event; you may go on after it.
+        """
+        stack = ExitStack()
+        try:
+            receiver = self._caller.now(lambda: stack.enter_context(self._inner.events()))
+            yield EventReceiver(self._caller, receiver, seconds_of(timeout))
+        finally:
+            if not self._caller.is_forked:
+                self._caller.bridge.soon(stack.close)
+
+    # ------------------------------------------------------------------------------------ writes
+
+    def propose(
+        self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
+    ) -> ResultT:
+        """Replicate a command, and return the state machine's result for it.
+
+        After Ctrl-C, and after a timeout that is not also a NoLeader, the command may still be applied.
+        """
+        return self._caller.ask(timeout, partial(_propose, self._inner, self._take(command)))
+
+    def submit(
+        self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
+    ) -> Ticket[ResultT]:
+        """Append a command to the leader's log, and return a ticket.  After a timeout, it is not in the log."""
+        return Ticket(self._caller, self._caller.ask(timeout, partial(self._inner.submit, self._take(command))))
+
+    def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]:
+        """``submit``, but raises ``trio.WouldBlock`` where that would wait."""
+        return Ticket(self._caller, self._caller.now(partial(self._inner.submit_nowait, self._take(command))))
+
+    def session(
+        self: "Node[StateMachine[CommandT, ResultT]]", *, lifetime: int = SESSION_LIFETIME, urgent: bool = False
+    ) -> Session[CommandT, ResultT]:
+        """A session, whose commands are applied exactly once.  ``lifetime`` is in seconds.
+
+        Use it in a ``with`` block, or keep it for the whole program.  It needs no leader until its first command.
+        """
+        return Session(self._caller, partial(self._inner.session, lifetime=lifetime, urgent=urgent), self._take)
+
+    # ------------------------------------------------------------------------------------ reads
+
+    def read(
+        self,
+        function: Callable[[MachineT_co], T],
+        *,
+        consistency: Literal["linearizable", "lease", "stale"] = "linearizable",
+        timeout: Duration | None = None,
+    ) -> T:
+        """Call ``function(machine)`` in the node's thread, and return its value.  Return copies of what may change."""
+        return self._caller.ask(timeout, partial(self._inner.read, function, consistency=consistency))
+
+    def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT, *, timeout: Duration | None = None) -> T:  # type: ignore[type-var]
+        """Return the answer of the state machine's ``query``.  Waits while that raises NotYet."""
+        return self._caller.ask(timeout, partial(self._inner.query, copy_of(question)))
+
+    def read_index(self, *, timeout: Duration | None = None) -> trio_raft.LogIndex:
+        """Return a log index that covers every write that completed before this call."""
+        return self._caller.ask(timeout, self._inner.read_index)
+
+    def verify_leader(self, *, timeout: Duration | None = None) -> trio_raft.ServerId:
+        """Return the id of a server that still led after the call began."""
+        return self._caller.ask(timeout, self._inner.verify_leader)
+
+    def barrier(self, *, timeout: Duration | None = None) -> None:
+        """Return once this server's state includes every write that completed before this call."""
+        self._caller.ask(timeout, self._inner.barrier)
+
+    @overload
+    def changes(
+        self: "Node[StateMachine[CommandT, ResultT]]",
+        *,
+        after: "int | trio_raft.Expired | None" = None,
+        expiries: Literal[False] = False,
+        require_leader: bool = False,
+        timeout: Duration | None = None,
+    ) -> Feed[Committed[CommandT]]: ...
+
+    @overload
+    def changes(
+        self: "Node[StateMachine[CommandT, ResultT]]",
+        *,
+        after: "int | trio_raft.Expired | None" = None,
+        expiries: bool,
+        require_leader: bool = False,
+        timeout: Duration | None = None,
+    ) -> "Feed[Committed[CommandT] | trio_raft.Expired]": ...
+
+    def changes(
+        self,
+        *,
+        after: "int | trio_raft.Expired | None" = None,
+        expiries: bool = False,
+        require_leader: bool = False,
+        timeout: Duration | None = None,
+    ) -> Feed[Any]:
+        """Follow the committed commands in order: ``for entry in node.changes(after=index): ...``.
+
+        ``timeout`` is for each entry; you may go on after it.
+        """
+        seconds = seconds_of(timeout)
+        feed = self._caller.now(
+            partial(self._inner.changes, after=after, expiries=expiries, require_leader=require_leader)
+        )
+        take = feed._next_if_applied if seconds == 0 else feed.__anext__  # noqa: SLF001
+        return Feed(self._caller, take, seconds)
+
+    # ------------------------------------------------------------------------------------ members
+
+    def add_member(
+        self,
+        member: str,
+        address: str,
+        *,
+        voter: bool = True,
+        expected_index: int | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Add a server to the cluster, or change its role.  After a timeout, this may still happen."""
+        add = partial(self._inner.add_member, member, address, voter=voter, expected_index=expected_index)
+        self._change(timeout, add)
+
+    def remove_member(self, member: str, *, expected_index: int | None = None, timeout: Duration | None = None) -> None:
+        """Remove a server from the cluster.  After a timeout, this may still happen."""
+        self._change(timeout, partial(self._inner.remove_member, member, expected_index=expected_index))
+
+    def replace_member(
+        self, old: str, new: str, address: str, *, expected_index: int | None = None, timeout: Duration | None = None
+    ) -> None:
+        """Put another server in the place of a member.  After a timeout, this may still happen."""
+        self._change(timeout, partial(self._inner.replace_member, old, new, address, expected_index=expected_index))
+
+    def change_members(
+        self, voters: Mapping[str, str], *, expected_index: int | None = None, timeout: Duration | None = None
+    ) -> None:
+        """Change to exactly these voters, given with their addresses.  After a timeout, this may still happen."""
+        self._change(timeout, partial(self._inner.change_members, dict(voters), expected_index=expected_index))
+
+    def _change(self, timeout: Duration | None, function: Callable[[], Awaitable[T]]) -> T:
+        return self._caller.ask(timeout, partial(in_doubt, function))
+
+    # ------------------------------------------------------------------------------------ leadership
+
+    def run_while_leading(self, job: Callable[[LeadershipScope], object]) -> None:
+        """Run ``job(leadership)`` in this thread during each leadership of this server: see ``leadership``.
+
+        Returns when the node is closed.  Raises what the job raises, except errors that only say that the leadership
+        has ended; and ``trio.ClosedResourceError`` if the node has failed.
+        """
+        try:
+            run_while_leading(self.leadership, job)
+        except trio.ClosedResourceError:
+            # An open node has not raised it: the job has.
+            if self._caller.failure is not None or not self._inner._server.closed:  # noqa: SLF001
+                raise
+
+    def leadership(self, *, timeout: Duration | None = None) -> AbstractContextManager[LeadershipScope]:
+        """Wait until this server leads, and run a block.  ``timeout`` is for the wait.
+
+        A thread cannot be cancelled.  Instead, once the leadership is over, these raise LeadershipLost: ``check`` and
+        ``sleep`` of the scope, this thread's calls of the node that wait, and the end of the block.
+        """
+        return hold_leadership(self._caller, self._inner, timeout)
+
+    def transfer_leadership(self, to: str | None = None, *, timeout: Duration | None = None) -> trio_raft.ServerId:
+        """Let another server lead, and return its id.  After a timeout, this may still happen."""
+        return self._change(timeout, partial(self._inner.transfer_leadership, to))
+
+    def step_down(self, *, timeout: Duration | None = None) -> None:
+        """Give up leadership.  After a timeout, this may still happen."""
+        self._change(timeout, self._inner.step_down)
+
+    # ------------------------------------------------------------------------------------ snapshots and waits
+
+    def snapshot(self, *, timeout: Duration | None = None) -> StoredSnapshot:
+        """Take a snapshot of this server's state now, and compact its log."""
+        return self._caller.wait(timeout, self._inner.snapshot)
+
+    def wait_leader(self, *, timeout: Duration | None = None) -> trio_raft.ServerId:
+        """Wait until this server knows a leader, and return its id.  Its TimeoutError says why there is none."""
+        if (leader := self._inner.leader) is not None:
+            return leader
+        return self._caller.ask(timeout, self._inner.wait_leader)
+
+    def wait_applied(self, index: trio_raft.LogIndex, *, timeout: Duration | None = None) -> None:
+        """Wait until this server has applied ``index``."""
+        inner = self._inner
+        self._caller.wait(timeout, partial(inner.wait_applied, index), is_ready=lambda: inner.last_applied >= index)
+
+    def wait_for(
+        self, predicate: "Callable[[trio_raft.Node[MachineT_co]], bool]", *, timeout: Duration | None = None
+    ) -> None:
+        """Wait until ``predicate`` is true.  It runs in the node's thread, and gets the ``trio_raft.Node``."""
+        inner = self._inner
+
+        def is_ready() -> bool:
+            return not inner._server.snapshots.restore_due and predicate(inner)  # noqa: SLF001
+
+        self._caller.wait(timeout, partial(inner.wait_for, predicate), is_ready)
+
+    def wait_closed(self, *, timeout: Duration | None = None) -> None:
+        """Wait until the node has ended.  If it has failed, ``close`` and the end of its block raise the error."""
+        with suppress(trio.ClosedResourceError):
+            self._caller.wait(timeout, self._inner.wait_closed)
+
+    def close(self) -> None:
+        """Close the node, and end its thread.  Calls of other threads end.  Closing twice does no harm.
+
+        Raises the error with which the node has failed.  In a forked child, this does nothing.
+        """
+        if self._caller.is_forked:
+            return
+        self._caller.refuse_to_block()
+        self._opened.close()
+        if self._opened.problem is not None:
+            raise self._opened.problem
+
+
+async def _propose(node: "trio_raft.Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT:
+    """``Node.propose`` in two steps, so that a timeout can tell whether the command may be in the log."""
+    ticket = await node.submit(command)
+    return await in_doubt(ticket.wait_alone)
+
+
+def open_node(
+    config: trio_raft.Config,
+    machine: MachineT,
+    *,
+    log_store: LogStore[Any, Any, Any] | None = None,
+    snapshot_store: SnapshotStore | None = None,
+    transport: Transport | None = None,
+) -> Node[MachineT]:
+    """Start a node in a thread of its own: ``with open_node(config, machine) as node: ...``.
+
+    See ``trio_raft.open_node``.  The node runs when this returns, because the other members need its vote.  Without
+    ``with``, it runs until ``close`` or the end of the program.  It stays with this process after a fork.
+
+    If the node fails, each call raises an error that has the failure as its cause.  The end of the block, or
+    ``close``, raises the failure itself.
+
+    Raises the errors of ``trio_raft.open_node``; RuntimeError inside a Trio program, and under gevent.
+    """
+    if trio.lowlevel.in_trio_run():
+        raise RuntimeError("this call would block Trio's event loop. Use trio_raft.open_node instead")
+    opening = partial(
+        trio_raft.open_node, config, machine, log_store=log_store, snapshot_store=snapshot_store, transport=transport
+    )
+    try:
+        return Node(Opened(opening))
+    except trio_raft.DirectoryInUse as error:
+        for variable, command in _RELOADERS.items():
+            if os.environ.get(variable) == "true":
+                error.add_note(f"A reloader runs this program in two processes. Turn it off, as in: {command}")
+        raise

@@ -1,0 +1,106 @@
+"""Tickets and sessions for plain Python."""
+
+import weakref
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
+from typing import Any, Generic, Self, TypeVar
+
+import trio
+
+import trio_raft
+from trio_raft._bridge.blocking import call
+from trio_raft._bridge.thread import Block
+from trio_raft._calls.command_key import CommandKey
+from trio_raft._calls.session import SESSION_LIFETIME
+from trio_raft.store._client.values import Duration
+from trio_raft.sync._caller import Caller, in_doubt
+
+T = TypeVar("T")
+CommandT = TypeVar("CommandT")
+ResultT = TypeVar("ResultT")
+
+
+class Ticket(Generic[ResultT]):
+    """The future result of one command: see ``trio_raft.Ticket``."""
+
+    def __init__(self, caller: Caller, inner: trio_raft.Ticket[ResultT]) -> None:
+        self._caller = caller
+        self._inner = inner
+
+    @property
+    def index(self) -> trio_raft.LogIndex:
+        """Log index of the command; 0 until a leader has appended it."""
+        return self._inner.index
+
+    @property
+    def settled(self) -> bool:
+        """Is the outcome known?"""
+        return self._inner.settled
+
+    def wait(self, *, timeout: Duration | None = None) -> ResultT:
+        """See ``trio_raft.Ticket.wait``.  After a timeout, you may wait again."""
+        if not self._inner.settled:
+            # The end of the node settles every ticket, and only the ticket says what became of the command.
+            with suppress(trio.ClosedResourceError):
+                return self._caller.ask(timeout, partial(in_doubt, self._inner.wait))
+        if not self._inner.settled:
+            raise trio_raft.OutcomeUnknown("the node ended") from self._caller.failure
+        return self._inner.outcome()
+
+
+class Session(Generic[CommandT, ResultT]):
+    """Commands that are applied exactly once.  Created by ``Node.session``.  Many threads may use one session.
+
+    It ends with its ``with`` block, with ``close``, with its node, or when nothing refers to it any more.
+    """
+
+    def __init__(
+        self,
+        caller: Caller,
+        open_one: Callable[[], AbstractAsyncContextManager[trio_raft.Session[CommandT, ResultT]]],
+        take: Callable[[Any], Any],
+    ) -> None:
+        """``take``: see ``CommandEncoder.take``."""
+        self._caller = caller
+        self._take = take
+        self._is_closed = False
+        self._block = Block(caller.bridge, open_one, interrupt=bool)
+        weakref.finalize(self, _end_forgotten, caller, self._block).atexit = False
+        self._inner = caller.ask(None, self._block.enter)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def propose(self, command: CommandT, *, key: CommandKey | None = None, timeout: Duration | None = None) -> ResultT:
+        """See ``trio_raft.Session.propose``.  After a timeout that is no NoLeader, it may still be applied, once."""
+        return self._ask(timeout, partial(self._inner.propose, self._take(command), key=key))
+
+    def new_key(self, *, lifetime: int = SESSION_LIFETIME, timeout: Duration | None = None) -> CommandKey:
+        """See ``trio_raft.Session.new_key``."""
+        return self._ask(timeout, partial(self._inner.new_key, lifetime=lifetime))
+
+    def release_key(self, key: CommandKey, *, timeout: Duration | None = None) -> None:
+        """See ``trio_raft.Session.release_key``."""
+        self._ask(timeout, partial(self._inner.release_key, key))
+
+    def close(self) -> None:
+        """Let the cluster forget the session.  Its keys stay valid.  Closing twice does no harm."""
+        if not self._caller.is_forked:
+            self._caller.refuse_to_block()
+            self._is_closed = True
+            with suppress(trio.ClosedResourceError):
+                call(self._caller.bridge, self._block.leave)
+
+    def _ask(self, timeout: Duration | None, function: Callable[[], Awaitable[T]]) -> T:
+        if self._is_closed:
+            raise trio.ClosedResourceError("the session is closed")
+        return self._caller.ask(timeout, function)
+
+
+def _end_forgotten(caller: Caller, block: Block[Any]) -> None:
+    if not caller.is_forked:
+        caller.bridge.soon(block.cancel)
