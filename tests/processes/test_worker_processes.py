@@ -320,6 +320,21 @@ def test_a_death_at_import_is_named_once(start, name, source, cause):
     assert re.fullmatch(f"error: cannot import {name}: .*{cause}.*\n", worker.output)
 
 
+def test_the_parents_signal_does_not_interrupt_the_exit_after_a_failed_import(start, name):
+    source = """
+import atexit, signal
+
+@atexit.register
+def get_the_signal():
+    signal.raise_signal(signal.SIGTERM)
+
+raise OSError("no settings")
+"""
+    worker = start(source, "--processes 1")
+    assert worker.end() == 2
+    assert re.fullmatch(f"error: cannot import {name}: .*no settings\n", worker.output)
+
+
 def test_a_bad_deploy_stops_the_other_children_in_order(terminals, store, start_in, name):
     worker = start_in("threads", "--processes 2 --grace 1h")
     worker.wait_for(READY, count=2)

@@ -47,6 +47,10 @@ class Stop:
         threading.Thread(target=self._enforce, args=(grace,), name="trio_raft stop", daemon=True).start()  # noqa: TID251
         self._is_watching = True
 
+    def ignore_signals(self) -> None:
+        """In place of ``watch``, for a process without ``counts_signals`` that is about to exit."""
+        self._was_signalled = True
+
     def request(self, status: int, reason: str) -> None:
         """From any thread.  The first request counts."""
         self._requests.put((status, reason))

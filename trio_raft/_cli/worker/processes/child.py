@@ -9,7 +9,7 @@ from typing import Any
 import attrs
 
 from trio_raft._cli.console import escape_as_json
-from trio_raft._cli.worker.function import load_function
+from trio_raft._cli.worker.function import Function, load_function
 from trio_raft._cli.worker.processes.cutoff import CUT_SECONDS, Cutoff
 from trio_raft._cli.worker.processes.limit import limited
 from trio_raft._cli.worker.processes.reports import Report, Reporter
@@ -40,7 +40,7 @@ def _work(settings: Settings, reporter: Reporter, keeper: int) -> int:
         stop = Stop(f"process {os.getpid()}", counts_signals=False)
         escape_as_json(sys.stdout)
         start_output(settings.log_format, settings.log_level)
-        function = load_function(settings.function, style=settings.run_in, value_type=settings.value_type)
+        function = _load(settings, stop)
         stop.watch(settings.grace)
     except KeyboardInterrupt:
         return 0
@@ -53,3 +53,11 @@ def _work(settings: Settings, reporter: Reporter, keeper: int) -> int:
     for queue in settings.queues:
         outer_limits[queue] = StatedLimits(settings.grace, settings.time_limit or math.inf)
     return work_until_stopped(Work(for_store, limited(function, settings.time_limit, cutoff), stop, manner))
+
+
+def _load(settings: Settings, stop: Stop) -> Function:
+    try:
+        return load_function(settings.function, style=settings.run_in, value_type=settings.value_type)
+    except RaftError:
+        stop.ignore_signals()  # The parent answers a refusal with SIGTERM, which would print a traceback.
+        raise
