@@ -42,7 +42,7 @@ def pool():
         assert child.exitcode == -15
 
 {1} work(job: Job[Order]):
-    print("began", job.value.what)
+    print("began " + job.value.what)  # Unbuffered, the arguments of two threads could mix.
     match job.value.what:
         case "exit":
             sys.exit(0)
