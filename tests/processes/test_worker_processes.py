@@ -23,7 +23,9 @@ pytestmark = [
 
 STYLES = ("threads", "asyncio", "trio")
 MODULE = """
-import asyncio, ctypes, os, signal, subprocess, time, trio
+import asyncio, ctypes, os, signal, subprocess, threading, time, trio
+
+thawed = threading.Event()
 
 def say(*words):
     os.write(1, " ".join(map(str, words)).encode() + b"\\n")
@@ -37,7 +39,7 @@ def work(job):
     say("began", job.value, "in", os.getpid())
     match job.value:
         case "converts":
-            for earlier in open(job.id) if job.attempt > 1 else []:
+            for earlier in open(job.id) if os.path.exists(job.id) else []:
                 if os.path.exists(f"/proc/{earlier.strip()}"):
                     say("overlap")
             while True:  # It starts the program again, too.
@@ -58,9 +60,12 @@ def work(job):
             os.kill(os.getpid(), signal.SIGKILL)
         case "freezes":
             ctypes.PyDLL(None).usleep(2_300_000)
-        case "steps":
-            for _ in range(50):
-                time.sleep(0.01)
+            thawed.set()
+        case "outlasts the freeze":
+            thawed.wait()
+            time.sleep(0.1)
+        case "lasts until its process dies" if job.attempt == 1:
+            time.sleep(1000)
 
 in_threads = work
 
@@ -106,7 +111,7 @@ def assert_all_have_ended(worker):
 
 
 def test_each_child_has_its_own_group_and_the_parent_imports_nothing(store, start, name):
-    worker = start("import os\nprint('imported by', os.getpid())\ndef work(job): ...", "--processes 2")
+    worker = start(MODULE + "say('imported by', os.getpid())", "--processes 2")
     worker.wait_for(READY, count=2)
     children = children_of(worker)
     assert sorted(children) == sorted(map(int, re.findall(r"imported by (\d+)", worker.output)))
@@ -132,19 +137,40 @@ def test_a_job_beyond_its_limit_uses_an_attempt_when_its_programs_are_dead(store
     assert_all_have_ended(worker)
 
 
-def start_overdue_job_and_neighbour(store, worker, name, neighbour):
-    """The neighbour begins in the last third of the other's time."""
-    overdue = store.push(name, "converts")
-    worker.wait_for("began converts")
-    innocent = store.push(name, neighbour, delay=2)
-    worker.wait_for(f"the job {overdue} has exceeded its time limit")
-    assert f"began {neighbour}" in worker.output
-    return overdue, innocent
+OVERDUE_ON_REQUEST = """
+from trio_raft._cli.worker.processes.limit import _Call
+
+async def ends_in_time(call):
+    while not os.path.exists(call._job_id + ".overdue"):
+        if await call._task.wait(0.02):
+            return True
+    return False
+
+_Call._ends_in_time = ends_in_time
+"""
 
 
-def test_a_neighbour_finishes_with_its_program_and_the_retry_waits_for_that(terminals, store, start_in, name):
-    worker = start_in("threads", "--processes 1 --concurrency 2 --time-limit 3s --attempts 1 --ttl 1h --grace 1h")
-    overdue, innocent = start_overdue_job_and_neighbour(store, worker, name, "waits")
+@pytest.fixture
+def start_overdue_job_and_neighbour(terminals, store, start, name):
+    """A function that returns the worker and the ids of both jobs.  The time limit comes when both have a program."""
+
+    def start_both(style, grace):
+        flags = f"--run-in {style} --processes 1 --concurrency 2 --time-limit 1h --attempts 1 --ttl 1h --grace {grace}"
+        worker = start(MODULE + OVERDUE_ON_REQUEST, flags, f"{{}}:in_{style}")
+        overdue = store.push(name, "converts")
+        innocent = store.push(name, "waits")
+        until(lambda: len(programs_of(worker)) == 2)
+        (terminals.directory / f"{overdue}.overdue").touch()
+        worker.wait_for(f"the job {overdue} has exceeded its time limit")
+        return worker, overdue, innocent
+
+    return start_both
+
+
+def test_a_neighbour_finishes_with_its_program_and_the_retry_waits_for_that(
+    terminals, store, start_overdue_job_and_neighbour
+):
+    worker, overdue, innocent = start_overdue_job_and_neighbour("threads", grace="1h")
     assert store.get_job(overdue).state == "running"
     (terminals.directory / innocent).touch()
     wait_until_gone(store, innocent)
@@ -154,9 +180,8 @@ def test_a_neighbour_finishes_with_its_program_and_the_retry_waits_for_that(term
 
 
 @pytest.mark.parametrize("style", extent(["trio"], STYLES))
-def test_a_neighbour_beyond_the_grace_period_uses_no_attempt(terminals, store, start_in, name, style):
-    worker = start_in(style, "--processes 1 --concurrency 2 --time-limit 3s --attempts 1 --ttl 1h --grace 0")
-    overdue, innocent = start_overdue_job_and_neighbour(store, worker, name, "waits")
+def test_a_neighbour_beyond_the_grace_period_uses_no_attempt(terminals, store, start_overdue_job_and_neighbour, style):
+    worker, overdue, innocent = start_overdue_job_and_neighbour(style, grace="0")
     worker.wait_for("began waits", count=2)
     (terminals.directory / innocent).touch()
     wait_until_gone(store, innocent)
@@ -170,6 +195,7 @@ def test_a_job_beyond_the_grace_period_is_ended_and_given_back(store, start_in, 
     jobs = [store.push(name, each) for each in ("waits", "runs")]
     worker.wait_for("program", count=2)
     assert worker.end(signal.SIGTERM) == 0
+    until(lambda: all(job.state != "running" for job in map(store.get_job, jobs)))
     assert [(job.state, job.attempts) for job in map(store.get_job, jobs)] == [("waiting", 0)] * 2
     assert "cancels 2 unfinished calls after 0.1 s" in worker.output
     assert_all_have_ended(worker)
@@ -189,8 +215,9 @@ def test_the_warning_about_a_long_job_knows_the_time_limit(store, start, name, f
 
 @pytest.mark.parametrize(("kind", "line"), [("spins", "a job blocks it"), ("kills", "was killed by signal 9")])
 def test_a_child_that_cannot_report_is_replaced_and_only_the_bad_job_fails(store, start_in, name, kind, line):
+    innocent = store.push(name, "lasts until its process dies")
+    bad = store.push(name, kind)
     worker = start_in("threads", "--processes 1 --concurrency 2 --time-limit 1s --attempts 1 --backoff 0 --ttl 5s")
-    innocent, bad = store.push(name, "steps"), store.push(name, kind)
     wait_until_failed(store, bad)
     wait_until_gone(store, innocent)
     assert re.search(f"{line}.*{bad}", worker.output)
@@ -199,10 +226,11 @@ def test_a_child_that_cannot_report_is_replaced_and_only_the_bad_job_fails(store
 
 
 def test_the_time_for_which_another_job_has_frozen_it_does_not_fail_a_job(store, start_in, name):
+    innocent = store.push(name, "outlasts the freeze")
+    store.push(name, "freezes")
     worker = start_in("threads", "--processes 1 --concurrency 2 --time-limit 2s --attempts 1")
-    innocent, _ = store.push(name, "steps"), store.push(name, "freezes")
     wait_until_gone(store, innocent)
-    assert worker.output.count("began steps") == 1
+    assert worker.output.count("began outlasts") == 1
 
 
 def test_a_deleted_job_that_hangs_is_ended_at_its_limit_in_order(terminals, store, start_in, name):
