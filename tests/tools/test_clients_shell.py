@@ -62,6 +62,7 @@ def test_runbook_stops_a_namespace_that_has_all_connections(terminals, tool, sto
         for _ in range(MAX_CLIENTS - 1):
             stack.enter_context(connect(terminals, "web")).get("page")
 
+        until(lambda: "[full]" in tool("status", "-d", "n1").out)  # Clients move to the leader in the background.
         status = tool("status", "-d", "n1")
         assert status.status == 3
         assert re.search(
