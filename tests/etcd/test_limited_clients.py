@@ -3,6 +3,7 @@
 import http.client
 import json
 import ssl
+import time
 from contextlib import closing
 
 import pytest
@@ -123,6 +124,9 @@ def test_watch_ends_without_an_error_when_its_certificate_expires(client_named, 
         watch.request("POST", "/v3/watch", b'{"create_request": %s}' % OWN)
         with watch.getresponse() as response:
             assert json.loads(response.read())["result"]["created"]
+    # OpenSSL reads the system's coarse clock, as ``gmtime`` does.  That is a few milliseconds behind.
+    now = time.gmtime(time.time())
+    wait_for(lambda: time.gmtime() >= now)
     with pytest.raises((OSError, http.client.HTTPException)):
         client.post("/v3/kv/range", OWN)
 
