@@ -116,6 +116,8 @@ if TYPE_CHECKING or not _startup.is_deferred:
         TransferFailed,
         show_public_names,
     )
+    from trio_raft._replicated.machine import Replicated
+    from trio_raft._replicated.methods import command, query
     from trio_raft._runtime.environment import lease_clock
     from trio_raft._runtime.event_hub import EventReceiver
     from trio_raft._settings.config import TLS, Config, Limits, Snapshots, Timeouts
@@ -131,6 +133,7 @@ if TYPE_CHECKING or not _startup.is_deferred:
     )
     from trio_raft._types.figure import Figure
     from trio_raft._types.messages import LogIndex, Problem, ServerId, Term
+    from trio_raft._values.method_calls import Command, Query
     from trio_raft.abc import (
         Committed,
         LogPosition,
@@ -162,6 +165,7 @@ __all__ = [
     "Client",
     "ClientUsage",
     "ClusterStatus",
+    "Command",
     "CommandKey",
     "Committed",
     "Config",
@@ -232,11 +236,13 @@ __all__ = [
     "Problem",
     "ProposalDropped",
     "ProtocolError",
+    "Query",
     "RaftError",
     "RaftInternalError",
     "RecoveryRefused",
     "Rejected",
     "Removed",
+    "Replicated",
     "ReplicationRestarted",
     "ReplicationResumed",
     "ReplicationStalled",
@@ -277,9 +283,11 @@ __all__ = [
     "Verification",
     "WaitsForAdmission",
     "certificate_names",
+    "command",
     "lease_clock",
     "open_client",
     "open_node",
+    "query",
     "serve_node",
 ]
 

@@ -22,6 +22,7 @@ from trio_raft._calls.machine_types import (
     query_types,
     result_type,
 )
+from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._client.client import Client, take_command, take_question
@@ -36,7 +37,17 @@ from trio_raft.abc import StateMachine
 if TYPE_CHECKING:
     from trio_raft._node import Node
 
-__all__ = ["Answers", "CalendarReading", "Guest", "GuestCalls", "GuestT", "Host", "StoreHooks", "declarations"]
+__all__ = [
+    "Answers",
+    "CalendarReading",
+    "Guest",
+    "GuestCalls",
+    "GuestT",
+    "Host",
+    "StoreHooks",
+    "declarations",
+    "for_caller",
+]
 
 GuestT = TypeVar("GuestT")
 """In the host's types of commands and queries, it stands for that of the guest."""

@@ -26,48 +26,51 @@ from trio_raft._values.plain import BULK, SCALARS, Budget
 def bulk_copy(command: object, steps: int) -> Iterator[Any] | None:
     """Yields one copy of the command as it is now.  None if it has more steps, or a part that is not known here."""
     try:
-        return _copies([command], Budget(steps=steps))
+        return BulkCopier(steps).of_all([command])
     except Exception:  # Also for a slot without a value, and for a value that contains itself.
         return None
 
 
-def _copies(values: list[Any], budget: Budget) -> Iterator[Any]:
-    kinds = set(map(type, values))
-    if all(map(_is_constant, kinds)):
-        return iter(values)
-    if len(kinds) == 1:
-        return _copies_of_kind(kinds.pop(), values, budget)
-    kind_of_each = list(map(type, values))
-    sources = {
-        kind: _copies_of_kind(kind, list(compress(values, map(is_, kind_of_each, repeat(kind)))), budget)
-        for kind in kinds
-    }
-    return map(next, map(sources.__getitem__, kind_of_each))
+class BulkCopier:
+    """Its methods raise Exhausted after so many steps, and TypeError for a part that is not known here."""
 
+    def __init__(self, steps: int) -> None:
+        self._budget = Budget(steps=steps)
 
-def _copies_of_kind(kind: Any, values: list[Any], budget: Budget) -> Iterator[Any]:
-    if _is_constant(kind):
-        return iter(values)
-    budget.spend(0, len(values))
-    if kind is bytearray:
-        return map(bytearray, list(map(bytes, values)))
-    if kind in (list, tuple, set, frozenset, dict):
-        contents = _contents(values, budget)
-        if kind is dict:
-            items = _copies(list(chain.from_iterable(map(cast("Any", dict).values, values))), budget)
-            contents = map(zip, contents, repeat(items))
-        return map(kind, contents)
-    if is_named_tuple(kind) and not kind.__dictoffset__:
-        return map(cast("Any", tuple).__new__, repeat(kind), _contents(values, budget))
-    columns = {each: _copies(list(map(each.__get__, values)), budget) for each in _descriptors(kind)}
-    return _records(kind, len(values), columns)
+    def of_all(self, values: list[Any]) -> Iterator[Any]:
+        kinds = set(map(type, values))
+        if all(map(is_constant, kinds)):
+            return iter(values)
+        if len(kinds) == 1:
+            return self.of_kind(kinds.pop(), values)
+        kind_of_each = list(map(type, values))
+        sources = {
+            kind: self.of_kind(kind, list(compress(values, map(is_, kind_of_each, repeat(kind))))) for kind in kinds
+        }
+        return map(next, map(sources.__getitem__, kind_of_each))
 
+    def of_kind(self, kind: Any, values: list[Any]) -> Iterator[Any]:
+        if is_constant(kind):
+            return iter(values)
+        self._budget.spend(0, len(values))
+        if kind is bytearray:
+            return map(bytearray, list(map(bytes, values)))
+        if kind in (list, tuple, set, frozenset, dict):
+            contents = self._contents(values)
+            if kind is dict:
+                items = self.of_all(list(chain.from_iterable(map(cast("Any", dict).values, values))))
+                contents = map(zip, contents, repeat(items))
+            return map(kind, contents)
+        if is_named_tuple(kind) and not kind.__dictoffset__:
+            return map(cast("Any", tuple).__new__, repeat(kind), self._contents(values))
+        columns = {each: self.of_all(list(map(each.__get__, values))) for each in _descriptors(kind)}
+        return _records(kind, len(values), columns)
 
-def _contents(collections: list[Any], budget: Budget) -> Iterator[Any]:
-    """For each collection, an iterator over the copies of its items."""
-    lengths = list(map(len, collections))
-    budget.spend(0, sum(lengths) // BULK)
-    return map(islice, repeat(_copies(list(chain.from_iterable(collections)), budget)), lengths)
+    def _contents(self, collections: list[Any]) -> Iterator[Any]:
+        """For each collection, an iterator over the copies of its items."""
+        lengths = list(map(len, collections))
+        self._budget.spend(0, sum(lengths) // BULK)
+        return map(islice, repeat(self.of_all(list(chain.from_iterable(collections)))), lengths)
 
 
 def _records(kind: type, count: int, columns: dict[Any, Iterator[Any]]) -> Iterator[Any]:
@@ -78,7 +81,7 @@ def _records(kind: type, count: int, columns: dict[Any, Iterator[Any]]) -> Itera
 
 
 @functools.lru_cache(maxsize=1024)
-def _is_constant(kind: type) -> bool:
+def is_constant(kind: type) -> bool:
     is_value = kind in CONSTANTS or kind in SCALARS or issubclass(kind, enum.Enum) or library_shape(kind) is not None
     return is_value and kind is not bytearray
 

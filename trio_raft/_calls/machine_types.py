@@ -3,6 +3,7 @@
 import functools
 import inspect
 from abc import abstractmethod
+from collections.abc import Iterable
 from typing import Any, ClassVar, ForwardRef, NamedTuple, Protocol, TypeVar, cast
 
 import attrs
@@ -48,12 +49,41 @@ class Host:
         """The ``state_version`` of the guest's part of a snapshot that is taken now; 1 if it has none."""
 
     @abstractmethod
+    def guest_state(self, pieces: Iterable[bytes]) -> Iterable[bytes] | None:
+        """The guest's part of a snapshot, if it has one."""
+
+    @abstractmethod
     def note_version(self, version: int) -> None:
         """As ``set_version`` in ``_server/machine/versioning.py``."""
 
     @abstractmethod
     def switch_guest(self, entry: Committed[None]) -> None:
         """As ``switch_version`` there."""
+
+
+class DeclaredByMethods:
+    """What a node and a client ask only of ``Replicated``.  Programs subclass that, so the names are private."""
+
+    __slots__ = ()
+
+    _raft_query_types: ClassVar[Any]
+    """Of its questions and answers."""
+
+    @abstractmethod
+    def _raft_changed_attribute(self) -> str:
+        """One that does not have its default; empty if there is none."""
+
+    @abstractmethod
+    def _raft_outline(self, earlier: bytes) -> bytes:
+        """It changes with the class's types and defaults.  ``earlier``: the last one that this node had, or empty."""
+
+    @abstractmethod
+    def _raft_require_same_defaults(self, earlier: bytes) -> None:
+        """Raises ValueError if a default has changed since this outline, and stored data relies on it."""
+
+    @abstractmethod
+    def _raft_require_readable(self, pieces: Iterable[bytes]) -> None:
+        """Raises ValueError if ``restore`` would fail on this snapshot."""
 
 
 class CalendarReading(NamedTuple):
@@ -179,6 +209,8 @@ def query_types(machine: Machine) -> tuple[Any, Any]:
     """The types of the question and the answer of a machine's ``query``."""
     if issubclass(kind := machine if isinstance(machine, type) else type(machine), Host):
         return kind.query_types
+    if issubclass(kind, DeclaredByMethods):
+        return cast("tuple[Any, Any]", kind._raft_query_types)  # noqa: SLF001
     if not callable(cast("object", machine.query)):
         return Any, Any  # The machine uses this name for something else.
     owner = next(cls for cls in _class_of(machine).origin.__mro__ if "query" in vars(cls))

@@ -35,7 +35,7 @@ _RESULT, _REJECTED, _NOT_ENCODED = b"\0", b"\1", b"\2"
 
 _EXACT_TWICE = 2 * EXACT
 
-_OTHER_VERSION = (
+OTHER_VERSION = (
     "Another version of the state machine's types wrote it: upgrade this program, or else the servers if they are older"
 )
 
@@ -145,7 +145,7 @@ class OutcomeCodec(Generic[ResultT]):
         except ValueError as error:
             with suppress(TypeError, ValueError):
                 return cast("ResultT", _JSON.decode(data)) if may_be_json else self._json_of_declared_type(data)
-            raise TypeError(f"{self.subject} cannot be read here: {error}. {_OTHER_VERSION}") from error
+            raise TypeError(f"{self.subject} cannot be read here: {error}. {OTHER_VERSION}") from error
 
     def _json_of_declared_type(self, data: bytes) -> ResultT:
         """Raises TypeError and ValueError."""

@@ -12,7 +12,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar, cast
+from typing import Any, Generic, Protocol, TypeVar, cast, overload
 
 import attrs
 import trio
@@ -32,7 +32,9 @@ from trio_raft._errors import (
 )
 from trio_raft._runtime.environment import Clock
 from trio_raft._types.entry import OPEN_SESSION, CommandId, EntryKind, encode_command_id, in_session
+from trio_raft._values.method_calls import Command
 
+ValueT = TypeVar("ValueT")
 T = TypeVar("T")
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -149,9 +151,16 @@ class Session(Generic[CommandT, ResultT]):
         self._room_lot = trio.lowlevel.ParkingLot()
         """Where they wait."""
 
+    @overload
+    async def propose(
+        self: "Session[Command[Any], Any]", command: Command[ValueT], *, key: CommandKey | None = None
+    ) -> ValueT: ...
+    @overload
+    async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT: ...
+
     # Protected: see ``Ticket.begin_wait``.
     @trio.lowlevel.enable_ki_protection
-    async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT:
+    async def propose(self, command: Any, *, key: CommandKey | None = None) -> Any:
         """Replicate a command, and return the state machine's result for it, as ``Node.propose`` does.
 
         The first command opens the session.

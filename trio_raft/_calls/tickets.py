@@ -15,6 +15,7 @@ from typing import Any, Generic, TypeVar
 import attrs
 import trio
 
+from trio_raft._calls.method_results import MethodResult
 from trio_raft._errors import twin_of
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._types.entry import EntryKind, LogIndex, Term
@@ -111,7 +112,16 @@ class Ticket(Generic[ResultT]):
         """Return the result, or raise the error.  Only for a settled ticket."""
         if self._error is not None:
             raise twin_of(self._error)
-        return self._result  # type: ignore[return-value]  # settled, without an error
+        result: Any = self._result
+        if isinstance(result, MethodResult):  # This is ``for_caller``, without a call for each command.
+            result = result.decoded()
+        return result  # type: ignore[no-any-return]
+
+    def _outcome_to_pass_on(self) -> object:
+        """``outcome``, with the result as the machine has returned it."""
+        if self._error is not None:
+            raise twin_of(self._error)
+        return self._result
 
     def resolve(self, result: ResultT | None) -> None:
         """The command was applied with this result.  Called by the apply task."""

@@ -12,7 +12,7 @@ What happens to a call when the connection ends:
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast, overload
 
 import trio
 
@@ -42,8 +42,10 @@ from trio_raft._transport.identity import certificate_names, rights_in
 from trio_raft._transport.tls import TLSTransport
 from trio_raft._types.messages import CLIENT
 from trio_raft._types.rights import Rights
+from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine, Transport
 
+ValueT = TypeVar("ValueT")
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
 QuestionT_contra = TypeVar("QuestionT_contra", contravariant=True)
@@ -89,6 +91,23 @@ class Client(Generic[MachineT_co]):
 
         # Two, because a session limits how far its commands may get ahead of its oldest one.
         self._session, self._urgent_session = session(urgent=False), session(urgent=True)
+
+    @overload
+    async def propose(
+        self: "Client[StateMachine[Command[Any], Any]]",
+        command: Command[ValueT],
+        *,
+        key: CommandKey | None = None,
+        urgent: bool = False,
+    ) -> ValueT: ...
+    @overload
+    async def propose(
+        self: "Client[StateMachine[CommandT, ResultT]]",
+        command: CommandT,
+        *,
+        key: CommandKey | None = None,
+        urgent: bool = False,
+    ) -> ResultT: ...
 
     async def propose(
         self: "Client[StateMachine[CommandT, ResultT]]",
@@ -152,6 +171,13 @@ class Client(Generic[MachineT_co]):
         Raises the errors of ``propose``.  Cancelled: the key may be released; otherwise it expires.
         """
         await self._session.release_key(key)
+
+    @overload
+    async def query(self: "Client[Answers[Query[Any], Any]]", question: Query[ValueT]) -> ValueT: ...
+    @overload
+    async def query(
+        self: "Client[Answers[QuestionT_contra, AnswerT_co]]", question: QuestionT_contra
+    ) -> AnswerT_co: ...
 
     async def query(self: "Client[Answers[QuestionT_contra, AnswerT_co]]", question: QuestionT_contra) -> AnswerT_co:
         """Return the answer of the state machine's ``query``.

@@ -7,7 +7,7 @@ process.  So a client may be made, and used, while a module is imported, also in
 from collections.abc import Awaitable, Callable
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast, overload
 
 from trio_raft._bridge.blocking import OpenOnDemand, call, within
 from trio_raft._calls.arguments import copy_of
@@ -16,8 +16,10 @@ from trio_raft._calls.machine_types import Answers
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client.client import Addresses, Client, open_client, take_command, take_question
 from trio_raft._settings.config import TLS, Timeouts
+from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
 
+ValueT = TypeVar("ValueT")
 T = TypeVar("T")
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -61,6 +63,25 @@ class SyncClient(Generic[MachineT_co]):
     ) -> None:
         self.close()
 
+    @overload
+    def propose(
+        self: "SyncClient[StateMachine[Command[Any], Any]]",
+        command: Command[ValueT],
+        *,
+        key: CommandKey | None = None,
+        urgent: bool = False,
+        timeout: float | None = None,
+    ) -> ValueT: ...
+    @overload
+    def propose(
+        self: "SyncClient[StateMachine[CommandT, ResultT]]",
+        command: CommandT,
+        *,
+        key: CommandKey | None = None,
+        urgent: bool = False,
+        timeout: float | None = None,
+    ) -> ResultT: ...
+
     def propose(
         self: "SyncClient[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -99,6 +120,18 @@ class SyncClient(Generic[MachineT_co]):
         Raises the errors of ``Client.release_key``, and those of every call: see ``propose``.
         """
         self._call(lambda client: client.release_key(key), timeout)
+
+    @overload
+    def query(
+        self: "SyncClient[Answers[Query[Any], Any]]", question: Query[ValueT], *, timeout: float | None = None
+    ) -> ValueT: ...
+    @overload
+    def query(
+        self: "SyncClient[Answers[QuestionT_contra, AnswerT_co]]",
+        question: QuestionT_contra,
+        *,
+        timeout: float | None = None,
+    ) -> AnswerT_co: ...
 
     def query(
         self: "SyncClient[Answers[QuestionT_contra, AnswerT_co]]",

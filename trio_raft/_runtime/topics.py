@@ -1,4 +1,4 @@
-"""Where ``StateMachine.notify`` finds the node that has a machine."""
+"""Where a machine finds the node that has it: for ``StateMachine.notify``, and to refuse changes from outside."""
 
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
@@ -8,3 +8,12 @@ listeners: dict[int, Callable[[Hashable], object]] = {}
 
 applying = ContextVar[Callable[[Hashable], object]]("applying", default=hash)
 """The listener of the node that is applying an entry.  It hears the machines inside that node's machine."""
+
+
+def is_run_by_node(machine: object) -> bool:
+    return id(machine) in listeners
+
+
+def is_off_limits(machine: object) -> bool:
+    """Does a node run this machine, while the calling code is not applying an entry?"""
+    return id(machine) in listeners and applying.get() is hash

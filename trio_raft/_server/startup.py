@@ -9,7 +9,7 @@ unfinished files, and publishes an event about each.
 
 import logging
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -34,6 +34,7 @@ from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.lifetime import MachineInfo, ask_next_expiry
 from trio_raft._server.machine.machine_notes import MachineNotes
+from trio_raft._server.machine.stored_data import StoredData
 from trio_raft._server.recall import is_recalled
 from trio_raft._settings.config import Config
 from trio_raft._transport.handshake import Handshake
@@ -89,6 +90,7 @@ async def recover(
     command_check: CommandCheck | None = None,
     runs_in_thread: bool = False,
     after_restore: Callable[[], bytes] | None = None,
+    check_stored: Callable[[StoredData], Awaitable[None]] | None = None,
 ) -> Server:
     """Open the stores and create the server from their contents.
 
@@ -116,6 +118,8 @@ async def recover(
     configurations = _configurations(stores, bootstrap, found.newest, recovered)
     if bootstrap.done and not configurations[-1].index:
         _check_no_new_members(config, configurations[-1])
+    if check_stored is not None:
+        await check_stored(StoredData(stores.log, recovered, stores.snapshots, found.newest, run_blocking))
     await run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
     events = _new_event_hub(config, environment)
     _publish_findings(events, config, found, recovered, configurations[-1])

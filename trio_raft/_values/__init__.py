@@ -6,6 +6,7 @@
 * ``defaults.py``: whether the default of a field is the same on every server.
 * ``plain.py``: primitives, scalars and JSON, and the budget that bounds the work.
 * ``containers.py``, ``records.py``: collections and unions, and classes with fields.
+* ``method_calls.py``: calls of replicated methods.
 * ``results.py``: reads a result whose type has changed.
 * ``library.py``: value classes of the standard library and of pydantic.
 * ``shapes.py``: puts these together for a declared type.

@@ -15,6 +15,7 @@ from trio_raft._values import classes, records, results
 from trio_raft._values.containers import Alternative, mapping_shape, sequence_shape, tuple_shape, union_shape
 from trio_raft._values.hints import Hint, Resolver, name_of
 from trio_raft._values.library import library_shape
+from trio_raft._values.method_calls import MethodCalls, are_method_calls, calls_shape
 from trio_raft._values.plain import (
     JSON,
     PRIMITIVES,
@@ -115,6 +116,8 @@ class Shapes(Resolver):
             self.is_extended |= not has_plain_values(hint.kind)
             self.has_flags |= issubclass(hint.kind, enum.Flag)
             return enum_shape(hint.kind)
+        if are_method_calls(kind):
+            return self._method_calls(kind)
         if classes.is_typed_dict(kind):
             return self._typed_dict(hint)
         if classes.is_record(kind):
@@ -181,6 +184,13 @@ class Shapes(Resolver):
         return (
             exact if self._exact else attrs.evolve(records.constructed_shape(kind, fields, parts), encode=exact.encode)
         )
+
+    def _method_calls(self, calls: type[MethodCalls]) -> Shape:
+        parts = {
+            method: {name: self._of(hint) for name, hint in signature.parameters.items()}
+            for method, signature in calls.signatures.items()
+        }
+        return calls_shape(calls, parts)
 
     def _typed_dict(self, hint: Hint) -> Shape:
         self.is_extended = self.has_classes = True

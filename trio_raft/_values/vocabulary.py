@@ -6,6 +6,7 @@ It is a list of terms.  The first describes the command, and terms refer to each
     ["primitive", name]                       exactly this type
     ["union", {name: term}]
     ["class", name, {field: term}, required, {field that the constructor does not take: term}]
+    ["methods", {method: [{parameter: term}, required]}]     see ``method_calls.py``
     ["values", name, values]                  an enum or a Literal
     ["flags", name, bits]
     ["list", term]   ["tuple", terms]   ["dict", term of keys, term of items]
@@ -24,6 +25,7 @@ from trio_raft._values import classes
 from trio_raft._values.defaults import varying_defaults
 from trio_raft._values.hints import Hint, Resolver
 from trio_raft._values.library import library_shape
+from trio_raft._values.method_calls import Signature, are_method_calls
 from trio_raft._values.plain import BULK, PRIMITIVES, SCALARS, has_plain_values
 from trio_raft._values.records import OTHER_ATTRIBUTES
 
@@ -71,6 +73,8 @@ class Vocabulary:
                 self._check_fields(name, fields, plain, required)
                 if OTHER_ATTRIBUTES in plain:
                     self._check_fields(name, fields | derived, plain[OTHER_ATTRIBUTES], ())
+            case ["methods", methods] if kind is list:
+                self._check_call(methods, *plain)
             case ["values", name, values] if plain not in values:
                 raise Lack(f"has the {name} {reprlib.repr(plain[0] if kind is list else plain)}{place}")
             case ["flags", name, bits] if plain > 0 and plain & ~bits:
@@ -83,7 +87,7 @@ class Vocabulary:
             case ["dict", key, item] if kind is dict:
                 self._check_all(key, plain.keys(), place)
                 self._check_all(item, plain.values(), place)
-            case ["primitive" | "union" | "class" | "list" | "tuple" | "dict", *_]:
+            case ["primitive" | "union" | "class" | "list" | "tuple" | "dict" | "methods", *_]:
                 raise Lack(f"has a value of another type{place}")
             case _:
                 pass
@@ -92,6 +96,20 @@ class Vocabulary:
         if name not in members:
             raise Lack(f"has the class {_shown(name)}{place}")
         self._check(members[name], plain, place)
+
+    def _check_call(self, methods: dict[str, Any], method: str, arguments: dict[Any, Any]) -> None:
+        if method not in methods:
+            raise Lack(f"calls the new method {_shown(method)}")
+        parameters, required = methods[method]
+        given = {key.decode() if key.__class__ is bytes else key: item for key, item in arguments.items()}
+        for name, item in given.items():
+            if name in parameters:
+                self._check(parameters[name], item, f" in {method}.{name}")
+            elif name in arguments:
+                raise Lack(f"uses the new parameter {_shown(name)} of {method}")
+        for name in required:
+            if name not in given:
+                raise Lack(f"lacks the required parameter {_shown(name)} of {method}")
 
     def _check_fields(self, name: str, fields: dict[str, int], plain: dict[Any, Any], required: Iterable[str]) -> None:
         for field, item in plain.items():
@@ -170,6 +188,8 @@ class _Describer(Resolver):
             return _ANY
         if isinstance(kind, enum.EnumType):
             return _enum_term(hint.kind)
+        if are_method_calls(kind):
+            return ["methods", {name: self._signature(each) for name, each in kind.signatures.items()}]
         if classes.is_typed_dict(kind):
             keys = hint.typed_keys()
             required = [name for name, key in keys.items() if hint.requires(name, key)]
@@ -183,6 +203,10 @@ class _Describer(Resolver):
         if kind in (dict, Mapping) and len(arguments) == 2:
             return ["dict", *map(self._of, arguments)]
         return _ANY
+
+    def _signature(self, signature: Signature) -> list[Any]:
+        required = [name for name in signature.parameters if name not in signature.defaults]
+        return [{name: self._of(hint) for name, hint in signature.parameters.items()}, required]
 
     def _record(self, hint: Hint) -> Term:
         kind = hint.origin

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast, overload
 
 from trio_raft._bridge.from_asyncio import Portal, in_own_thread
 from trio_raft._calls import session as on_trio
@@ -14,8 +14,10 @@ from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client import client as trio_client
 from trio_raft._client.client import Addresses, take_command, take_question
 from trio_raft._settings.config import TLS, Timeouts
+from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
 
+ValueT = TypeVar("ValueT")
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
 QuestionT = TypeVar("QuestionT")
@@ -47,13 +49,37 @@ class _Keys:
 class Session(_Keys, Generic[CommandT, ResultT]):
     """Commands that are applied exactly once.  Created by ``Node.session``.  Many tasks may use one session."""
 
-    async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT:
+    @overload
+    async def propose(
+        self: "Session[Command[Any], Any]", command: Command[ValueT], *, key: CommandKey | None = None
+    ) -> ValueT: ...
+    @overload
+    async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT: ...
+
+    async def propose(self, command: Any, *, key: CommandKey | None = None) -> Any:
         """See ``trio_raft.Session.propose``."""
-        return cast("ResultT", await self._portal.call(partial(self._inner.propose, key=key), self._take(command)))
+        return await self._portal.call(partial(self._inner.propose, key=key), self._take(command))
 
 
 class Client(_Keys, Generic[MachineT_co]):
     """A connection to a cluster from a program outside it.  Created by ``open_client``.  Many tasks may use it."""
+
+    @overload
+    async def propose(
+        self: "Client[StateMachine[Command[Any], Any]]",
+        command: Command[ValueT],
+        *,
+        key: CommandKey | None = None,
+        urgent: bool = False,
+    ) -> ValueT: ...
+    @overload
+    async def propose(
+        self: "Client[StateMachine[CommandT, ResultT]]",
+        command: CommandT,
+        *,
+        key: CommandKey | None = None,
+        urgent: bool = False,
+    ) -> ResultT: ...
 
     async def propose(
         self: "Client[StateMachine[CommandT, ResultT]]",
@@ -67,6 +93,11 @@ class Client(_Keys, Generic[MachineT_co]):
             self._inner.propose if key is None and not urgent else partial(self._inner.propose, key=key, urgent=urgent)
         )
         return cast("ResultT", await self._portal.call(propose, self._take(command)))
+
+    @overload
+    async def query(self: "Client[Answers[Query[Any], Any]]", question: Query[ValueT]) -> ValueT: ...
+    @overload
+    async def query(self: "Client[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
     async def query(self: "Client[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT:
         """See ``trio_raft.Client.query``."""

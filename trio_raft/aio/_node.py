@@ -12,12 +12,15 @@ import trio_raft
 from trio_raft._bridge.from_asyncio import Portal, in_own_thread
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._server.jobs import run_while_leading
+from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
 from trio_raft.aio._client import Session
 from trio_raft.events import Event
 
+ValueT = TypeVar("ValueT")
 T = TypeVar("T")
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -208,13 +211,28 @@ class Node(Generic[MachineT_co]):
 
     # ------------------------------------------------------------------------------------ writes
 
+    @overload
+    async def propose(self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT]) -> ValueT: ...
+    @overload
+    async def propose(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT: ...
+
     async def propose(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT:
         """Replicate a command, and return the state machine's result for it."""
         return await self._call(self._inner.propose, self._take(command))
 
+    @overload
+    async def submit(self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT]) -> Ticket[ValueT]: ...
+    @overload
+    async def submit(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
+
     async def submit(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]:
         """Append a command to the leader's log, and return a ticket.  Cancelled: it may be in the log."""
         return Ticket(self._portal, await self._call(self._inner.submit, self._take(command)))
+
+    @overload
+    def submit_nowait(self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT]) -> Ticket[ValueT]: ...
+    @overload
+    def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
     def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]:
         """``submit``, but raises ``trio.WouldBlock`` where that would wait."""
@@ -239,10 +257,15 @@ class Node(Generic[MachineT_co]):
         """Call ``function(machine)`` in the node's thread, and return its value.  Return copies of what may change."""
         return await self._call(lambda: self._inner.read(function, consistency=consistency))
 
+    @overload
+    async def query(self: "Node[Answers[Query[Any], Any]]", question: Query[ValueT]) -> ValueT: ...  # type: ignore[type-var]
+    @overload
+    async def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT) -> T: ...  # type: ignore[type-var]
+
     async def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT) -> T:  # type: ignore[type-var]
         """Return the answer of the state machine's ``query``.  Waits while that raises NotYet."""
         question = copy_of(question)
-        return await self.read(lambda machine: machine.query(question))
+        return for_caller(await self.read(lambda machine: machine.query(question)))
 
     async def read_index(self) -> trio_raft.LogIndex:
         """Return a log index that covers every write that completed before this call."""

@@ -6,13 +6,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import tzinfo
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast, overload
 
 from trio_raft import store as on_trio
 from trio_raft._bridge.from_asyncio import Portal, current_task, in_own_thread
 from trio_raft._calls.arguments import copy_of
 from trio_raft._client.client import Addresses
 from trio_raft._settings.config import TLS, Config, Timeouts
+from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
 from trio_raft.aio._node import Feed, Node
 from trio_raft.store import (
@@ -261,11 +262,25 @@ class Store(Generic[OwnT_co]):
             )
         )
 
+    @overload
+    async def propose(
+        self: "Store[StateMachine[Command[Any], Any]]", command: Command[ValueT], *, holding: Lease | None = None
+    ) -> ValueT: ...
+    @overload
+    async def propose(
+        self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
+    ) -> ResultT: ...
+
     async def propose(
         self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
     ) -> ResultT:
         """Apply a command to your own machine, once, and return its result."""
         return cast("ResultT", await self._call(self._own.proposal(command, held_id("holding", holding))))
+
+    @overload
+    async def query(self: "Store[Answers[Query[Any], Any]]", question: Query[ValueT]) -> ValueT: ...
+    @overload
+    async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT:
         """Return the answer of your own machine's ``query``."""

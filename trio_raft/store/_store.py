@@ -11,12 +11,12 @@ from datetime import tzinfo
 from functools import partial
 from itertools import islice
 from types import EllipsisType
-from typing import Any, Generic, cast
+from typing import Any, Generic, cast, overload
 
 import trio
 
 import trio_raft
-from trio_raft import Client, PermissionDenied, StateMachine
+from trio_raft import Client, Command, PermissionDenied, Query, StateMachine
 from trio_raft._errors import note_in_doubt
 from trio_raft.store._background.function import as_user_function, check_function
 from trio_raft.store._background.job_type import annotated_value_type
@@ -536,6 +536,15 @@ class Store(Generic[OwnT_co]):
 
     # ------------------------------------------------------------------------------------ your own machine
 
+    @overload
+    async def propose(
+        self: "Store[StateMachine[Command[Any], Any]]", command: Command[ValueT], *, holding: Lease | None = None
+    ) -> ValueT: ...
+    @overload
+    async def propose(
+        self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
+    ) -> ResultT: ...
+
     async def propose(
         self: "Store[StateMachine[CommandT, ResultT]]", command: CommandT, *, holding: Lease | None = None
     ) -> ResultT:
@@ -544,6 +553,11 @@ class Store(Generic[OwnT_co]):
         Raises TypeError if the store was opened without a machine.
         """
         return cast("ResultT", await self._own.proposal(command, held_id("holding", holding))())
+
+    @overload
+    async def query(self: "Store[Answers[Query[Any], Any]]", question: Query[ValueT]) -> ValueT: ...
+    @overload
+    async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT:
         """Return the answer of that machine's ``query``, as ``Client.query`` does, or on a member ``Node.query``."""

@@ -11,11 +11,13 @@ loses power before it answers has not answered.
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast, overload
 
 import attrs
 import trio
 
+from trio_raft._calls.machine_types import Answers
+from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.session import Session
 from trio_raft._calls.tickets import Ticket
 from trio_raft._errors import (
@@ -33,6 +35,7 @@ from trio_raft._node import Node
 from trio_raft._runtime.environment import Clock
 from trio_raft._server.requests.forwarding import submit as submit_when_possible
 from trio_raft._types.entry import EntryKind
+from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
 from trio_raft.testing._linearizability.history import Call, History
 from trio_raft.testing._world.determinism import divide
@@ -41,6 +44,8 @@ from trio_raft.testing._world.member import Life, SimulatedMember
 from trio_raft.testing._world.settings import ClusterSettings
 
 CommandT = TypeVar("CommandT")
+QuestionT = TypeVar("QuestionT")
+AnswerT = TypeVar("AnswerT")
 ResultT = TypeVar("ResultT")
 MachineT_co = TypeVar("MachineT_co", bound=StateMachine[Any, Any], covariant=True)
 ValueT = TypeVar("ValueT")
@@ -142,6 +147,25 @@ class Client(Generic[MachineT_co]):
                 cluster_id="",  # Only a CommandKey needs it.
             )
 
+    @overload
+    async def propose(
+        self: "Client[StateMachine[Command[Any], Any]]",
+        command: Command[ValueT],
+        *,
+        key: Hashable = None,
+        action: Hashable = None,
+        within: float = CALL_SECONDS,
+    ) -> ValueT: ...
+    @overload
+    async def propose(
+        self: "Client[StateMachine[CommandT, ResultT]]",
+        command: CommandT,
+        *,
+        key: Hashable = None,
+        action: Hashable = None,
+        within: float = CALL_SECONDS,
+    ) -> ResultT: ...
+
     async def propose(
         self: "Client[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -220,6 +244,40 @@ class Client(Generic[MachineT_co]):
             if call is not None:
                 call.fail()
         raise Unanswered(self.name, "a read", seconds=within, sent=False, last_answer=progress.last_answer)
+
+    @overload
+    async def query(
+        self: "Client[Answers[Query[Any], Any]]",  # type: ignore[type-var]
+        question: Query[ValueT],
+        *,
+        key: Hashable = None,
+        action: Hashable = None,
+        within: float = CALL_SECONDS,
+    ) -> ValueT: ...
+    @overload
+    async def query(
+        self: "Client[Answers[QuestionT, AnswerT]]",  # type: ignore[type-var]
+        question: QuestionT,
+        *,
+        key: Hashable = None,
+        action: Hashable = None,
+        within: float = CALL_SECONDS,
+    ) -> AnswerT: ...
+
+    async def query(
+        self: "Client[Answers[QuestionT, AnswerT]]",  # type: ignore[type-var]
+        question: QuestionT,
+        *,
+        key: Hashable = None,
+        action: Hashable = None,
+        within: float = CALL_SECONDS,
+    ) -> AnswerT:
+        """Return the answer of the state machine's ``query``.  Otherwise as ``read``."""
+
+        def ask(machine: Any) -> Any:
+            return for_caller(machine.query(question))
+
+        return await self.read(ask, key=key, action=action, within=within)
 
     # ------------------------------------------------------------------------------------ sessions
 

@@ -13,6 +13,7 @@ from trio_raft._errors import ConfigurationError, StateMachineError, error_text
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.stored_data import require_defaults
 from trio_raft._server.machine.versioning import code_of, set_version, switch_version
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import (
@@ -132,7 +133,7 @@ def claim_machine(machine: StateMachine[Any, Any], info: MachineInfo) -> None:
     A node applies its whole log to an empty machine.  In a used one, every command would count twice.  Only a machine
     that stores its state itself (``applied_index``) may be used again.
     """
-    for each in _with_guest(machine):
+    for each in with_guest(machine):
         if id(each) in _claimed and info.applied_index is None:
             name = type(each).__name__
             raise ConfigurationError(
@@ -140,16 +141,17 @@ def claim_machine(machine: StateMachine[Any, Any], info: MachineInfo) -> None:
                 f"this {name} was already passed to a node, and holds its state. Each node fills an empty state "
                 f"machine from its log: pass a new one to each open_node, for example {name}()",
             )
-    _claimed.update({id(each): each for each in _with_guest(machine)})
+    require_defaults(machine)
+    _claimed.update({id(each): each for each in with_guest(machine)})
 
 
 def release_machine(machine: StateMachine[Any, Any]) -> None:
     """The node did not start, so the machine is still empty."""
-    for each in _with_guest(machine):
+    for each in with_guest(machine):
         _claimed.pop(id(each), None)
 
 
-def _with_guest(machine: StateMachine[Any, Any]) -> list[StateMachine[Any, Any]]:
+def with_guest(machine: StateMachine[Any, Any]) -> list[StateMachine[Any, Any]]:
     return [machine.own, machine] if isinstance(machine, Host) else [machine]
 
 

@@ -371,7 +371,8 @@ async def _pass_on(again: Ticket[Any], ticket: Ticket[Any]) -> None:
     problem: Exception | None = OutcomeUnknown("the node is closing")
     result: object = None
     try:
-        result, problem = await again.wait(), None
+        await again.wait()
+        result, problem = again._outcome_to_pass_on(), None  # noqa: SLF001
     except Exception as error:
         problem = error
     finally:

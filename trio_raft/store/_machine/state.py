@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 import attrs
 import msgpack
 
-from trio_raft import SavedState
 from trio_raft.store._format.commands_v1 import STAMP
 from trio_raft.store._format.records import revision_after, revision_of
 from trio_raft.store._format.run_history import history_in
@@ -362,7 +361,7 @@ def _kind_and_name(chunk: Any) -> tuple[str, str]:
     return kind, name
 
 
-def unpacked(saved: SavedState) -> Iterator[Any]:
+def unpacked(saved: Iterable[bytes]) -> Iterator[Any]:
     """The chunks of a snapshot.  Raises ValueError if another machine wrote it."""
     chunks = _all_unpacked(saved)
     first = None
@@ -375,7 +374,7 @@ def unpacked(saved: SavedState) -> Iterator[Any]:
             raise ValueError(NOT_A_STORE)
 
 
-def _all_unpacked(saved: SavedState) -> Iterator[Any]:
+def _all_unpacked(saved: Iterable[bytes]) -> Iterator[Any]:
     unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=0)
     for piece in saved:
         unpacker.feed(piece)

@@ -6,7 +6,7 @@ can begin from such a snapshot: all its commands are in the log after it.
 """
 
 from collections.abc import Hashable, Iterable, Iterator
-from itertools import chain, groupby
+from itertools import chain, groupby, takewhile
 from typing import Any
 
 import attrs
@@ -148,6 +148,11 @@ class StoreWithOwn(PlainStore, Host):
             else:
                 self._state.restore(state.version, chunks)
         self._note_format()
+
+    def guest_state(self, pieces: Iterable[bytes]) -> Iterable[bytes] | None:
+        items = (item for _, _, items in takewhile(_is_own, unpacked(pieces)) for item in items)
+        has_version = next(items, None) is not None
+        return items if has_version else None
 
     def _restore_own(self, state: SavedState, items: Iterator[Any]) -> None:
         name = type(self.own).__name__

@@ -10,7 +10,7 @@ from trio_raft.abc import Committed
 from trio_raft.testing._checks.ground_truth import ROOT, Identity, Slot
 from trio_raft.testing._checks.majorities import is_majority
 from trio_raft.testing._checks.observed_server import LifeChecks, ObservedLife
-from trio_raft.testing._checks.result_comparison import ResultType, SeenResult, result_difference
+from trio_raft.testing._checks.result_comparison import ResultType, SeenResult, readable, result_difference
 from trio_raft.testing._checks.session_checks import SessionChecks
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts
 from trio_raft.testing._checks.violations import TEST_ALONE
@@ -157,7 +157,7 @@ class CommitChecks(LifeChecks):
         if self._last_result is not None:
             self._check_last_result(*self._last_result)
         slot = self._life.slots[entry.index]
-        described = parts(result, "result") if not isinstance(result, Rejected) else {"refused": str(result)}
+        described = {"refused": str(result)} if isinstance(result, Rejected) else parts(readable(result), "result")
         # A result without parts cannot change.
         self._last_result = (slot, result) if len(described) > 1 else None
         outcome = SeenResult(self._id, machine, result_type, described)

@@ -8,6 +8,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple, cast
 
 from trio_raft._calls.machine_types import Host, result_type
+from trio_raft._calls.method_results import for_caller
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.value_comparison import Parts, compare
 
@@ -32,6 +33,14 @@ class SeenResult(NamedTuple):
     machine: type
     result_type: ResultType
     parts: Parts
+
+
+def readable(result: object) -> object:
+    """What the caller gets for this result of ``apply``, or the text of its error."""
+    try:
+        return for_caller(result)
+    except TypeError as error:
+        return str(error)
 
 
 def result_difference(here: SeenResult, first: SeenResult) -> str:

@@ -32,6 +32,7 @@ from trio_raft._server.machine.lifetime import defines_snapshots
 from trio_raft._server.machine.versioning import code_of
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.equality import DEFINE_EQUALITY
+from trio_raft.testing._checks.result_comparison import readable
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts, reorder_sets
 from trio_raft.testing._linearizability.history import shortened
 from trio_raft.testing._machine_check.other_processes import Assignment, NotRepeatable, Report, is_repeating, repeat
@@ -320,7 +321,7 @@ class _Check:
     def _check_results(self, results: Iterable[tuple[int, ApplyOutcome]]) -> None:
         """A result is still what it was when ``apply`` returned it."""
         for index, outcome in results:
-            now = outcome.parts if isinstance(outcome.value, Exception) else parts(outcome.value, "result")
+            now = outcome.parts if isinstance(outcome.value, Exception) else parts(readable(outcome.value), "result")
             difference = compare(outcome.parts, now, names=("when apply() returned", "after later commands"))
             if difference:
                 raise self._fail(index, "later commands change its result", difference, LIVE_RESULT)

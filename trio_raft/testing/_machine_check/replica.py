@@ -18,6 +18,7 @@ from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import signature_of
 from trio_raft.abc import Committed
 from trio_raft.testing._checks.equality import AnyMachine, Compared, Equality, close_machine, find_equality
+from trio_raft.testing._checks.result_comparison import readable
 from trio_raft.testing._checks.sqlite_rows import connections_of
 from trio_raft.testing._checks.state_comparison import restore_state
 from trio_raft.testing._checks.value_comparison import Parts, parts
@@ -164,7 +165,7 @@ class Replica:
                 if isinstance(error, Rejected) and step.data is not None:
                     return ApplyOutcome(error, {"refused": str(error)})
                 return ApplyOutcome(error, {"raised": error_text(error)[:SHOWN]})
-            return ApplyOutcome(result, parts(result, "result"))
+            return ApplyOutcome(result, parts(readable(result), "result"))
 
     def pass_time(self, index: int, time: float) -> None:
         """Apply an entry that has no command."""

@@ -4,6 +4,7 @@ from contextlib import suppress
 from typing import Any
 
 from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import Rejected, error_text, fields_of
 from trio_raft.testing._checks.value_comparison import compare, parts
@@ -31,7 +32,7 @@ def outcome_change(codec: OutcomeCodec[Any], outcome: object) -> str:
     """How a result or a rejection differs when it reaches a session or a client; empty if it does not."""
     try:
         data = codec.encode_rejection(outcome) if isinstance(outcome, Rejected) else codec.encode(outcome)
-        return _change(outcome, codec.decode(data), "result")
+        return _change(for_caller(outcome), for_caller(codec.decode(data)), "result")
     except Rejected as arrived:
         return _change(_described(outcome), _described(arrived), "rejection")
     except TypeError as error:

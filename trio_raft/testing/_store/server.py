@@ -4,7 +4,8 @@ There is no node, because its heartbeats would make an hour take 36,000 steps.
 """
 
 import math
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
 from typing import Any, Protocol
 
 import trio
@@ -13,7 +14,7 @@ from trio_raft import Committed, ConfigurationError, Rejected, StateMachine, Sta
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._client.outage import Outage
 from trio_raft._runtime.environment import TrioClock, unix_time
-from trio_raft._runtime.topics import listeners
+from trio_raft._runtime.topics import applying, listeners
 from trio_raft._server.machine.hooks import expire_of
 from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._server.machine.versioning import code_of
@@ -106,7 +107,8 @@ class Server:
         result = None
         try:
             index, term = LogIndex(self._index), Term(self._term)
-            result = machine.apply(Committed(index, term, command, self._log_time(), self._version))
+            with self._applying():
+                result = machine.apply(Committed(index, term, command, self._log_time(), self._version))
         except Rejected:
             raise
         except Exception as error:
@@ -134,11 +136,21 @@ class Server:
         try:
             if self.machine.next_expiry() <= time:
                 self.machine.expire(time, self._term)
-            self._expire(time, LogIndex(self._index), Term(self._term))
+            with self._applying():
+                self._expire(time, LogIndex(self._index), Term(self._term))
             if self._whole.next_expiry() <= time:
                 self._not_before = time + Timeouts().heartbeat_interval  # As a node does, or an advance would not end.
         except Exception as error:
             self._stop(error, "expiry at entry")
+
+    @contextmanager
+    def _applying(self) -> Iterator[None]:
+        """As in a node's apply task.  Only there may a replicated class change."""
+        token = applying.set(self._notify)
+        try:
+            yield
+        finally:
+            applying.reset(token)
 
     def _stop(self, error: Exception, doing: str) -> None:
         self.failure = machine_failure(error, self._index, self._term, doing)

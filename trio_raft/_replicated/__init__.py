@@ -1,0 +1,15 @@
+"""Replicated methods: a ``StateMachine`` whose commands, queries and snapshots come from its class statement.
+
+* ``machine.py``: ``Replicated``, which applies a call by calling its method.
+* ``methods.py``: the decorators ``command`` and ``query``.
+* ``class_body.py``: finds the methods and the state in a class statement, and refuses mistakes.
+* ``declaration.py``: their types and codecs.
+* ``failures.py``: which exceptions of a method are rejections.
+* ``query_guard.py``: notices a query that changes the state.
+* ``capture.py``: a quick copy of the state, for snapshots and digests.
+* ``sharing.py``: objects that the state holds in several places.
+* ``snapshots.py``: the state as bytes, and back.
+* ``evolution.py``: defaults that must stay, because stored data relies on them.
+
+``_values/method_calls.py`` has the encoding of calls, and ``_calls/method_results.py`` that of results.
+"""

@@ -1,0 +1,111 @@
+"""Finds the methods and the state in a class statement and its bases, and refuses what would not be replicated.
+
+This runs when the class is defined.  Annotations may name classes that do not exist yet, so it does not read them.
+"""
+
+import dataclasses
+import functools
+import re
+from collections.abc import Collection, Iterable
+from typing import Any, ClassVar, get_origin
+
+import attrs
+
+from trio_raft._calls.bulk_copy import is_constant
+from trio_raft._replicated.methods import Method
+from trio_raft._values.annotations import annotations_of
+from trio_raft._values.classes import type_of
+
+_QUOTED_CLASS_VARIABLE = re.compile(r"\s*(\w+\.)?ClassVar\b")
+
+
+@attrs.frozen
+class ClassBody:
+    methods: dict[str, list[tuple[type, Method]]]
+    """By name: each definition with its class, the one in force first."""
+    attributes: dict[str, type]
+    """The state: each name with the class that annotates it."""
+
+
+def read_class(cls: type, *, base: type) -> ClassBody:
+    """``base``: ``Replicated``, whose names are taken.  Raises TypeError."""
+    own_classes = [each for each in cls.__mro__ if each not in base.__mro__]
+    taken = set(dir(base))
+    annotated = {name: owner for owner in reversed(own_classes) for name in annotations_of(owner)}
+    attributes = {
+        name: owner
+        for name, owner in annotated.items()
+        if name not in _SETTINGS and not _is_class_variable(annotations_of(owner)[name])
+    }
+    methods: dict[str, list[tuple[type, Method]]] = {}
+    for owner in own_classes:
+        for name, member in vars(owner).items():
+            if isinstance(member, Method):
+                methods.setdefault(name, []).append((owner, member))
+            elif name not in annotated and name not in taken:
+                _check_other_member(f"{owner.__name__}.{name}", name, member)
+    _check_names(cls, [*methods, *attributes], taken)
+    for name, definitions in methods.items():
+        _check_method(cls, name, definitions[0][1])
+    for name in attributes:
+        _check_attribute(cls, name)
+    return ClassBody(methods, attributes)
+
+
+_SETTINGS = ("state_version", "runs_in_thread")
+"""Of ``StateMachine``.  They are no state, also with an annotation."""
+
+
+def _is_class_variable(annotation: Any) -> bool:
+    if isinstance(annotation, str):
+        return bool(_QUOTED_CLASS_VARIABLE.match(annotation))
+    return (get_origin(annotation) or annotation) is ClassVar
+
+
+def _check_names(cls: type, names: Iterable[str], taken: Collection[str]) -> None:
+    for name in names:
+        if name in taken:
+            raise TypeError(f"{cls.__name__}.{name} needs another name: trio_raft.Replicated uses this one")
+
+
+def _member(cls: type, name: str) -> Any:
+    """The one in force, without calling a descriptor; NOTHING if there is none."""
+    return next((vars(owner)[name] for owner in cls.__mro__ if name in vars(owner)), attrs.NOTHING)
+
+
+def _check_method(cls: type, name: str, method: Method) -> None:
+    if _member(cls, name) is not method:
+        decorator = f"@trio_raft.{method.kind.__name__.lower()}"
+        raise TypeError(f"{cls.__name__}.{name} overrides {method.title}, so it needs {decorator}, too")
+    if name != method.name:
+        raise TypeError(f"{cls.__name__}.{name} is another name for {method.title}. Write a method that calls it")
+
+
+def _check_attribute(cls: type, name: str) -> None:
+    default, title = _member(cls, name), f"{cls.__name__}.{name}"
+    if default is attrs.NOTHING:
+        raise TypeError(f"{title} needs a default in the class statement: that is the state of a new cluster")
+    if isinstance(default, (dataclasses.Field, type_of(attrs.field()))) or hasattr(type_of(default), "__get__"):
+        raise TypeError(f"{title} needs a plain default, such as 0 or {{}}. Each instance gets its own copy of it")
+
+
+def _check_other_member(title: str, name: str, member: Any) -> None:
+    """For one that is neither decorated nor annotated."""
+    if name.startswith(("__", "_abc_")) or name in ("_is_protocol", "_is_runtime_protocol"):
+        return
+    if isinstance(getattr(member, "__wrapped__", None) or getattr(member, "fget", None), Method):
+        raise TypeError(f"{title}: @trio_raft.command or @trio_raft.query must be the first decorator, at the top")
+    if isinstance(member, functools.cached_property) or hasattr(member, "cache_clear"):
+        raise TypeError(f"{title} has a cache, which would differ between the replicas. Remove it")
+    if not (callable(member) or hasattr(type_of(member), "__get__") or _is_constant(member)):
+        raise TypeError(
+            f"{title} has no annotation, so it would not be replicated. Annotate it with its type to make it state, or "
+            f"with ClassVar if it is none"
+        )
+
+
+def _is_constant(value: Any) -> bool:
+    kind = type_of(value)
+    if kind in (tuple, frozenset):
+        return all(map(_is_constant, value))
+    return is_constant(kind)

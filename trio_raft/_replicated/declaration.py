@@ -1,0 +1,96 @@
+"""The types that a replicated class declares, and their codecs.  Made at the first use of the class."""
+
+import types
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+import attrs
+
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.method_results import MethodResult, ResultCodec
+from trio_raft._replicated.class_body import ClassBody
+from trio_raft._replicated.methods import Method
+from trio_raft._replicated.snapshots import Attribute
+from trio_raft._values.annotations import annotations_of
+from trio_raft._values.hints import Hint, Resolver
+from trio_raft._values.method_calls import Command, MethodCalls, Query, Signature
+from trio_raft._values.plain import PRIMITIVES
+
+
+@attrs.frozen(eq=False)
+class TypedMethod:
+    method: Method
+    signature: Signature
+    default_codecs: Mapping[str, CommandCodec[Any]]
+    """Of the parameters that have a default."""
+    results: ResultCodec
+    plain_results: frozenset[type]
+    """The primitives among its declared results.  They need no encoding (``_calls/method_results.py``)."""
+
+
+class Declaration:
+    """Raises TypeError for an annotation that cannot be encoded, or a default that does not fit it."""
+
+    def __init__(self, cls: type, body: ClassBody) -> None:
+        self.name = cls.__name__
+        self._bases = {base.origin: base for base in reversed(list(Hint(cls).bases()))}
+        self.attributes = {name: self._attribute(cls, owner, name) for name, owner in body.attributes.items()}
+        self.methods = {name: self._method(definitions) for name, definitions in body.methods.items()}
+        self.commands = self._by_call_class(Command)
+        self.queries = self._by_call_class(Query)
+        self.command_type = self._calls_type(Command)
+        self.query_type = self._calls_type(Query)
+        self.query_codec = CommandCodec[Any](self.query_type)
+        codecs = {name: each.results for name, each in self.methods.items()}
+        self.result_class: type[MethodResult] = type("MethodResult", (MethodResult,), {"codecs": codecs})
+        self.result_type: Any = self.result_class | int | float | bool | str | bytes | None
+        self.logged_failures: set[str] = set()
+
+    def _attribute(self, cls: type, owner: type, name: str) -> Attribute:
+        title = f"{self.name}.{name}"
+        hint = self._bases[owner].inside(annotations_of(owner)[name])
+        with _named(title):
+            return Attribute(title, hint, getattr(cls, name))
+
+    def _method(self, definitions: list[tuple[type, Method]]) -> TypedMethod:
+        (owner, method), *overridden = definitions
+        place = self._bases[owner]
+        parameters = {each.name: place.inside(each.annotation) for each in method.parameters}
+        defaults = {each.name: each.default for each in method.parameters if each.default is not each.empty}
+        codecs: dict[str, CommandCodec[Any]] = {}
+        for name, hint in parameters.items():
+            with _named(f"{method.title}, parameter {name}"):
+                codec = CommandCodec[Any](hint)
+                if name in defaults:
+                    codec.encode(defaults[name])
+                    codecs[name] = codec
+        result = place.inside(method.result)
+        done = "was applied" if method.kind is Command else "has run"
+        with _named(f"the result of {method.title}"):
+            results = ResultCodec(result, f"{method.title} {done}, but its result")
+        plain_results = frozenset(each.kind for each in Resolver().members(result) if each.origin in PRIMITIVES)
+        earlier = tuple(each.call_class for _, each in overridden if each.kind is method.kind)
+        signature = Signature(method.call_class, earlier, parameters, defaults)
+        return TypedMethod(method, signature, codecs, results, plain_results)
+
+    def _by_call_class(self, kind: type[Any]) -> dict[type, TypedMethod]:
+        return {
+            call_class: each
+            for each in self.methods.values()
+            if each.method.kind is kind
+            for call_class in (each.signature.call_class, *each.signature.overridden)
+        }
+
+    def _calls_type(self, kind: type[Any]) -> type[MethodCalls]:
+        signatures = {name: each.signature for name, each in self.methods.items() if each.method.kind is kind}
+        body = {"owner": self.name, "kind": kind, "signatures": types.MappingProxyType(signatures)}
+        return type(self.name, (MethodCalls,), body)
+
+
+@contextmanager
+def _named(title: str) -> Iterator[None]:
+    try:
+        yield
+    except (TypeError, ValueError) as error:
+        raise TypeError(f"{title}: {error}") from None

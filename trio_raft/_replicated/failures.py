@@ -1,0 +1,40 @@
+"""What becomes of an exception that a replicated method raises.
+
+    the exception                        a command's caller gets        the node
+    ``Rejected``                         it                             goes on
+    one of ``HOST_ERRORS``               StateMachineError              stops
+    any other                            a ``Rejected`` with its text   goes on, and logs the place once
+
+Any other is taken to be the same on every replica, because a command may depend only on the state and its entry.
+"""
+
+import logging
+
+from trio_raft._calls.arguments import copy_of
+from trio_raft._errors import Rejected, error_text, fields_of, leaves, made_from
+from trio_raft._log_text import foreign_log_text
+
+HOST_ERRORS = (MemoryError, OSError, ImportError, RecursionError, SystemError, Warning)
+"""Another replica may not have them.  The room on the stack differs, too, and so do the filters of warnings."""
+
+MOST_LOGGED = 100
+"""Different failures of one class."""
+
+
+def is_of_this_host(error: Exception) -> bool:
+    return any(isinstance(each, HOST_ERRORS) for each in leaves(error))
+
+
+def rejection_for(error: Exception, title: str, logged: set[str]) -> Rejected:
+    """What the caller of the method ``title`` gets.  Like a result, it has no part of the live state."""
+    if isinstance(error, Rejected):
+        rejection = made_from(type(error), copy_of(error.args), copy_of(fields_of(error)))
+        rejection.__cause__ = error.__cause__
+        return rejection.with_traceback(error.__traceback__)
+    place = foreign_log_text(error)
+    if place not in logged and len(logged) < MOST_LOGGED:
+        logged.add(place)
+        logging.getLogger("trio_raft").warning("%s has raised %s. Its caller gets a Rejected", title, place)
+    rejection = Rejected(f"{title} raised {error_text(error)}")
+    rejection.__cause__ = error
+    return rejection

@@ -1,0 +1,217 @@
+"""``Replicated``: the state machine that applies a call by calling its method."""
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, ClassVar, Self
+
+from trio_raft._calls.machine_types import DeclaredByMethods
+from trio_raft._errors import NotYet, Rejected
+from trio_raft._replicated import evolution, snapshots
+from trio_raft._replicated.capture import Copier
+from trio_raft._replicated.class_body import ClassBody, read_class
+from trio_raft._replicated.declaration import Declaration, TypedMethod
+from trio_raft._replicated.failures import is_of_this_host, rejection_for
+from trio_raft._replicated.query_guard import QueryGuard
+from trio_raft._runtime.topics import is_off_limits, is_run_by_node
+from trio_raft._types.entry import LogIndex, Term
+from trio_raft._values.method_calls import Command, Query, wrong_call
+from trio_raft.abc import Committed, SavedState, StateMachine
+
+
+def _declaration_of(cls: Any) -> Declaration:
+    """Raises TypeError."""
+    declaration: Declaration | None = cls.__raft_declaration__
+    if declaration is None:
+        declaration = cls.__raft_declaration__ = Declaration(cls, cls.__raft_body__)
+    return declaration
+
+
+class _Declared:
+    """An attribute of the class that needs its annotations."""
+
+    def __init__(self, read: Callable[[Declaration], object]) -> None:
+        self._read = read
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        return self._read(_declaration_of(owner))
+
+
+class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
+    """Replicate a class: its annotated attributes are the state, and its decorated methods can be called from outside.
+
+    ::
+
+        class Counter(trio_raft.Replicated):
+            value: int = 0
+
+            @trio_raft.command
+            def add(self, amount: int) -> int:
+                self.value += amount
+                return self.value
+
+    Pass an instance to ``open_node``, and the class to ``open_client``.  Each instance has its own copy of the
+    defaults.  Attributes, arguments and results may have all types that commands of a ``StateMachine`` may have.
+    Snapshots and the comparison of replicas need no code.  The other hooks of ``StateMachine`` work as usual.
+
+    An exception in a method reaches the caller as a ``Rejected`` with its class and text, and the changes before it
+    stay.  But a command's MemoryError, OSError, ImportError or RecursionError stops the node, because other replicas
+    may not have it.
+
+    The class statement or the first instance raises TypeError for what cannot be replicated.  Setting an attribute
+    without an annotation raises AttributeError.
+    """
+
+    __slots__ = ("_raft_entry", "_raft_guard")
+    _raft_guard: QueryGuard
+    # The simulator takes all data of a class for state, except under such names.
+    __raft_body__: ClassVar[ClassBody] = ClassBody({}, {})
+    __raft_declaration__: ClassVar[Any] = None
+
+    command_type = _Declared(lambda declaration: declaration.command_type)
+    result_type = _Declared(lambda declaration: declaration.result_type)
+    _raft_query_types = _Declared(lambda declaration: (declaration.query_type, declaration.result_type))
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        cls.__raft_body__ = read_class(cls, base=Replicated)
+        cls.__raft_declaration__ = None
+
+    def __new__(cls, *arguments: Any, **named: Any) -> Self:
+        if (arguments or named) and cls.__init__ is object.__init__:
+            raise TypeError(f"{cls.__name__}() takes no arguments: a new instance has the defaults of its class")
+        declaration = _declaration_of(cls)
+        self = super().__new__(cls)
+        vars(self).update({name: each.new_default() for name, each in declaration.attributes.items()})
+        _set_guard(self, QueryGuard(declaration.name, declaration.attributes))
+        return self
+
+    @property
+    def entry(self) -> Committed[Any]:
+        """The log entry of the running command, with its ``time``, ``version`` and ``token``.
+
+        Raises RuntimeError outside a command.  On an instance that no node has, the time is 0, and the version is that
+        of the class; a unit test may assign another ``Committed``.
+        """
+        entry: Committed[Any] | None = getattr(self, "_raft_entry", None)
+        if entry is not None:
+            return entry
+        if hasattr(self, "_raft_entry") or is_run_by_node(self):
+            raise RuntimeError(f"{type(self).__name__}.entry is known only in a command: pass on what you need of it")
+        return Committed(LogIndex(0), Term(0), None, 0.0, self.state_version)
+
+    @entry.setter
+    def entry(self, entry: Committed[Any]) -> None:
+        _set_entry(self, entry)
+
+    if not TYPE_CHECKING:  # With these, a type checker would permit any attribute.
+
+        def __setattr__(self, name, value):
+            if name not in self.__raft_body__.attributes:
+                _require_known(type(self), name)
+            elif is_off_limits(self):
+                raise RuntimeError(f"only a command may set {type(self).__name__}.{name} on a node's object")
+            object.__setattr__(self, name, value)
+
+        def __delattr__(self, name):
+            if name in self.__raft_body__.attributes:
+                raise AttributeError(f"{type(self).__name__}.{name} is state, so it cannot be deleted")
+            object.__delattr__(self, name)
+
+    def __getstate__(self) -> dict[str, Any]:
+        """For ``copy``: a copy belongs to no node."""
+        return vars(self)
+
+    # ------------------------------------------------------------------------------------ as a state machine
+
+    def apply(self, entry: Committed[Command[Any]]) -> Any:
+        """Call the command's method.  Only a node should call this: it returns most results encoded."""
+        declaration: Declaration = self.__raft_declaration__
+        typed = declaration.commands.get(entry.command.__class__)
+        if typed is None:
+            raise wrong_call(declaration.command_type, entry.command)
+        _set_entry(self, entry)
+        try:
+            result = typed.method.run(self, entry.command)
+        except Exception as error:
+            if is_of_this_host(error):
+                raise
+            raise _rejection(declaration, typed, error)  # noqa: B904  # It has its cause.
+        finally:
+            _set_entry(self, None)
+        return result if result.__class__ in typed.plain_results else _encoded(declaration, typed, result)
+
+    def query(self, question: Query[Any], /) -> Any:
+        """Call the query's method.  Only a node should call this: it returns most answers encoded."""
+        declaration: Declaration = self.__raft_declaration__
+        # As a client would send it: a node has not checked the types, and the method must not get a shared default.
+        question = declaration.query_codec.decode(declaration.query_codec.encode(question))
+        typed = declaration.queries[question.__class__]
+        with self._raft_guard.watching(typed.method.title, vars(self)):
+            try:
+                result = typed.method.run(self, question)
+            except Exception as error:
+                if isinstance(error, NotYet) or is_of_this_host(error):
+                    raise
+                raise _rejection(declaration, typed, error)  # noqa: B904
+            return result if result.__class__ in typed.plain_results else _encoded(declaration, typed, result)
+
+    def switch_version(self, entry: Committed[None]) -> None:
+        """Define this to migrate the state: see ``StateMachine.switch_version``."""
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Copy the annotated attributes."""
+        return snapshots.capture(self.__raft_declaration__.attributes, vars(self))
+
+    def restore(self, state: SavedState) -> None:
+        """Replace the annotated attributes.  Those that the snapshot lacks get their defaults."""
+        declaration: Declaration = self.__raft_declaration__
+        vars(self).update({name: each.new_default() for name, each in declaration.attributes.items()})
+        vars(self).update(snapshots.read(declaration.name, declaration.attributes, state))
+
+    def state_digest(self) -> object:
+        """Copy the annotated attributes.  Those with their defaults are left out, because older code may lack them."""
+        declaration: Declaration = self.__raft_declaration__
+        state, copier = vars(self), Copier()
+        return {
+            name: snapshots.captured(each, state[name], copier).whole()
+            for name, each in declaration.attributes.items()
+            if not each.is_default(state[name])
+        }
+
+    # ------------------------------------------------------------------------------------ at the start of a node
+
+    def _raft_changed_attribute(self) -> str:
+        attributes = _declaration_of(type(self)).attributes
+        return next((each.title for name, each in attributes.items() if not each.is_default(vars(self)[name])), "")
+
+    def _raft_outline(self, earlier: bytes) -> bytes:
+        return evolution.outline_of(self.__raft_declaration__, earlier)
+
+    def _raft_require_same_defaults(self, earlier: bytes) -> None:
+        evolution.require_same_defaults(self.__raft_declaration__, earlier)
+
+    def _raft_require_readable(self, pieces: Iterable[bytes]) -> None:
+        declaration: Declaration = self.__raft_declaration__
+        if type(self).restore is Replicated.restore:
+            snapshots.read(declaration.name, declaration.attributes, pieces)
+
+
+_set_entry = vars(Replicated)["_raft_entry"].__set__
+_set_guard = vars(Replicated)["_raft_guard"].__set__
+
+
+def _require_known(cls: type, name: str) -> None:
+    """A property may be set, and a test may replace a method."""
+    member = getattr(cls, name, None)
+    if not (callable(member) or isinstance(member, property) or name in ("state_version", "__orig_class__")):
+        raise AttributeError(
+            f"{cls.__name__}.{name} is not annotated as state, so it would not be replicated. Add it to the class "
+            f"statement, with its type and a default"
+        )
+
+
+def _rejection(declaration: Declaration, typed: TypedMethod, error: Exception) -> Rejected:
+    return rejection_for(error, typed.method.title, declaration.logged_failures)
+
+
+def _encoded(declaration: Declaration, typed: TypedMethod, result: object) -> object:
+    return declaration.result_class(typed.method.name, typed.results.encode(result))

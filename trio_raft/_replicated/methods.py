@@ -1,0 +1,143 @@
+"""The decorators ``command`` and ``query``.  On the class, such a method makes a call; on an instance, it runs."""
+
+import inspect
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+
+import attrs
+
+from trio_raft._runtime.topics import is_off_limits
+from trio_raft._values.annotations import signature_of
+from trio_raft._values.method_calls import Command, Query
+
+P = ParamSpec("P")
+ResultT = TypeVar("ResultT")
+
+if TYPE_CHECKING:
+    # What the classes of calls look like to a type checker.
+
+    class CommandCall(Command[ResultT], Generic[P, ResultT]):
+        def __init__(self, *args: P.args, **kwargs: P.kwargs) -> None: ...
+
+    class QueryCall(Query[ResultT], Generic[P, ResultT]):
+        def __init__(self, *args: P.args, **kwargs: P.kwargs) -> None: ...
+
+
+class Method:
+    """A decorated method.  Raises TypeError for a function that cannot be one."""
+
+    def __init__(self, function: Any, kind: type[Any]) -> None:
+        """``kind``: ``Command`` or ``Query``."""
+        _check_function(function, kind)
+        self.function = function
+        self.kind = kind
+        self.name: str = function.__name__
+        self.title: str = function.__qualname__.rpartition("<locals>.")[2]
+        """As errors show it: ``Stock.take``."""
+        signature = signature_of(function)
+        _check_signature(signature, self.title)
+        self.parameters = list(signature.parameters.values())[1:]
+        self.result = signature.return_annotation
+        self.call_class = self._make_call_class()
+        self._by_place = [each.name for each in self.parameters if each.kind is each.POSITIONAL_ONLY]
+        self.__doc__ = function.__doc__
+
+    def _make_call_class(self) -> type[Any]:
+        body = {"__qualname__": self.title, "__module__": self.function.__module__, "__doc__": self.function.__doc__}
+        fields: dict[str, Any] = {
+            each.name: attrs.field(
+                default=attrs.NOTHING if each.default is each.empty else each.default,
+                kw_only=each.kind is each.KEYWORD_ONLY,
+                alias=each.name,
+            )
+            for each in self.parameters
+        }
+        return attrs.frozen(type(self.name, (self.kind,), body), these=fields, slots=False, auto_attribs=False)
+
+    def run(self, machine: object, call: object) -> Any:
+        """Call the method with the arguments of a call."""
+        if not self._by_place:
+            return self.function(machine, **call.__dict__)
+        by_name = dict(call.__dict__)
+        by_place = [by_name.pop(name) for name in self._by_place]
+        return self.function(machine, *by_place, **by_name)
+
+
+class CommandMethod(Method, Generic[P, ResultT]):
+    @overload
+    def __get__(self, instance: None, owner: type | None = None) -> "type[CommandCall[P, ResultT]]": ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[P, ResultT]: ...
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        if instance is None:
+            return self.call_class
+        if is_off_limits(instance):
+            return self._refuse
+        return self.function.__get__(instance, owner)
+
+    def _refuse(self, *_: object, **__: object) -> None:
+        raise RuntimeError(
+            f"{self.title} is a command, so only a command may call it on a node's object: it would change this "
+            f"replica alone. Write node.propose({self.title}(...))"
+        )
+
+
+class QueryMethod(Method, Generic[P, ResultT]):
+    @overload
+    def __get__(self, instance: None, owner: type | None = None) -> "type[QueryCall[P, ResultT]]": ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[P, ResultT]: ...
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        return self.call_class if instance is None else self.function.__get__(instance, owner)
+
+
+def command(method: Callable[Concatenate[Any, P], ResultT], /) -> CommandMethod[P, ResultT]:
+    """Mark a method of a ``Replicated`` class that changes the state: ``await node.propose(Stock.take("tea", 2))``.
+
+    Every server runs it, so it must be fast, and depend only on the state, its arguments and ``Replicated.entry``.
+
+    Raises TypeError for an async or generator method, for ``*args`` and ``**kwargs``, and for a parameter or a result
+    without an annotation.
+    """
+    return CommandMethod(method, Command)
+
+
+def query(method: Callable[Concatenate[Any, P], ResultT], /) -> QueryMethod[P, ResultT]:
+    """Mark a method of a ``Replicated`` class that only reads the state: ``await node.query(Stock.left("tea"))``.
+
+    One server runs it, on a state that includes every write that completed before.  It writes nothing to the log.  It
+    may raise ``NotYet`` to wait, as ``StateMachine.query`` does.
+
+    Raises TypeError as ``command`` does.
+    """
+    return QueryMethod(method, Query)
+
+
+def _check_function(function: Any, kind: type[Any]) -> None:
+    decorator = f"@{kind.__name__.lower()}"
+    if isinstance(function, Method):
+        raise TypeError(f"{function.title} is either a command or a query: remove one decorator")
+    name = getattr(getattr(function, "fget", function), "__qualname__", None) or repr(function)
+    if not inspect.isfunction(function):
+        raise TypeError(f"{name}: {decorator} takes a plain method, not a {type(function).__name__}")
+    for each in (function, inspect.unwrap(function)):
+        if inspect.iscoroutinefunction(each) or inspect.isasyncgenfunction(each):
+            raise TypeError(f"{name} must not be async: it runs in one step. Wait for other things before the call")
+        if inspect.isgeneratorfunction(each):
+            raise TypeError(f"{name} must not be a generator: it runs in one step. Return a list")
+
+
+def _check_signature(signature: inspect.Signature, title: str) -> None:
+    parameters = list(signature.parameters.values())
+    for each in parameters:
+        if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
+            raise TypeError(f"{title} must name each parameter. In place of {each}, take a list or a dict")
+    if not parameters or parameters[0].kind is parameters[0].KEYWORD_ONLY:
+        raise TypeError(f"{title} lacks the parameter self")
+    for each in parameters[1:]:
+        if each.annotation is each.empty:
+            raise TypeError(f"{title}: the parameter {each.name} needs a type annotation, such as {each.name}: str")
+    if signature.return_annotation is signature.empty:
+        raise TypeError(f"{title} needs a type annotation for its result, such as -> None")

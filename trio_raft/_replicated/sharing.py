@@ -1,0 +1,65 @@
+"""Objects that the state holds in several places, such as a user in two dicts.
+
+A command that changes such an object changes it everywhere.  A restored replica must do the same, but the codec writes
+each place by itself.  So a snapshot also has *marks*, which give these places one label::
+
+    marks = [label, {step: marks}]
+
+The label is 0 for an object that only contains shared ones.  A step is a position, or the name of an attribute.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, cast
+
+from trio_raft._values.classes import is_record, state_of, type_of
+
+Marks = list[Any]
+
+
+def marks_of(value: Any, built: Mapping[int, tuple[int, object]], *, offset: int = 0) -> Marks | None:
+    """None if no object in ``built`` is in the value.  ``offset``: the position of its first item."""
+    inner: dict[int | str, Marks] = {}
+    for step, part in _parts(value, offset):
+        if marks := marks_of(part, built):
+            inner[step] = marks
+    label = built[id(value)][0] if id(value) in built else 0
+    return [label, inner] if label or inner else None
+
+
+def _parts(value: Any, offset: int = 0) -> Iterable[tuple[int | str, Any]]:
+    kind = type_of(value)
+    if kind is list or kind is tuple:
+        return enumerate(value, offset)
+    if kind is dict:
+        return enumerate(value.values(), offset)
+    if kind in (str, int, float, bytes) or not is_record(kind):
+        return ()
+    return state_of(value).items()
+
+
+def joined(value: Any, marks: Marks, known: dict[int, Any]) -> Any:
+    """The restored value, with one object for each label.  ``known``: the objects of earlier labels."""
+    label, inner = marks
+    if label in known:
+        return known[label]
+    if inner:
+        changed = {step: joined(part, inner[step], known) for step, part in _parts(value) if step in inner}
+        value = _with_parts(value, changed)
+    if label:
+        known[label] = value
+    return value
+
+
+def _with_parts(value: Any, changed: Mapping[Any, Any]) -> Any:
+    kind = type_of(value)
+    if tuple in kind.__mro__:
+        items = [changed.get(step, part) for step, part in _parts(value)]
+        return cast("Any", tuple).__new__(kind, items)
+    if kind is list or kind is dict:
+        keys = list(value) if kind is dict else range(len(value))
+        for position, part in changed.items():
+            value[keys[position]] = part
+    else:
+        for name, part in changed.items():
+            object.__setattr__(value, name, part)
+    return value

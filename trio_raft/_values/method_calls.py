@@ -1,0 +1,188 @@
+"""Calls of replicated methods (``_replicated/``) as plain data: ``[method, {parameter: value}]``.
+
+A call has all its arguments, so a default that changes later does not change the log.  But an argument that equals its
+default has its name as bytes, and a member that lacks this parameter passes over it.  So a method can gain a parameter
+in a rolling upgrade, and only the calls that use it must wait for all members.
+"""
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+
+import attrs
+import msgpack
+
+from trio_raft._values.classes import are_alike
+from trio_raft._values.hints import Hint
+from trio_raft._values.plain import UPGRADE, Budget, Encode, Exhausted, OtherCode, Shape, UnknownClass
+from trio_raft._values.records import Misfit
+from trio_raft._values.strict import require
+
+ResultT_co = TypeVar("ResultT_co", covariant=True)
+
+
+class Command(Generic[ResultT_co]):
+    """A call of a ``command``, such as ``Stock.take("tea", 2)``.  Pass it to ``propose``.
+
+    It is an instance of ``Stock.take``, and has the arguments as attributes.  The type in brackets is the result's.
+    """
+
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any: ...
+
+
+class Query(Generic[ResultT_co]):
+    """A call of a ``query``, such as ``Stock.left("tea")``.  Pass it to the method ``query`` of a node or a client."""
+
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any: ...
+
+
+@attrs.frozen(eq=False)
+class Signature:
+    """What the calls of one method carry."""
+
+    call_class: type[Any]
+    overridden: tuple[type[Any], ...]
+    """The classes of calls of the methods that this one overrides.  Their calls are taken, too."""
+    parameters: Mapping[str, Hint]
+    defaults: Mapping[str, Any]
+
+
+class MethodCalls:
+    """A type for ``Shapes``: each subclass stands for the commands or the queries of one class."""
+
+    owner: ClassVar[str]
+    """The name of that class."""
+    kind: ClassVar[type[Any]]
+    """``Command`` or ``Query``."""
+    signatures: ClassVar[Mapping[str, Signature]]
+
+
+def are_method_calls(kind: object) -> bool:
+    return isinstance(kind, type) and MethodCalls in kind.__bases__
+
+
+def calls_shape(calls: type[MethodCalls], parts: Mapping[str, Mapping[str, Shape]]) -> Shape:
+    """``parts``: the shapes of each method's parameters."""
+    shapes = {name: _call_shape(signature, parts[name]) for name, signature in calls.signatures.items()}
+    encoders = {
+        call_class: (name, shapes[name].encode)
+        for name, signature in calls.signatures.items()
+        for call_class in (signature.call_class, *signature.overridden)
+    }
+
+    def encode(call: Any, budget: Budget) -> Any:
+        try:
+            name, encode_arguments = encoders[call.__class__]
+        except KeyError:
+            raise wrong_call(calls, call) from None
+        return [name, encode_arguments(call, budget)]
+
+    def structure(plain: Any, _: Any) -> Any:
+        require(plain, list)
+        name, arguments = plain
+        if name not in shapes:
+            require(name, str)
+            problem = f"{calls.owner} has no {calls.kind.__name__.lower()} {name[:200]!r}"
+            raise UnknownClass(f"{problem}. {UPGRADE}. If the method was renamed or removed, put it back", name, shapes)
+        return shapes[name].structure(arguments, None)
+
+    def weigh(plain: Any, budget: Budget) -> None:
+        match plain:
+            case [str() as name, arguments] if name in shapes:
+                shapes[name].weigh(arguments, budget)
+            case _:
+                pass
+
+    return Shape(encode, structure, weigh=weigh)
+
+
+def wrong_call(calls: type[MethodCalls], call: Any) -> TypeError:
+    """The error for a value that is none of these calls."""
+    is_class = isinstance(call, type)
+    given: Any = call if is_class else call.__class__
+    name, wanted = given.__qualname__, calls.kind.__name__.lower()
+    if not issubclass(given, Command | Query):
+        return TypeError(f"expected a {wanted} of {calls.owner}, as in {calls.owner}.method(...), got {name}")
+    if is_class:
+        return TypeError(f"{name} lacks its arguments: write {name}(...)")
+    if issubclass(given, calls.kind):
+        return TypeError(f"{name} is no {wanted} of {calls.owner}")
+    if issubclass(given, Query):
+        return TypeError(f"{name} is a query: pass it to query, not to propose")
+    return TypeError(f"{name} is a command: pass it to propose, not to query")
+
+
+def _arguments_encoder(signature: Signature, parts: Mapping[str, Shape]) -> Encode:
+    call_class, defaults = signature.call_class, signature.defaults
+    size, steps = sum(len(name) + 2 for name in parts), len(parts) + 2
+
+    def encode(call: Any, budget: Budget) -> Any:
+        budget.size -= size  # This is ``spend``, without a call for each command.
+        budget.steps -= steps
+        if budget.size < 0 or budget.steps < 0:
+            raise Exhausted
+        plain: dict[str | bytes, Any] = {}
+        for name, value in call.__dict__.items():
+            try:
+                item = parts[name].encode(value, budget)
+            except (TypeError, ValueError, KeyError, Misfit) as problem:
+                raise _misfit(problem, call_class, name) from None
+            is_default = name in defaults and (value is defaults[name] or are_alike(value, defaults[name]))
+            plain[name.encode() if is_default else name] = item
+        return plain
+
+    return encode
+
+
+def _call_shape(signature: Signature, parts: Mapping[str, Shape]) -> Shape:
+    call_class = signature.call_class
+    names: dict[Any, str] = {key: name for name in parts for key in (name, name.encode())}
+    """By either form of key."""
+
+    def structure(plain: Any, _: Any) -> Any:
+        require(plain, dict)
+        call: Any = object.__new__(call_class)
+        arguments = call.__dict__
+        for key, item in plain.items():
+            if key in names:
+                name = names[key]
+                arguments[name] = parts[name].structure(item, None)
+            elif key.__class__ is not bytes:
+                problem = f"{call_class.__qualname__} has no parameter {key!r:.200}"
+                raise OtherCode(f"{problem}. {UPGRADE}. If the parameter was renamed or removed, put it back")
+        if len(arguments) < len(parts):
+            _add_defaults(signature, parts, arguments)
+        return call
+
+    def weigh(plain: Any, budget: Budget) -> None:
+        if plain.__class__ is dict:
+            budget.spend(0, len(plain) + 2)
+            for key in plain.keys() & names.keys():
+                parts[names[key]].weigh(plain[key], budget)
+
+    return Shape(_arguments_encoder(signature, parts), structure, weigh=weigh)
+
+
+def _misfit(problem: Exception, call_class: type, name: str) -> Misfit:
+    if isinstance(problem, KeyError):
+        problem = TypeError("the method that overrides it has no such parameter")
+    return Misfit(problem, call_class, name)
+
+
+def _add_defaults(signature: Signature, parts: Mapping[str, Shape], arguments: dict[str, Any]) -> None:
+    """For a call that older code wrote."""
+    for name in [name for name in parts if name not in arguments]:
+        if name not in signature.defaults:
+            problem = f"a call of {signature.call_class.__qualname__} lacks {name!r}, because older code wrote it"
+            raise OtherCode(f"{problem}; give every new parameter a default")
+        # A copy, because the method may keep it in the state.
+        data = packed_default(parts[name], signature.defaults[name])
+        arguments[name] = parts[name].structure(msgpack.unpackb(data, strict_map_key=False), None)
+
+
+def packed_default(shape: Shape, value: object) -> bytes:
+    """Raises TypeError, ValueError and Misfit."""
+    return msgpack.packb(shape.encode(value, Budget()))
