@@ -17,6 +17,7 @@ from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._types.event import Event
+from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
 from trio_raft.store._client.values import Duration
 from trio_raft.sync._caller import Caller, in_doubt
@@ -25,6 +26,7 @@ from trio_raft.sync._leadership import LeadershipScope, hold_leadership, run_whi
 from trio_raft.sync._timeouts import seconds_of
 from trio_raft.sync._writes import Session, Ticket
 
+ValueT = TypeVar("ValueT")
 T = TypeVar("T")
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -143,6 +145,15 @@ class Node(Generic[MachineT_co]):
 
     # ------------------------------------------------------------------------------------ writes
 
+    @overload
+    def propose(
+        self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT], *, timeout: Duration | None = None
+    ) -> ValueT: ...
+    @overload
+    def propose(
+        self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
+    ) -> ResultT: ...
+
     def propose(
         self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
     ) -> ResultT:
@@ -152,11 +163,25 @@ class Node(Generic[MachineT_co]):
         """
         return self._caller.ask(timeout, partial(_propose, self._inner, self._take(command)))
 
+    @overload
+    def submit(
+        self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT], *, timeout: Duration | None = None
+    ) -> Ticket[ValueT]: ...
+    @overload
+    def submit(
+        self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
+    ) -> Ticket[ResultT]: ...
+
     def submit(
         self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
     ) -> Ticket[ResultT]:
         """Append a command to the leader's log, and return a ticket.  After a timeout, it is not in the log."""
         return Ticket(self._caller, self._caller.ask(timeout, partial(self._inner.submit, self._take(command))))
+
+    @overload
+    def submit_nowait(self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT]) -> Ticket[ValueT]: ...
+    @overload
+    def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
     def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]:
         """``submit``, but raises ``trio.WouldBlock`` where that would wait."""
@@ -182,6 +207,16 @@ class Node(Generic[MachineT_co]):
     ) -> T:
         """Call ``function(machine)`` in the node's thread, and return its value.  Return copies of what may change."""
         return self._caller.ask(timeout, partial(self._inner.read, function, consistency=consistency))
+
+    @overload
+    def query(
+        self: "Node[Answers[Query[Any], Any]]",
+        question: Query[ValueT],
+        *,
+        timeout: Duration | None = None,  # type: ignore[type-var]
+    ) -> ValueT: ...
+    @overload
+    def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT, *, timeout: Duration | None = None) -> T: ...  # type: ignore[type-var]
 
     def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT, *, timeout: Duration | None = None) -> T:  # type: ignore[type-var]
         """Return the answer of the state machine's ``query``.  Waits while that raises NotYet."""

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import tzinfo
 from functools import partial
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Generic, Self, TypeVar, cast, overload
 
 import trio
 
@@ -18,6 +18,7 @@ from trio_raft._bridge.blocking import OpenOnDemand, call, start_thread, within
 from trio_raft._bridge.thread import Block
 from trio_raft._calls.arguments import copy_of
 from trio_raft._client.client import Addresses
+from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
 from trio_raft.store import (
     TLS,
@@ -337,6 +338,23 @@ class Store(Generic[OwnT_co]):
         )
         return must_be_entered(blocks, "worker")
 
+    @overload
+    def propose(
+        self: "Store[StateMachine[Command[Any], Any]]",
+        command: Command[ValueT],
+        *,
+        holding: Lease | None = None,
+        timeout: Duration | None = None,
+    ) -> ValueT: ...
+    @overload
+    def propose(
+        self: "Store[StateMachine[CommandT, ResultT]]",
+        command: CommandT,
+        *,
+        holding: Lease | None = None,
+        timeout: Duration | None = None,
+    ) -> ResultT: ...
+
     def propose(
         self: "Store[StateMachine[CommandT, ResultT]]",
         command: CommandT,
@@ -347,6 +365,15 @@ class Store(Generic[OwnT_co]):
         """Apply a command to your own machine, once, and return its result."""
         propose = self._store.get().value._own.proposal(command, held_id("holding", holding))  # noqa: SLF001
         return cast("ResultT", self._call(timeout, lambda _: propose()))
+
+    @overload
+    def query(
+        self: "Store[Answers[Query[Any], Any]]", question: Query[ValueT], *, timeout: Duration | None = None
+    ) -> ValueT: ...
+    @overload
+    def query(
+        self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT, *, timeout: Duration | None = None
+    ) -> AnswerT: ...
 
     def query(
         self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT, *, timeout: Duration | None = None

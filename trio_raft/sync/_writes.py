@@ -4,7 +4,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar, overload
 
 import trio
 
@@ -13,9 +13,11 @@ from trio_raft._bridge.blocking import call
 from trio_raft._bridge.thread import Block
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.session import SESSION_LIFETIME
+from trio_raft._values.method_calls import Command
 from trio_raft.store._client.values import Duration
 from trio_raft.sync._caller import Caller, in_doubt
 
+ValueT = TypeVar("ValueT")
 T = TypeVar("T")
 CommandT = TypeVar("CommandT")
 ResultT = TypeVar("ResultT")
@@ -75,7 +77,20 @@ class Session(Generic[CommandT, ResultT]):
     def __exit__(self, *error: object) -> None:
         self.close()
 
-    def propose(self, command: CommandT, *, key: CommandKey | None = None, timeout: Duration | None = None) -> ResultT:
+    @overload
+    def propose(
+        self: "Session[Command[Any], Any]",
+        command: Command[ValueT],
+        *,
+        key: CommandKey | None = None,
+        timeout: Duration | None = None,
+    ) -> ValueT: ...
+    @overload
+    def propose(
+        self, command: CommandT, *, key: CommandKey | None = None, timeout: Duration | None = None
+    ) -> ResultT: ...
+
+    def propose(self, command: Any, *, key: CommandKey | None = None, timeout: Duration | None = None) -> Any:
         """See ``trio_raft.Session.propose``.  After a timeout that is no NoLeader, it may still be applied, once."""
         return self._ask(timeout, partial(self._inner.propose, self._take(command), key=key))
 
