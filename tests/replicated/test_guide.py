@@ -1,0 +1,67 @@
+"""docs/replicated-classes.md: each example runs as printed."""
+
+import pytest
+import trio
+
+import trio_raft
+from tests.support.manual import blocks, opening
+from tests.support.ports import held_ports
+from trio_raft.testing import ClusterSettings
+
+PAGE = "replicated-classes"
+
+
+def defined(*titles):
+    """The names of the opening program, and of the examples of these sections."""
+    names = {"__name__": "stock"}
+    for source in [opening(PAGE), *(blocks(PAGE, title)[0] for title in titles)]:
+        exec(source, names)
+    return names
+
+
+def test_program_prints_what_the_page_shows(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    with held_ports(1) as [port]:
+        exec(opening(PAGE).replace("7101", str(port)), {"__name__": "__main__"})
+    assert capsys.readouterr().out == opening(PAGE, "text")
+
+
+async def test_dict_counter_and_lock_take_25_lines_with_snapshots(raft_cluster):
+    title = "A dict, a counter and a lock"
+    assert len(blocks(PAGE, title)[0].splitlines()) <= 25
+    shared = defined(title)["Shared"]
+    async with raft_cluster(shared, size=1) as cluster:
+        node = await cluster.wait_leader()
+        await node.propose(shared.put("colour", "red"))
+        assert await node.propose(shared.add()) == 1
+        assert await node.propose(shared.lock("ada", 60))
+        await node.snapshot()
+        await cluster.restart("n1")
+        node = await cluster.wait_leader()
+        assert await node.query(shared.get("colour")) == "red"
+        assert await node.propose(shared.add(2)) == 3
+        assert not await node.propose(shared.lock("bob", 60))
+        await trio.sleep(61)
+        assert await node.propose(shared.lock("bob", 60))
+        await node.propose(shared.lock("bob", ttl=0))
+        assert await node.propose(shared.lock("ada", 60))
+
+
+def test_unit_test_passes():
+    defined("A dict, a counter and a lock", "Tests")["test_the_lock_expires"]()
+
+
+async def test_second_version_is_deployed(raft_cluster):
+    old, new = defined()["Stock"], defined("A second version")["Stock"]
+    async with raft_cluster(old, ClusterSettings(max_clients=1)) as cluster, cluster.open_client() as client:
+        await client.propose(old.add("tea", 3))
+        for left, node_id in [(2, "n1"), (1, "n2")]:
+            await cluster.deploy(new, node_id)
+            assert await client.propose(old.take("tea")) == left
+        await cluster.deploy(new, "n3")
+        await trio.sleep(3)
+        with pytest.raises(trio_raft.Rejected, match="sold out"):
+            await client.propose(old.take("tea"))
+        await client.propose(old.add("tea", 2))
+        assert await client.propose(old.take("tea", 2)) == 1
+        assert await cluster.client().query(new.sales()) == 2
