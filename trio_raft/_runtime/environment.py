@@ -52,6 +52,10 @@ class Worker(enum.Enum):
     """Reading the files of ``Config.tls``, which may be on a network."""
 
 
+def no_work() -> None:
+    """Give this to a worker to wait until all its earlier work is done."""
+
+
 class Clock(Protocol):
     """The clock of one node, in seconds."""
 

@@ -28,7 +28,7 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
-from trio_raft._runtime.environment import Environment, TrioClock, Worker, seeded_by_the_system
+from trio_raft._runtime.environment import Environment, TrioClock, Worker, no_work, seeded_by_the_system
 from trio_raft._runtime.forks import close_socket_in_children
 from trio_raft._runtime.platform import send_wakeup
 
@@ -63,11 +63,23 @@ class WorkerThreads:
             raise
 
     async def __call__(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        # A node may close at the exit of the program, when Python 3.12 starts no thread any more.
+        if function is no_work and self._is_idle(worker):
+            await trio.lowlevel.checkpoint()
+            return function(*args)
         if (thread := self._threads.get(worker)) is not None:
             return await thread.run(partial(function, *args))
         if worker is Worker.MACHINE and self._machine is not None:
             return await _thread_of(self._machine).run(partial(function, *args))
         return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True, limiter=self._limiters[worker])
+
+    def _is_idle(self, worker: Worker) -> bool:
+        """Is it certain that no call of this worker runs or waits?"""
+        if worker in self._threads:
+            return self._threads[worker].is_idle
+        if worker is Worker.MACHINE and self._machine is not None:
+            return False  # Its thread runs already.
+        return not self._limiters[worker].borrowed_tokens
 
     def close(self) -> None:
         """End the threads; a busy one ends after its call.  Only the machine's takes further calls.  Idempotent."""
@@ -197,6 +209,10 @@ class _WorkerThread:
         self._close_lock = threading.Lock()
         """Held while the thread sends its wake-up, and while the sockets are closed.  Otherwise the thread could send
         to a descriptor that was closed and given to another file."""
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._is_taken and not self._busy
 
     # Protected: Ctrl-C between setting _busy and starting the call would leave a worker that is busy for ever.
     @trio.lowlevel.enable_ki_protection

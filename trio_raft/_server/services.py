@@ -26,7 +26,7 @@ from trio_raft._errors import (
     combined_error,
 )
 from trio_raft._rules.state import Role
-from trio_raft._runtime.environment import Worker
+from trio_raft._runtime.environment import Worker, no_work
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.quarantine import save_quarantine
 from trio_raft._server.core.rivals import watch_for_rival
@@ -155,7 +155,7 @@ class Services:
                 scope.shield = True
                 await self._server.snapshots.io.remove_abandoned()
                 if self._machine_writes_notes and self._scope.cancel_called:
-                    await self._server.environment.run_blocking(Worker.MACHINE, _nothing)
+                    await self._server.environment.run_blocking(Worker.MACHINE, no_work)
 
     def _close_stores(self, failures: list[BaseException]) -> None:
         """Close the stores.  They may be the user's own; an exception counts as a failure of the node."""
@@ -227,7 +227,7 @@ class Services:
             await self._server.snapshots.io.remove_abandoned()
             # The work was cancelled, but its threads may still run and hold the directory's lock.  Wait for them.
             for worker in (Worker.PREPARE, Worker.READ, Worker.SNAPSHOT, Worker.TRANSFER, Worker.MACHINE):
-                await self._server.environment.run_blocking(worker, _nothing)
+                await self._server.environment.run_blocking(worker, no_work)
 
     async def _run_roles(self) -> None:
         """Run the current role until a transition cancels its scope, and then the next one."""
@@ -240,7 +240,3 @@ class Services:
             with trio.CancelScope() as server.role_scope:
                 await _ROLES[server.state.role](server)
             await trio.lowlevel.checkpoint()
-
-
-def _nothing() -> None:
-    """Called in a worker: it returns when all earlier work of this worker is done."""
