@@ -54,6 +54,7 @@ SLOW = (
     *files(
         "tests/store", "schedules_under_faults thresholds under_faults watches worker_commands workers_under_faults"
     ),
+    *files("tests/sync", "cluster programs"),
     *files("tests/tasks", "cancel clients election faulty_members joining leadership session_series"),
     *files("tests/tasks", "snapshot_sending start_errors"),
     *files("tests/tools", "cli manners startup"),

@@ -16,6 +16,7 @@ from starlette.routing import Mount
 import trio_raft
 from tests.aio import support as with_asyncio
 from tests.monitoring.support import Notes, client_of, web_of
+from tests.sync.support import plain_node
 from trio_raft import monitoring
 
 LIVE_ROUTES = ("status", "metrics", "livez", "readyz")
@@ -97,6 +98,17 @@ async def test_mounted_on_asyncio(tmp_path):
         await check_routes(client_of(application, root_path="/api"), "/api")
         assert (await client_of(application, root_path="/api").get("/livez")).status_code == 200
         unused = monitoring.application(node)
+    for route in LIVE_ROUTES:
+        assert (await client_of(unused).get(route)).status_code == 503
+
+
+@with_asyncio.on_asyncio
+async def test_node_of_plain_python(tmp_path):
+    with plain_node(tmp_path) as node:
+        await check_routes(client_of(in_starlette(monitoring.application(node), "/raft")), "/raft")
+        collector, unused = monitoring.Collector(node), monitoring.application(node)
+        assert any(metric.samples for metric in collector.collect())
+    assert not any(metric.samples for metric in collector.collect())
     for route in LIVE_ROUTES:
         assert (await client_of(unused).get(route)).status_code == 503
 

@@ -1,4 +1,4 @@
-"""What differs between a node on Trio and one for asyncio: locks, clocks, and how to reach its thread."""
+"""What differs between a node on Trio and one in a thread of its own: locks, clocks, and how to reach that thread."""
 
 import asyncio
 import math
@@ -12,26 +12,31 @@ from typing import Any, Generic, TypeAlias, TypeVar
 
 import trio
 
-from trio_raft import Node, RaftError, Statistics, aio
+from trio_raft import ClusterStatus, Node, RaftError, Statistics, aio, sync
 
 T = TypeVar("T")
 
-AnyNode: TypeAlias = Node[Any] | aio.Node[Any]
+AnyNode: TypeAlias = Node[Any] | aio.Node[Any] | sync.Node[Any]
 
 PATIENCE = 5.0
 """Seconds for which another thread waits for the node's event loop."""
 
 
 def check_node(node: object) -> None:
-    if not isinstance(node, Node | aio.Node):
+    if not isinstance(node, Node | aio.Node | sync.Node):
         raise TypeError(
-            f"expected a Node of trio_raft or trio_raft.aio, not {type(node).__name__}; pass store.node for a store"
+            f"expected a Node of trio_raft, trio_raft.aio or trio_raft.sync, not {type(node).__name__}; pass "
+            f"store.node for a store"
         )
 
 
 async def ask(node: AnyNode, quick_call: Callable[[], T]) -> T:
     """Make a call of the node that is not async, and leave asyncio's loop free meanwhile."""
-    return await asyncio.to_thread(quick_call) if isinstance(node, aio.Node) else quick_call()
+    return quick_call() if isinstance(node, Node) else await asyncio.to_thread(quick_call)
+
+
+async def status_of(node: AnyNode) -> ClusterStatus:
+    return await asyncio.to_thread(node.status) if isinstance(node, sync.Node) else await node.status()
 
 
 async def open_statistics(node: AnyNode) -> Statistics:
@@ -47,6 +52,8 @@ async def passes_barrier(node: AnyNode, *, within: float) -> bool:
     with suppress(RaftError, TimeoutError, trio.TooSlowError):
         if isinstance(node, aio.Node):
             await asyncio.wait_for(node.barrier(), within)
+        elif isinstance(node, sync.Node):
+            await asyncio.to_thread(node.barrier, timeout=within)
         else:
             with trio.fail_after(within):
                 await node.barrier()
@@ -59,6 +66,8 @@ def from_any_thread(node: AnyNode) -> Callable[[], Statistics | None]:
     if isinstance(node, aio.Node):
         # Its own ``statistics`` has no time limit.
         take: Callable[[], Statistics] = partial(_through, node._portal.soon, node._inner)  # noqa: SLF001
+    elif isinstance(node, sync.Node):
+        take = partial(_through, node._caller.soon, node._inner)  # noqa: SLF001
     elif trio.lowlevel.in_trio_run():
         token, home = trio.lowlevel.current_trio_token(), threading.get_ident()
 
@@ -100,7 +109,7 @@ class Shared(Generic[T]):
 
     def __init__(self, node: AnyNode, make: Callable[[], Awaitable[T]], *, seconds: float) -> None:
         self._make, self._seconds = make, seconds
-        on_asyncio = isinstance(node, aio.Node)
+        on_asyncio = not isinstance(node, Node)
         self._turn = asyncio.Lock() if on_asyncio else trio.Lock()
         self._now: Callable[[], float] = time.monotonic if on_asyncio else trio.current_time
         self._value: T

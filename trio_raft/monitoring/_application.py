@@ -1,7 +1,7 @@
 """The ASGI application."""
 
 from collections.abc import Awaitable, Callable, MutableMapping
-from functools import cache
+from functools import cache, partial
 from importlib import resources
 from typing import Any, TypeAlias
 from urllib.parse import quote, unquote_to_bytes
@@ -10,7 +10,7 @@ import attrs
 import trio
 from prometheus_client import generate_latest
 
-from trio_raft.monitoring._access import AnyNode, Shared, ask, check_node, open_statistics
+from trio_raft.monitoring._access import AnyNode, Shared, ask, check_node, open_statistics, status_of
 from trio_raft.monitoring._collector import Taken
 from trio_raft.monitoring._readiness import readiness
 from trio_raft.monitoring._report import report
@@ -47,8 +47,8 @@ def application(node: AnyNode) -> Callable[[Any, Receive, Send], Awaitable[None]
     """An ASGI application with a status page, ``/status``, ``/metrics``, ``/livez`` and ``/readyz``.
 
     Mount it under any prefix.  It must run in the event loop that has opened the node: Trio's for a ``trio_raft.Node``,
-    asyncio's for a ``trio_raft.aio.Node``.  It is read-only, and has no authentication.  Once the node is closed, it
-    answers with 503.
+    asyncio's for a ``trio_raft.aio.Node``.  For a ``trio_raft.sync.Node``, it runs in any one loop of asyncio.  It is
+    read-only, and has no authentication.  Once the node is closed, it answers with 503.
 
     Raises TypeError for anything but a node.
     """
@@ -60,7 +60,7 @@ class _Application:
     def __init__(self, node: AnyNode) -> None:
         self._node = node
         self._files = _page_files()
-        self._round = Shared(node, node.status, seconds=STATUS_SECONDS)
+        self._round = Shared(node, partial(status_of, node), seconds=STATUS_SECONDS)
         self._routes: dict[str, Callable[[], Awaitable[_Response]]] = {
             "/metrics": Shared(node, self._metrics, seconds=LOCAL_SECONDS).get,
             "/status": Shared(node, self._status, seconds=LOCAL_SECONDS).get,

@@ -87,8 +87,14 @@ class Caller:
     def now(self, function: Callable[[], T]) -> T:
         """Call a quick function in the node's thread.  The state machine may do this, too."""
         self.refuse_fork()
+        refuse_green_threads()
         with self._naming_failure():
             return call_now(self.bridge, function)
+
+    def soon(self, function: Callable[[], object]) -> None:
+        """Let the node's thread call a function, without waiting for it.  Raises ``trio.ClosedResourceError``."""
+        if self.is_forked or not self.bridge.soon(function):
+            raise trio.ClosedResourceError
 
     @contextmanager
     def in_job(self, run: InJob) -> Iterator[None]:
@@ -107,20 +113,19 @@ class Caller:
                 f"use a trio_raft.SyncClient"
             )
 
-    def refuse_to_block(self) -> None:
-        """Raise RuntimeError where a wait for the node would never end, or would stop an event loop of Trio."""
-        self.refuse_fork()
-        refuse_green_threads()  # The patch may have come after the thread.
+    def refuse_own_thread(self) -> None:
+        """Raise RuntimeError where a wait for the node would never end."""
         if threading.current_thread() is self.bridge or is_worker_of(self.bridge.token):
             raise RuntimeError(
                 "this call would wait for the node, which waits for the caller. A state machine, a log handler and a "
                 "function for read or wait_for must not make it. Make it in another thread, and do not wait for that"
             )
-        if trio.lowlevel.in_trio_run():
-            raise RuntimeError("this call would block Trio's event loop. Use trio_raft.open_node instead")
 
     def _call(self, function: Callable[[], Awaitable[T]]) -> T:
-        self.refuse_to_block()
+        self.refuse_fork()
+        self.refuse_own_thread()
+        refuse_trio()
+        refuse_green_threads()  # The patch may have come after the thread.
         for run, thread in self._jobs.copy().items():
             if thread is threading.current_thread():
                 function = partial(run, function)
@@ -147,6 +152,11 @@ class Caller:
 
     def _why_no_leader(self) -> str:
         return self._opened.value.statistics().why_no_leader
+
+
+def refuse_trio() -> None:
+    if trio.lowlevel.in_trio_run():
+        raise RuntimeError("this call would block Trio's event loop. Use trio_raft.open_node instead")
 
 
 async def in_doubt(function: Callable[[], Awaitable[T]]) -> T:

@@ -5,6 +5,7 @@ House rule: an item is kept on this side in the step in which it is taken, so a 
 
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
 import trio
@@ -33,16 +34,16 @@ class Feed(Generic[T]):
         return self
 
     def __next__(self) -> T:
-        while True:
-            try:
-                item = self._kept.popleft()
-                break
-            except IndexError:
-                pass
-            self._caller.wait(self._seconds, self._fetch, is_ready=lambda: True)
+        item = self._next_kept()
         if isinstance(item, Exception):
             raise item
         return item
+
+    def _next_kept(self) -> T | Exception:
+        while True:
+            with suppress(IndexError):  # Another thread may be quicker.
+                return self._kept.popleft()
+            self._caller.wait(self._seconds, self._fetch, is_ready=lambda: True)
 
     async def _fetch(self) -> None:
         async with self._turn:

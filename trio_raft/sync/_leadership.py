@@ -89,8 +89,8 @@ def hold_leadership(caller: Caller, node: "trio_raft.Node[Any]", timeout: Durati
             raise inner.lost() from caller.failure
     finally:
         # Ctrl-C may have come between two of these steps.
-        if not caller.is_forked:
-            caller.bridge.soon(block.cancel)
+        with suppress(trio.ClosedResourceError):
+            caller.soon(block.cancel)
 
 
 def run_while_leading(

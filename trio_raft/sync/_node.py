@@ -20,10 +20,10 @@ from trio_raft._types.event import Event
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
 from trio_raft.store._client.values import Duration
-from trio_raft.sync._caller import Caller, in_doubt
+from trio_raft.sync._caller import Caller, in_doubt, refuse_trio
 from trio_raft.sync._feeds import EventReceiver, Feed
 from trio_raft.sync._leadership import LeadershipScope, hold_leadership, run_while_leading
-from trio_raft.sync._timeouts import seconds_of
+from trio_raft.sync._timeouts import ANSWER_SECONDS, seconds_of
 from trio_raft.sync._writes import Session, Ticket
 
 ValueT = TypeVar("ValueT")
@@ -140,8 +140,8 @@ class Node(Generic[MachineT_co]):
             receiver = self._caller.now(lambda: stack.enter_context(self._inner.events()))
             yield EventReceiver(self._caller, receiver, seconds_of(timeout))
         finally:
-            if not self._caller.is_forked:
-                self._caller.bridge.soon(stack.close)
+            with suppress(trio.ClosedResourceError):
+                self._caller.soon(stack.close)
 
     # ------------------------------------------------------------------------------------ writes
 
@@ -346,8 +346,8 @@ class Node(Generic[MachineT_co]):
 
     def wait_leader(self, *, timeout: Duration | None = None) -> trio_raft.ServerId:
         """Wait until this server knows a leader, and return its id.  Its TimeoutError says why there is none."""
-        if (leader := self._inner.leader) is not None:
-            return leader
+        if seconds_of(timeout) == 0 and self.leader is not None:
+            timeout = ANSWER_SECONDS
         return self._caller.ask(timeout, self._inner.wait_leader)
 
     def wait_applied(self, index: trio_raft.LogIndex, *, timeout: Duration | None = None) -> None:
@@ -378,7 +378,7 @@ class Node(Generic[MachineT_co]):
         """
         if self._caller.is_forked:
             return
-        self._caller.refuse_to_block()
+        self._caller.refuse_own_thread()
         self._opened.close()
         if self._opened.problem is not None:
             raise self._opened.problem
@@ -408,8 +408,7 @@ def open_node(
 
     Raises the errors of ``trio_raft.open_node``; RuntimeError inside a Trio program, and under gevent.
     """
-    if trio.lowlevel.in_trio_run():
-        raise RuntimeError("this call would block Trio's event loop. Use trio_raft.open_node instead")
+    refuse_trio()
     opening = partial(
         trio_raft.open_node, config, machine, log_store=log_store, snapshot_store=snapshot_store, transport=transport
     )

@@ -105,7 +105,7 @@ class Session(Generic[CommandT, ResultT]):
     def close(self) -> None:
         """Let the cluster forget the session.  Its keys stay valid.  Closing twice does no harm."""
         if not self._caller.is_forked:
-            self._caller.refuse_to_block()
+            self._caller.refuse_own_thread()
             self._is_closed = True
             with suppress(trio.ClosedResourceError):
                 call(self._caller.bridge, self._block.leave)
@@ -117,5 +117,5 @@ class Session(Generic[CommandT, ResultT]):
 
 
 def _end_forgotten(caller: Caller, block: Block[Any]) -> None:
-    if not caller.is_forked:
-        caller.bridge.soon(block.cancel)
+    with suppress(trio.ClosedResourceError):
+        caller.soon(block.cancel)
