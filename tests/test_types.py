@@ -114,6 +114,29 @@ async def use_aio_node(config: trio_raft.Config) -> None:
         node.machine  # wrong: machine
 
 
+def use_sync_node(config: trio_raft.Config) -> None:
+    def job(leadership: trio_raft.sync.LeadershipScope) -> None:
+        leadership.sleep("5s")
+
+    with trio_raft.sync.open_node(config, Store()) as node, node.session() as session:
+        number: int = node.propose(Put("a", 1), timeout=5)
+        number = node.submit(Remove("a")).wait()
+        number = session.propose(Remove("a"))
+        value: int | None = node.read(lambda store: store.values.get("a"))
+        value = node.query("a")
+        node.run_while_leading(job)
+        for entry in node.changes():
+            command: Put | Remove = entry.command
+            number = entry.command  # wrong: int
+
+        node.read(lambda store: store.vlaues)  # wrong: vlaues
+        node.propose("text")  # wrong: Put
+        session.propose("text")  # wrong: Put
+        node.query(3)  # wrong: str
+        number = node.query("a")  # wrong: int
+        node.machine  # wrong: machine
+
+
 async def use_any_store(node: trio_raft.Node[trio_raft.StateMachine[Put | Remove, int]]) -> None:
     await node.propose(Remove("a"))
 

@@ -1,12 +1,13 @@
 """The code of docs/without-trio.md runs as printed."""
 
 import asyncio
+import threading
 from ast import PyCF_ALLOW_TOP_LEVEL_AWAIT
 
 import pytest
 
 import trio_raft.aio
-from tests.aio.support import on_asyncio
+from tests.aio.support import PATIENCE, on_asyncio
 from tests.support.manual import blocks, opening
 from tests.support.ports import held_ports
 
@@ -37,3 +38,16 @@ async def test_calls_run(program, capsys):
             await asyncio.to_thread(exec, blocks("without-trio", "Plain Python")[0], names)
         await eval(compile(write + read, "manual", "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
     assert (names["value"], capsys.readouterr().out) == (2, "")
+
+
+def test_node_in_plain_python(program):
+    names = {"__name__": "manual", "threading": threading}
+    exec(program.removesuffix("asyncio.run(main())\n"), names)
+    names["config"] = trio_raft.Config(
+        node_id="n1", cluster_id="counter", members=names["MEMBERS"], data_directory="n1"
+    )
+    exec(blocks("without-trio", "A node in plain Python")[0], names)
+    assert names["value"] == 2
+    with trio_raft.sync.open_node(names["config"], names["Counter"]()) as names["node"]:
+        exec(blocks("without-trio", "Leader jobs in threads")[0], names)
+        names["node"].wait_for(lambda node: node.machine.value == 3, timeout=PATIENCE)

@@ -69,7 +69,7 @@ def members(cls, source):
             yield f"caught_as_{base.__name__}: object"
     if attrs.has(cls):
         names.update(attrs.fields_dict(cls))
-    if cls.__name__ in MADE_BY_THE_LIBRARY or cls.__module__.startswith("trio_raft.aio"):
+    if cls.__name__ in MADE_BY_THE_LIBRARY or cls.__module__.startswith(("trio_raft.aio", "trio_raft.sync")):
         names.discard("__init__")
     for name in sorted(names):
         if not name.startswith("_") or name in PROTOCOLS:
