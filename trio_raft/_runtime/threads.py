@@ -24,7 +24,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple, cast
 
 import trio
 
@@ -66,7 +66,7 @@ class WorkerThreads:
         # A node may close at the exit of the program, when Python 3.12 starts no thread any more.
         if function is no_work and self._is_idle(worker):
             await trio.lowlevel.checkpoint()
-            return function(*args)
+            return cast("T", None)
         if (thread := self._threads.get(worker)) is not None:
             return await thread.run(partial(function, *args))
         if worker is Worker.MACHINE and self._machine is not None:
