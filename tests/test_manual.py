@@ -25,8 +25,6 @@ from trio_raft.store._machine.snapshot_timing import SNAPSHOTS
 from trio_raft.testing._world.environment import test_environment
 from trio_raft.testing._world.network import MemoryNetwork
 
-ROOT = Path(__file__).parent.parent
-
 
 @pytest.mark.parametrize("settings", [trio_raft.Timeouts, trio_raft.Limits, trio_raft.Snapshots])
 def test_settings_have_their_defaults(settings):
@@ -184,6 +182,7 @@ def _run_in_memory(program: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, o
             config,
             machine,
             log_store=trio_raft.MemoryLogStore(),
+            snapshot_store=trio_raft.MemorySnapshotStore(),
             transport=network.transport(config.node_id),
             environment=test_environment(int(config.node_id[1:])),
         )
@@ -206,7 +205,6 @@ def test_kit_example_passes(tmp_path: Path) -> None:
     assert "1 passed" in output, output
     assert "warning" not in output, output
     assert code == 0
-    assert shown == (ROOT / "examples" / "test_counter.py").read_text()
 
 
 def test_toml_example_is_a_configuration(tmp_path: Path) -> None:

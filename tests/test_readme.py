@@ -19,12 +19,13 @@ def counter():
 
 async def test_counter_counts_on_every_server(raft_cluster):
     """Each server's propose returns the new value."""
-    async with raft_cluster(counter()) as cluster:
+    machine = counter()
+    async with raft_cluster(machine) as cluster:
         await cluster.wait_leader()
         totals = []
         for node in cluster.nodes.values():
             await node.wait_leader()
-            totals.append(await node.propose(1))
+            totals.append(await node.propose(machine.add(1)))
         assert totals == [1, 2, 3]
 
 
@@ -33,9 +34,10 @@ async def test_sketch_has_the_real_tasks(raft_cluster):
     [sketch] = blocks("../README", "A nursery for each follower")
     outer, inner = (re.findall(r"start_soon\((\w+)", part) for part in sketch.split("async def pipeline"))
     [awaited] = re.findall(r"await (\w+)\(", sketch)
-    async with raft_cluster(counter()) as cluster:
+    machine = counter()
+    async with raft_cluster(machine) as cluster:
         leader = await cluster.wait_leader()
-        await leader.propose(1)
+        await leader.propose(machine.add(1))
         await trio.sleep(1)
         removed, kept = (node_id for node_id in cluster.nodes if node_id != leader.node_id)
         trees = {peer: find_task(f"follower[{peer}]") for peer in (removed, kept)}

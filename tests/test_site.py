@@ -48,7 +48,7 @@ def test_name_has_its_meaning(code, page, target):
         ("max_clients=1", "keys"),
         ("cluster_id", "etcd"),  # several classes have it
         ("Client", "upgrading"),  # trio_raft or trio_raft.testing
-        ("Add(1)", "without-trio"),  # the tutorial's class
+        ("Counter.add(1)", "tutorial"),  # the tutorial's class
         ("disk_full", "status"),  # a problem's code
         ("applied_index", "monitoring"),  # a metric
         ("leader_address", "errors-and-events"),  # a field of NotLeader

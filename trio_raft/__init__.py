@@ -1,9 +1,9 @@
 """Raft consensus for Trio programs: state that several servers agree on, durable and linearizable by default.
 
-For keys, watches, leases, locks and queues, use the ready-made ``trio_raft.store``.  For other state, write a state
-machine: a class whose method ``apply`` changes the state by one command.  Every server of the cluster runs its own copy
-and applies the same commands in the same order.  A write returns only when a majority of the servers has synced it.  A
-read reflects every write that completed before it began.  The cluster serves while a majority of its servers is up.
+For keys, watches, leases, locks and queues, use the ready-made ``trio_raft.store``.  For other state, derive a class
+from ``Replicated``: its annotated attributes are the state, and its commands change it.  Every server of the cluster
+has its own copy and runs the same commands in the same order.  A write returns only when a majority of the servers has
+synced it.  A read reflects every write that completed before it began.  The cluster serves while a majority is up.
 
 This complete program runs a cluster of one server.  Run it twice, and the counter continues::
 
@@ -11,11 +11,12 @@ This complete program runs a cluster of one server.  Run it twice, and the count
     import trio_raft
 
 
-    class Counter(trio_raft.StateMachine[int, int]):
-        value = 0
+    class Counter(trio_raft.Replicated):
+        value: int = 0
 
-        def apply(self, entry: trio_raft.Committed[int]) -> int:
-            self.value += entry.command
+        @trio_raft.command
+        def add(self, amount: int) -> int:
+            self.value += amount
             return self.value
 
 
@@ -24,7 +25,7 @@ This complete program runs a cluster of one server.  Run it twice, and the count
         config = trio_raft.Config(node_id="n1", cluster_id="demo", members=members, data_directory="counter-data")
         async with trio_raft.open_node(config, Counter()) as node:
             await node.wait_leader()
-            print("the counter is", await node.propose(1))
+            print("the counter is", await node.propose(Counter.add(1)))
 
 
     trio.run(main)
@@ -33,12 +34,12 @@ A real cluster has three or five ``members``, each in its own process.  docs/tut
 
 The calls on a node (``help(trio_raft.Node)`` describes each)::
 
-    await node.propose(command)           replicate a command; returns what apply returned
+    await node.propose(command)           replicate a command; returns its result
     await node.submit(command)            pipeline a command; returns a Ticket, so thousands can be in flight
     node.submit_nowait(command)           the same, but raises trio.WouldBlock under backpressure
     async with node.session() as session  session.propose(command): applied exactly once, even if the leader fails
     await node.read(function)             function(machine), linearizable; consistency="stale" reads this server's state
-    await node.query(query)               the answer of the machine's query method; waits while it raises NotYet
+    await node.query(query)               the answer to a query, linearizable; waits while it raises NotYet
     await node.wait_leader()              wait until a leader is known; returns its id
     await node.wait_applied(index)        wait until this server has applied the entry at an index
     await node.wait_for(predicate)        wait until predicate(node) is true
@@ -57,11 +58,12 @@ and says what to do next.  A command that cannot be encoded raises ``TypeError``
 timeout parameter: use ``trio.fail_after``.
 
 Programs outside the cluster use ``open_client``.  ``trio_raft.aio`` has the store, nodes and clients for asyncio.
-Plain Python uses ``trio_raft.sync`` for the store, and ``SyncClient`` for your own state machine.
+Plain Python uses ``trio_raft.sync`` for the store and for nodes, and ``SyncClient`` as a client of your own class.
 
 To learn more:
 
-* ``StateMachine``: commands, ``snapshot`` and ``restore``.
+* ``Replicated``, ``command`` and ``query``: your own class.
+* ``StateMachine``: the level below, with your own ``apply``, ``snapshot`` and ``restore``.
 * ``Config`` with ``Timeouts``, ``Limits`` and ``Snapshots``: all settings.
 * ``trio_raft.events``: everything that a node reports.
 * ``trio_raft.testing``: test your program on simulated clusters, under faults.

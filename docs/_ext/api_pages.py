@@ -55,6 +55,8 @@ def _directive(name: str) -> str:
         return f".. {'autofunction' if hasattr(value, '__code__') else 'autodata'}:: {short}"
     has_public_base = any(value.__base__ is other for other in exports().values())
     kind = "autoexception" if issubclass(value, BaseException) else "autoclass"
+    if name == "trio_raft.Replicated":  # Its second base is private, and so are the types that it derives.
+        return f".. {kind}:: {short}\n   :exclude-members: command_type, result_type"
     return f".. {kind}:: {short}" + ("\n   :show-inheritance:" if has_public_base else "")
 
 
@@ -67,6 +69,16 @@ def show_context_manager(
     return parameters, re.sub(r"^[~\w.]*?(Async)?Iterator\[", r"~contextlib.Abstract\1ContextManager[", returned)
 
 
+def show_call_maker(
+    _app: Sphinx, _kind: str, _name: str, _value: object, _options: object, parameters: str | None, returned: str | None
+) -> tuple[str | None, str] | None:
+    """``command`` and ``query`` return private descriptors.  On the class, these make calls."""
+    found = re.match(r"[~\w.]*\b(Command|Query)Method\[", returned or "")
+    if found is None:
+        return None
+    return parameters, f"~collections.abc.Callable[P, ~trio_raft.{found[1]}[ResultT]]"
+
+
 def warn_of_missing_names(_app: Sphinx, env: BuildEnvironment) -> None:
     for name in sorted({homes()[name] for name in exports()} - env.domains.python_domain.objects.keys()):
         logging.getLogger(__name__).warning("%s is on no page in docs/api", name, type="api_pages")
@@ -75,5 +87,6 @@ def warn_of_missing_names(_app: Sphinx, env: BuildEnvironment) -> None:
 def setup(app: Sphinx) -> ExtensionMetadata:
     app.add_directive("reference", Reference)
     app.connect("autodoc-process-signature", show_context_manager)
+    app.connect("autodoc-process-signature", show_call_maker)
     app.connect("env-check-consistency", warn_of_missing_names)
     return {"parallel_read_safe": True}

@@ -145,6 +145,6 @@ def _endings() -> dict[str, set[str]]:
 
 @functools.cache
 def _example_classes() -> set[str]:
-    """The classes that the manual's programs define, such as the tutorial's ``Add``."""
+    """The classes that the manual's programs define, such as the tutorial's ``Counter``."""
     text = "".join(page.read_text(encoding="utf-8") for page in Path(__file__).parents[1].glob("*.md"))
     return set(re.findall(r"^class (\w+)", text, flags=re.MULTILINE))
