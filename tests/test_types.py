@@ -202,6 +202,82 @@ async def use_annotations_without_arguments(store: trio_raft.store.Store, job: J
 
 
 trio_raft.Timeouts(dial_timeout=timedelta(seconds=1), frame_timeout="5s")
+
+
+class Stock(trio_raft.Replicated):
+    counts: dict[str, int] = {}
+
+    @trio_raft.command
+    def take(self, item: str, amount: int = 1) -> int:
+        assert_type(self.entry.time, float)
+        self.cuonts = {}  # wrong: cuonts
+        return self.left(item) - amount
+
+    @trio_raft.command
+    def clear(self) -> None:
+        self.take(3)  # wrong: str
+
+    @trio_raft.query
+    def left(self, item: str) -> int:
+        return self.counts[item]
+
+    @trio_raft.query
+    def names(self) -> list[str]:
+        return list(self.counts)
+
+
+async def use_methods(config: trio_raft.Config, cluster: trio_raft.testing.Cluster[Stock]) -> None:
+    assert_type(Stock().take("tea"), int)
+    call: trio_raft.Command[int] = Stock.take("tea", amount=2)
+    async with trio_raft.open_node(config, Stock()) as node, node.session() as session:
+        assert_type(await node.propose(call), int)
+        assert_type(await node.propose(Stock.clear()), None)
+        assert_type(await (await node.submit(call)).wait(), int)
+        assert_type(await node.submit_nowait(call).wait(), int)
+        assert_type(await session.propose(call), int)
+        assert_type(await node.query(Stock.names()), list[str])
+        async for change in node.changes():
+            if isinstance(change.command, Stock.take):
+                print(change.command.item)
+        await node.propose(Stock.take(2))  # wrong: str
+        await node.propose(Stock.take("tea", amuont=2))  # wrong: amuont
+        await node.propose(Stock.left("tea"))  # wrong: Query
+        await session.propose(Stock.left("tea"))  # wrong: Query
+        await node.query(call)  # wrong: Command
+    async with trio_raft.open_client("a:1", "shop", Stock) as client:
+        assert_type(await client.propose(call, urgent=True), int)
+        assert_type(await client.query(Stock.names()), list[str])
+    async with trio_raft.store.open_store("data", machine=Stock()) as store:
+        assert_type(await store.propose(call), int)
+        assert_type(await store.query(Stock.names()), list[str])
+    assert_type(await cluster.client().propose(call), int)
+    assert_type(await cluster.client().query(Stock.names()), list[str])
+
+
+async def use_aio_methods(config: trio_raft.Config) -> None:
+    async with trio_raft.aio.open_node(config, Stock()) as node, node.session() as session:
+        assert_type(await node.propose(Stock.take("tea")), int)
+        assert_type(await session.propose(Stock.take("tea")), int)
+        assert_type(await node.query(Stock.names()), list[str])
+    async with trio_raft.aio.open_client("a:1", "shop", Stock) as client:
+        assert_type(await client.propose(Stock.take("tea")), int)
+        assert_type(await client.query(Stock.names()), list[str])
+    async with trio_raft.aio.connect_store(machine=Stock) as store:
+        assert_type(await store.propose(Stock.take("tea")), int)
+        assert_type(await store.query(Stock.names()), list[str])
+
+
+def use_sync_methods(config: trio_raft.Config) -> None:
+    with trio_raft.sync.open_node(config, Stock()) as node, node.session() as session:
+        assert_type(node.propose(Stock.take("tea"), timeout=1), int)
+        assert_type(session.propose(Stock.take("tea")), int)
+        assert_type(node.query(Stock.names()), list[str])
+    with trio_raft.SyncClient("a:1", "shop", Stock) as client:
+        assert_type(client.propose(Stock.take("tea")), int)
+        assert_type(client.query(Stock.names()), list[str])
+    with trio_raft.sync.connect_store(machine=Stock) as store:
+        assert_type(store.propose(Stock.take("tea")), int)
+        assert_type(store.query(Stock.names()), list[str])
 """
 
 

@@ -1,7 +1,10 @@
 """Replicated methods through each way to call them."""
 
+import asyncio
 import copy
 import logging
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -99,6 +102,42 @@ async def test_beside_the_store(raft_cluster):
         assert await cluster.nodes[node.node_id].read(lambda both: both.own.orders) == ORDERS
 
 
+def as_async(target):
+    """The calls of plain Python, for ``use``."""
+
+    async def call(name, argument):
+        return getattr(target, name)(argument)
+
+    return SimpleNamespace(propose=partial(call, "propose"), query=partial(call, "query"))
+
+
+@pytest.mark.parametrize("way", ["node", "session", "client"])
+def test_under_asyncio(config, way):
+    async def main():
+        async with (
+            trio_raft.aio.open_node(config, Stock()) as node,
+            node.session() as session,
+            trio_raft.aio.open_client(config.members, "test", Stock) as client,
+        ):
+            await node.wait_leader()
+            await use({"node": node, "session": session, "client": client}[way], client if way == "client" else node)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("way", ["node", "session", "client"])
+def test_in_plain_python(config, way):
+    with (
+        trio_raft.sync.open_node(config, Stock()) as node,
+        node.session() as session,
+        trio_raft.SyncClient(config.members, "test", Stock) as client,
+    ):
+        node.wait_leader()
+        writer = {"node": node, "session": session, "client": client}[way]
+        with pytest.raises(StopIteration):  # It never waits, so it needs no event loop.
+            use(as_async(writer), as_async(client if way == "client" else node)).send(None)
+
+
 def test_in_the_memory_store():
     async def main():
         async with trio_raft.store.connect_store("anywhere:1", machine=Stock) as store:
@@ -152,6 +191,7 @@ def test_an_instance_is_a_plain_object():
         Stock.take()
 
 
+@pytest.mark.slow
 def test_check_machine_takes_calls():
     check_machine(Stock, [Stock.put("tea", 2), Stock.order("tea"), Stock.take("rum"), Stock.take("tea", 9)])
 

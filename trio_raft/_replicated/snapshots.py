@@ -32,7 +32,7 @@ from trio_raft._values.plain import Budget, Shape
 from trio_raft._values.results import why_unreadable
 from trio_raft._values.shapes import Shapes
 
-HEADER = msgpack.packb(["trio_raft.Replicated", 1])
+HEADER = ["trio_raft.Replicated", 1]
 
 FieldDefaults = Mapping[str, Mapping[str, bytes]]
 
@@ -144,7 +144,7 @@ def _written(
     attributes: Mapping[str, Attribute], values: Mapping[str, Captured], defaults: set[str], copier: Copier
 ) -> Iterator[bytes]:
     copier.find_shared()
-    yield HEADER
+    yield msgpack.packb(HEADER)
     for name, value in values.items():
         attribute, label = attributes[name], copier.labels.get(value.identity, 0)
         yield msgpack.packb([name, name in defaults, attribute.field_defaults, label, value.slice_count])
@@ -158,7 +158,10 @@ def _written(
 def read(owner: str, attributes: Mapping[str, Attribute], pieces: Iterable[bytes]) -> dict[str, Any]:
     """The attributes that the snapshot has.  Raises ValueError."""
     values = _unpacked(pieces)
-    if msgpack.packb(next(values, None)) != HEADER:
+    header = None
+    with suppress(ValueError, TypeError, msgpack.UnpackException):
+        header = next(values, None)
+    if header != HEADER:
         raise with_log_text(ValueError(f"the snapshot was not written by a trio_raft.Replicated class like {owner}"))
     state: dict[str, Any] = {}
     shared: dict[int, Any] = {}
@@ -178,7 +181,6 @@ def read(owner: str, attributes: Mapping[str, Attribute], pieces: Iterable[bytes
 
 
 def _unpacked(pieces: Iterable[bytes]) -> Iterator[Any]:
-    """Ends at bytes that are no msgpack."""
     unpacker = msgpack.Unpacker(max_buffer_size=0, strict_map_key=False)
     for piece in pieces:
         unpacker.feed(piece)

@@ -1,6 +1,6 @@
 """Where a machine finds the node that has it: for ``StateMachine.notify``, and to refuse changes from outside."""
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
 from contextvars import ContextVar
 
 listeners: dict[int, Callable[[Hashable], object]] = {}
@@ -8,6 +8,15 @@ listeners: dict[int, Callable[[Hashable], object]] = {}
 
 applying = ContextVar[Callable[[Hashable], object]]("applying", default=hash)
 """The listener of the node that is applying an entry.  It hears the machines inside that node's machine."""
+
+
+def add_listener(machines: Iterable[object], listener: Callable[[Hashable], object]) -> None:
+    listeners.update(dict.fromkeys(map(id, machines), listener))
+
+
+def remove_listener(machines: Iterable[object]) -> None:
+    for machine in machines:
+        listeners.pop(id(machine), None)
 
 
 def is_run_by_node(machine: object) -> bool:

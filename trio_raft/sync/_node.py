@@ -210,10 +210,10 @@ class Node(Generic[MachineT_co]):
 
     @overload
     def query(
-        self: "Node[Answers[Query[Any], Any]]",
+        self: "Node[Answers[Query[Any], Any]]",  # type: ignore[type-var]
         question: Query[ValueT],
         *,
-        timeout: Duration | None = None,  # type: ignore[type-var]
+        timeout: Duration | None = None,
     ) -> ValueT: ...
     @overload
     def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT, *, timeout: Duration | None = None) -> T: ...  # type: ignore[type-var]
