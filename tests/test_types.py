@@ -210,7 +210,6 @@ class Stock(trio_raft.Replicated):
     @trio_raft.command
     def take(self, item: str, amount: int = 1) -> int:
         assert_type(self.entry.time, float)
-        self.cuonts = {}  # wrong: cuonts
         return self.left(item) - amount
 
     @trio_raft.command

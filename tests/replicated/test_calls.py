@@ -38,7 +38,7 @@ async def use(writer, reader):
     refusal.value.left.clear()
     assert await reader.query(Stock.left("tea")) == 2
 
-    with pytest.raises(Rejected, match=r"Stock\.order raised KeyError: 'rum'"):
+    with pytest.raises(Rejected, match="^order raised KeyError: 'rum'"):
         await writer.propose(Stock.order("rum"))
     with pytest.raises(TypeError, match=r"Stock\.left is a query: pass it to query"):
         await writer.propose(Stock.left("tea"))
@@ -242,7 +242,7 @@ ERRORS = {
 async def test_an_ordinary_bug_stops_nobody_and_is_logged_once_without_data(raft_cluster, caplog):
     async with raft_cluster(Faulty, SETTINGS) as cluster, cluster.open_client() as client:
         for name in ("ZeroDivisionError", "StopIteration", "OddError", "NotYet"):
-            with pytest.raises(Rejected, match=rf"Faulty\.fail raised {name}"):
+            with pytest.raises(Rejected, match=f"fail raised {name}"):
                 await client.propose(Faulty.fail(name))
         for _ in range(2):
             with pytest.raises(Rejected, match="ValueError: password"):

@@ -36,8 +36,7 @@ NEW_ATTRIBUTE = ("    limit: int = 10\n", "    limit: int = 10\n    gone: list[s
 NEW_PARAMETER = ("count: int = 1)", "count: int = 1, extra: int = 0)", "min(count,", "min(count + extra,")
 NEW_METHOD = (
     "    @trio_raft.query\n",
-    "    @trio_raft.command\n    def drop(self, name: str) -> None:\n        self.gone.append(name)\n\n"
-    "    @trio_raft.query\n",
+    "    @trio_raft.command\n    def drop(self, name: str) -> None: self.gone.append(name)\n\n    @trio_raft.query\n",
 )
 GROWN = (*NEW_FIELD, *NEW_ATTRIBUTE, *NEW_PARAMETER, *NEW_METHOD)
 DOUBLED = (

@@ -32,13 +32,12 @@ class ResultCodec:
         try:
             return self._codec.encode(result)
         except Exception as error:  # A result may have any code of the program in it.
-            problem = f"{self._subject} does not have the declared type: {text_of(error)}"
-            return problem.encode(errors="replace").decode()
+            return text_of(error).encode(errors="replace").decode()
 
     def decode(self, data: bytes | str) -> Any:
         """Raises TypeError."""
         if isinstance(data, str):
-            raise TypeError(data)
+            raise TypeError(f"{self._subject} does not have the declared type: {data}")
         try:
             return self._codec.decode(data if data.startswith(PREFIXES) else PLAIN + data)
         except ValueError as error:

@@ -13,6 +13,7 @@ import logging
 from trio_raft._calls.arguments import copy_of
 from trio_raft._errors import Rejected, error_text, fields_of, leaves, made_from
 from trio_raft._log_text import foreign_log_text
+from trio_raft._replicated.methods import Method
 
 HOST_ERRORS = (MemoryError, OSError, ImportError, RecursionError, SystemError, Warning)
 """Another replica may not have them.  The room on the stack differs, too, and so do the filters of warnings."""
@@ -25,8 +26,8 @@ def is_of_this_host(error: Exception) -> bool:
     return any(isinstance(each, HOST_ERRORS) for each in leaves(error))
 
 
-def rejection_for(error: Exception, title: str, logged: set[str]) -> Rejected:
-    """What the caller of the method ``title`` gets.  Like a result, it has no part of the live state."""
+def rejection_for(error: Exception, method: Method, logged: set[str]) -> Rejected:
+    """What the caller gets.  Like a result, it has no part of the live state."""
     if isinstance(error, Rejected):
         rejection = made_from(type(error), copy_of(error.args), copy_of(fields_of(error)))
         rejection.__cause__ = error.__cause__
@@ -34,7 +35,8 @@ def rejection_for(error: Exception, title: str, logged: set[str]) -> Rejected:
     place = foreign_log_text(error)
     if place not in logged and len(logged) < MOST_LOGGED:
         logged.add(place)
-        logging.getLogger("trio_raft").warning("%s has raised %s. Its caller gets a Rejected", title, place)
-    rejection = Rejected(f"{title} raised {error_text(error)}")
+        logging.getLogger("trio_raft").warning("%s has raised %s. Its caller gets a Rejected", method.title, place)
+    # Without the class's name: the text must be the same on all replicas, also in an upgrade.
+    rejection = Rejected(f"{method.name} raised {error_text(error)}")
     rejection.__cause__ = error
     return rejection

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from trio_raft._calls.machine_types import DeclaredByMethods
-from trio_raft._errors import NotYet, Rejected
+from trio_raft._errors import NotYet
 from trio_raft._replicated import evolution, snapshots
 from trio_raft._replicated.capture import Copier
 from trio_raft._replicated.class_body import ClassBody, read_class
@@ -134,7 +134,7 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
         except Exception as error:
             if is_of_this_host(error):
                 raise
-            raise _rejection(declaration, typed, error)  # noqa: B904  # It has its cause.
+            raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904  # It has its cause.
         finally:
             _set_entry(self, None)
         return result if result.__class__ in typed.plain_results else _encoded(declaration, typed, result)
@@ -151,7 +151,7 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
             except Exception as error:
                 if isinstance(error, NotYet) or is_of_this_host(error):
                     raise
-                raise _rejection(declaration, typed, error)  # noqa: B904
+                raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904
             return result if result.__class__ in typed.plain_results else _encoded(declaration, typed, result)
 
     def switch_version(self, entry: Committed[None]) -> None:
@@ -207,10 +207,6 @@ def _require_known(cls: type, name: str) -> None:
             f"{cls.__name__}.{name} is not annotated as state, so it would not be replicated. Add it to the class "
             f"statement, with its type and a default"
         )
-
-
-def _rejection(declaration: Declaration, typed: TypedMethod, error: Exception) -> Rejected:
-    return rejection_for(error, typed.method.title, declaration.logged_failures)
 
 
 def _encoded(declaration: Declaration, typed: TypedMethod, result: object) -> object:

@@ -1,0 +1,40 @@
+"""The bytes of calls, results, snapshots and outlines.  Users have stored them, so they must stay readable."""
+
+import json
+from pathlib import Path
+
+import trio_raft
+from tests.replicated.machines import Order, Stock
+from trio_raft._calls.machine_types import CallCodecs
+from trio_raft._calls.method_results import for_caller
+
+GOLDEN = Path(__file__).parent.parent / "golden" / "replicated_1.json"
+
+CALLS = [Stock.put("tea", 5), Stock.take("tea"), Stock.take("tea", 2), Stock.order("tea", note="hot")]
+RESULTS = [None, 4, 2, Order("tea", ["hot"])]
+
+
+def written():
+    codecs, stock = CallCodecs.of(Stock), Stock()
+    outcomes = [codecs.results.encode(stock.apply(trio_raft.Committed(1, 1, call))) for call in CALLS]
+    stock.orders.append(stock.orders[0])
+    return {
+        "calls": [codecs.commands.encode(call).hex() for call in CALLS],
+        "outcomes": [each.hex() for each in outcomes],
+        "snapshot": b"".join(stock.snapshot()).hex(),
+        "outline": stock._raft_outline(b"").hex(),
+    }
+
+
+def test_the_same_bytes_are_written():
+    assert written() == json.loads(GOLDEN.read_text())
+
+
+def test_the_stored_bytes_are_read():
+    stored, codecs, stock = json.loads(GOLDEN.read_text()), CallCodecs.of(Stock), Stock()
+    assert [codecs.commands.decode(bytes.fromhex(each)) for each in stored["calls"]] == CALLS
+    assert [for_caller(codecs.results.decode(bytes.fromhex(each))) for each in stored["outcomes"]] == RESULTS
+    stock._raft_require_same_defaults(bytes.fromhex(stored["outline"]))
+    stock.restore(trio_raft.SavedState(1, 1, 1, iter([bytes.fromhex(stored["snapshot"])])))
+    assert vars(stock) == {"counts": {"tea": 1}, "orders": [Order("tea", ["hot"])] * 2}
+    assert stock.orders[0] is stock.orders[1]
