@@ -86,6 +86,8 @@ def web_application(node: trio_raft.Node[Seats]) -> FastAPI:
 
     @app.exception_handler(trio_raft.Rejected)
     async def refused(_: Request, error: Exception) -> JSONResponse:
+        if isinstance(error, trio_raft.MethodFailed):
+            raise error  # A bug in a method: the server logs it, and answers 500.
         return JSONResponse({"detail": str(error)}, 409)
 
     @app.exception_handler(trio_raft.RaftError)

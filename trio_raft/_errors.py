@@ -295,6 +295,19 @@ class PermissionDenied(Rejected):
     """
 
 
+class MethodFailed(Rejected):
+    """A replicated method has raised an exception other than ``Rejected``.  That is usually a bug in the method.
+
+    ``method`` is its name, and ``exception`` that of the exception's class.  What a command had changed before it
+    stays, on every server.  Next step: correct the method in a new ``state_version``.
+    """
+
+    def __init__(self, method: str, exception: str, text: str) -> None:
+        super().__init__(f"{method} raised {exception}: {text}")
+        self.method = method
+        self.exception = exception
+
+
 def _thaw(kind: Any) -> None:
     """Let contextlib, Trio and ``add_note`` set what they set on any exception, even if its class is frozen."""
     guarded = kind.__setattr__

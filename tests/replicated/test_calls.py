@@ -38,8 +38,9 @@ async def use(writer, reader):
     refusal.value.left.clear()
     assert await reader.query(Stock.left("tea")) == 2
 
-    with pytest.raises(Rejected, match="^order raised KeyError: 'rum'"):
+    with pytest.raises(trio_raft.MethodFailed, match=r"^order raised KeyError: 'rum'$") as failure:
         await writer.propose(Stock.order("rum"))
+    assert (failure.value.method, failure.value.exception) == ("order", "KeyError")
     with pytest.raises(TypeError, match=r"Stock\.left is a query: pass it to query"):
         await writer.propose(Stock.left("tea"))
     with pytest.raises(TypeError, match=r"Stock\.take is a command: pass it to propose"):

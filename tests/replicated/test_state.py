@@ -127,6 +127,19 @@ def test_later_commands_do_not_reach_a_snapshot_or_a_digest(count):
     assert copy == expected.state_digest()
 
 
+@pytest.mark.parametrize("number", [2**64 - 1, 2**64, -(2**63) - 1, 2**71, -(2**71), 10**5000], ids=range(6))
+def test_a_sum_may_outgrow_64_bits(number):
+    class Sums(trio_raft.Replicated):
+        total: int | None = None
+        many: list[int] = []
+        keys: dict[int, set[int]] = {}
+
+    machine = Sums()
+    machine.total, machine.many, machine.keys = number, [*range(50), number], {number: {1, number}}
+    assert vars(restored(machine)) == vars(machine)
+    assert digest(restored(machine)) == digest(machine)
+
+
 def test_a_restore_replaces_all_of_the_state():
     machine = Stock()
     machine.put("tea", 1)

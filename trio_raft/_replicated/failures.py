@@ -3,7 +3,7 @@
     the exception                        a command's caller gets        the node
     ``Rejected``                         it                             goes on
     one of ``HOST_ERRORS``               StateMachineError              stops
-    any other                            a ``Rejected`` with its text   goes on, and logs the place once
+    any other                            ``MethodFailed``               goes on, and logs the place once
 
 Any other is taken to be the same on every replica, because a command may depend only on the state and its entry.
 """
@@ -11,7 +11,7 @@ Any other is taken to be the same on every replica, because a command may depend
 import logging
 
 from trio_raft._calls.arguments import copy_of
-from trio_raft._errors import Rejected, error_text, fields_of, leaves, made_from
+from trio_raft._errors import MethodFailed, Rejected, fields_of, leaves, made_from, text_of
 from trio_raft._log_text import foreign_log_text
 from trio_raft._replicated.methods import Method
 
@@ -35,8 +35,8 @@ def rejection_for(error: Exception, method: Method, logged: set[str]) -> Rejecte
     place = foreign_log_text(error)
     if place not in logged and len(logged) < MOST_LOGGED:
         logged.add(place)
-        logging.getLogger("trio_raft").warning("%s has raised %s. Its caller gets a Rejected", method.title, place)
+        logging.getLogger("trio_raft").warning("%s has raised %s. Its caller gets MethodFailed", method.title, place)
     # Without the class's name: the text must be the same on all replicas, also in an upgrade.
-    rejection = Rejected(f"{method.name} raised {error_text(error)}")
+    rejection = MethodFailed(method.name, type(error).__name__, text_of(error))
     rejection.__cause__ = error
     return rejection

@@ -52,9 +52,9 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
     defaults.  Attributes, arguments and results may have all types that commands of a ``StateMachine`` may have.
     Snapshots and the comparison of replicas need no code.  The other hooks of ``StateMachine`` work as usual.
 
-    An exception in a method reaches the caller as a ``Rejected`` with its class and text, and the changes before it
-    stay.  But a command's MemoryError, OSError, ImportError or RecursionError stops the node, because other replicas
-    may not have it.
+    An exception in a method reaches the caller as ``MethodFailed``, a ``Rejected`` with its class and text.  The
+    changes before it stay.  But a command's MemoryError, OSError, ImportError or RecursionError stops the node, because
+    other replicas may not have it.
 
     The class statement or the first instance raises TypeError for what cannot be replicated.  Setting an attribute
     without an annotation raises AttributeError.

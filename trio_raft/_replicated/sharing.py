@@ -9,6 +9,7 @@ The label is 0 for an object that only contains shared ones.  A step is a positi
 """
 
 from collections.abc import Iterable, Mapping
+from itertools import count
 from typing import Any, cast
 
 from trio_raft._values.classes import is_record, state_of, type_of
@@ -29,9 +30,9 @@ def marks_of(value: Any, built: Mapping[int, tuple[int, object]], *, offset: int
 def _parts(value: Any, offset: int = 0) -> Iterable[tuple[int | str, Any]]:
     kind = type_of(value)
     if kind is list or kind is tuple:
-        return enumerate(value, offset)
+        return zip(count(offset), value)
     if kind is dict:
-        return enumerate(value.values(), offset)
+        return zip(count(offset), value.values())
     if kind in (str, int, float, bytes) or not is_record(kind):
         return ()
     return state_of(value).items()

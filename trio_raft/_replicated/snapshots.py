@@ -15,7 +15,7 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
 from types import GenericAlias
-from typing import Any
+from typing import Any, cast
 
 import attrs
 import msgpack
@@ -28,7 +28,7 @@ from trio_raft._values import classes, records
 from trio_raft._values.defaults import varying_defaults
 from trio_raft._values.hints import Hint, name_of
 from trio_raft._values.method_calls import packed_default
-from trio_raft._values.plain import Budget, Shape
+from trio_raft._values.plain import Budget, Shape, long_integer_in
 from trio_raft._values.results import why_unreadable
 from trio_raft._values.shapes import Shapes
 
@@ -45,7 +45,7 @@ class Attribute:
         self._hint = hint
         # In a tuple, a record is stored without the name of its class, which may change.
         self.kind = GenericAlias(tuple, (hint,))
-        self._codec = CommandCodec[Any](self.kind)
+        self._codec = CommandCodec[Any](self.kind, any_integers=True)
         shapes = _StateShapes(self.kind, {})
         self._structure = shapes.root.structure
         self.field_defaults = shapes.own_defaults()
@@ -78,8 +78,7 @@ class Attribute:
             structure = _StateShapes(self.kind, field_defaults).root.structure
         for data in slices:
             try:
-                plain = msgpack.unpackb(data[4:] if data[:4] in PREFIXES else data, strict_map_key=False)
-                [value] = structure(plain, None)
+                [value] = structure(_plain(data), None)
             except MemoryError:
                 raise
             except Exception as error:
@@ -89,13 +88,18 @@ class Attribute:
             yield value
 
 
+def _plain(data: bytes) -> Any:
+    packed = data[4:] if data.startswith(PREFIXES) else data
+    return cast("Any", msgpack).unpackb(packed, strict_map_key=False, ext_hook=long_integer_in)
+
+
 class _StateShapes(Shapes):
     """Reads records that have further fields, if these have the writer's defaults."""
 
     def __init__(self, kind: Any, written: FieldDefaults) -> None:
         self._written = written
         self._records: list[tuple[Any, list[classes.Field], records.Parts]] = []
-        super().__init__(kind, exact=True)
+        super().__init__(kind, exact=True, any_integers=True)
 
     def _record_of(self, kind: Any, fields: list[classes.Field], parts: records.Parts) -> Shape:
         self._records.append((kind, fields, parts))

@@ -17,6 +17,7 @@ from trio_raft._values.hints import Hint, Resolver, name_of
 from trio_raft._values.library import library_shape
 from trio_raft._values.method_calls import MethodCalls, are_method_calls, calls_shape
 from trio_raft._values.plain import (
+    ANY_INTEGER,
     JSON,
     PRIMITIVES,
     SCALARS,
@@ -35,13 +36,17 @@ _JSON_CLASSES = (Any, object, types.NoneType, str, int, float, bool, list, dict)
 class Shapes(Resolver):
     """Makes the shapes of one type and of its parts.  Raises TypeError."""
 
-    def __init__(self, kind: Any, *, exact: bool, is_lenient: bool = False) -> None:
-        """``exact``: decode without constructors.  ``is_lenient``: decode results.  Neither matters for encoding."""
+    def __init__(self, kind: Any, *, exact: bool, is_lenient: bool = False, any_integers: bool = False) -> None:
+        """``exact``: decode without constructors.  ``is_lenient``: decode results.  Neither matters for encoding.
+
+        ``any_integers``: an ``int`` may have any size.
+        """
         super().__init__()
         self.is_recursive = False
         self.has_classes = False
         self.has_flags = False
         self._exact = exact
+        self._primitives = PRIMITIVES | {int: ANY_INTEGER} if any_integers else PRIMITIVES
         self._is_lenient = is_lenient
         self._made: list[tuple[tuple[Hint, bool], list[Shape]]] = []
         """By hint and ``takes_loose``.  No dict, because annotations need not be hashable.  The inner list is empty
@@ -107,7 +112,7 @@ class Shapes(Resolver):
     def _single(self, hint: Hint) -> Shape:
         kind, arguments = hint.origin, hint.arguments
         self.is_extended |= kind in (set, datetime.date, datetime.time, datetime.timedelta)
-        if shape := PRIMITIVES.get(kind) or SCALARS.get(kind):
+        if shape := self._primitives.get(kind) or SCALARS.get(kind):
             return shape
         if shape := library_shape(kind):
             self.is_extended = True
