@@ -95,29 +95,70 @@ def python(program, *arguments):
     return [sys.executable, "-c", program, *map(str, arguments)]
 
 
-CLIENT = """
+PLAIN_CLIENT = """
 import sys, trio_raft.sync
 imported = set(sys.modules)
 with trio_raft.sync.connect_store(sys.argv[1]) as store, store.lock("a") as lock:
     store.put("a", 1, holding=lock)
     assert store.get("a").value == 1
 assert not [name for name in sys.modules.keys() - imported if not name.startswith("encodings.")]
+assert "asyncio" not in sys.modules
+print(*sys.modules)
+"""
+
+ASYNCIO_CLIENT = """
+import asyncio, sys, trio_raft.aio
+imported = set(sys.modules)
+async def main():
+    async with trio_raft.aio.connect_store(sys.argv[1]) as store, store.lock("a") as lock:
+        await store.put("a", 1, holding=lock)
+        assert (await store.get("a")).value == 1
+asyncio.run(main())
+assert not [name for name in sys.modules.keys() - imported if not name.startswith("encodings.")]
 print(*sys.modules)
 """
 
 
 @pytest.mark.slow
-async def test_a_client_does_not_import_the_server(tmp_path, held_address):
+@pytest.mark.parametrize("client", [PLAIN_CLIENT, ASYNCIO_CLIENT], ids=["plain", "asyncio"])
+async def test_a_client_does_not_import_the_server(tmp_path, held_address, client):
     config = trio_raft.Config(
         node_id="n1", cluster_id="store", members={"n1": held_address}, data_directory=tmp_path, max_clients=2
     )
     with trio.fail_after(60):
         async with trio_raft.store.open_store(config):
-            imported = set((await trio.run_process(python(CLIENT, held_address), capture_stdout=True)).stdout.split())
+            imported = set((await trio.run_process(python(client, held_address), capture_stdout=True)).stdout.split())
     unneeded = "_node", "_server.core", "_rules", "_storage", "_control", "events", "_calls.leader_calls"
     server = {f"trio_raft.{name}".encode() for name in unneeded}
     assert b"trio_raft._client" in imported
-    assert imported & {*server, b"asyncio"} == set()
+    assert imported & server == set()
+
+
+@pytest.mark.slow
+def test_an_asyncio_node_imports_the_server_in_its_own_thread(tmp_path):
+    program = """
+import asyncio, sys, threading, typing, trio_raft.aio
+class Machine(trio_raft.Replicated):
+    @trio_raft.command
+    def echo(self, number: int) -> int:
+        return number
+threads = []
+def note(event, given):
+    if event == "import" and given[0] == "trio_raft._node":
+        threads.append(threading.current_thread())
+sys.addaudithook(note)
+async def main():
+    members = {"n1": "127.0.0.1:7101"}
+    config = trio_raft.Config(
+        node_id="n1", cluster_id="c", members=members, listen="127.0.0.1:0", data_directory=sys.argv[1]
+    )
+    async with trio_raft.aio.open_node(config, Machine()) as node:
+        assert await node.wait_leader() == "n1"
+asyncio.run(main())
+assert threads and threading.main_thread() not in threads
+assert typing.get_type_hints(trio_raft.aio.Node.statistics)["return"] is trio_raft.Statistics
+"""
+    subprocess.run(python(program, tmp_path), timeout=60, check=True)
 
 
 @pytest.mark.slow

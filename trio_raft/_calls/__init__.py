@@ -2,5 +2,5 @@
 
 Reading order: ``machine_types``, ``command_codec``, ``command_encoder``, ``arguments``, ``bulk_copy``,
 ``outcome_codec``, ``rejection_codec``, ``method_results``, ``tickets``, ``session``, ``command_key``,
-``session_table``, ``leader_calls``, ``leader_outcomes``, ``versions``.
+``session_table``, ``leader_calls``, ``leader_outcomes``, ``versions``, ``while_leading``.
 """

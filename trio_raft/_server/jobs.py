@@ -10,9 +10,9 @@ higher than that of each job that began before, on any server, because the log o
 House rule: a job is in ``Jobs.running`` from its first step to its last.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import Protocol, TypeVar, cast
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import cast
 
 import trio
 
@@ -103,32 +103,6 @@ async def hold_leadership(server: Server) -> AsyncIterator[LeadershipScope]:
         server.job_ended(job)
     if job.scope.cancelled_caught:
         raise scope.lost() from None
-
-
-class _Scope(Protocol):
-    @property
-    def is_over(self) -> bool: ...
-
-    async def wait_end_of_leadership(self) -> None: ...
-
-
-ScopeT = TypeVar("ScopeT", bound=_Scope)
-
-
-async def run_while_leading(
-    hold: Callable[[], AbstractAsyncContextManager[ScopeT]], job: Callable[[ScopeT], Awaitable[object]]
-) -> None:
-    """``Node.run_while_leading``, given ``Node.leadership``.  It runs under asyncio, too."""
-    while True:
-        scope: ScopeT | None = None
-        try:
-            async with hold() as scope:
-                await job(scope)
-            if not scope.is_over:
-                await scope.wait_end_of_leadership()
-        except LeadershipLost:
-            if scope is None or not scope.is_over:
-                raise  # It is about something else, for example another cluster.
 
 
 async def watch_earlier_jobs(server: Server, leadership: Leadership) -> None:

@@ -1,8 +1,11 @@
-"""Nodes for asyncio."""
+"""Nodes for asyncio.
+
+The annotations that name a class of the server are quoted, so that a client does not import it.
+"""
 
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, Literal, Self, TypeVar, overload
 
@@ -14,11 +17,11 @@ from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers
 from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.session import SESSION_LIFETIME
-from trio_raft._server.jobs import run_while_leading
+from trio_raft._calls.while_leading import run_while_leading
+from trio_raft._types.event import Event
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import Committed, LogStore, SnapshotStore, StateMachine, StoredSnapshot, Transport
 from trio_raft.aio._client import Session
-from trio_raft.events import Event
 
 ValueT = TypeVar("ValueT")
 T = TypeVar("T")
@@ -99,7 +102,7 @@ class Ticket(Generic[ResultT]):
 class LeadershipScope:
     """One leadership of this server: see ``trio_raft.LeadershipScope``."""
 
-    def __init__(self, portal: Portal, inner: trio_raft.LeadershipScope) -> None:
+    def __init__(self, portal: Portal, inner: "trio_raft.LeadershipScope") -> None:
         self._portal = portal
         self._inner = inner
 
@@ -131,7 +134,7 @@ class Node(Generic[MachineT_co]):
     ``machine``, because another thread changes it: use ``read``.
     """
 
-    def __init__(self, portal: Portal, inner: trio_raft.Node[MachineT_co]) -> None:
+    def __init__(self, portal: Portal, inner: "trio_raft.Node[MachineT_co]") -> None:
         self._portal = portal
         self._call = portal.call
         self._take = inner._encoder.take  # noqa: SLF001
@@ -178,19 +181,19 @@ class Node(Generic[MachineT_co]):
         return self._inner.last_applied
 
     @property
-    def members(self) -> Mapping[str, trio_raft.Member]:
+    def members(self) -> "Mapping[str, trio_raft.Member]":
         """The members of the cluster by id."""
         return self._portal.call_now(lambda: self._inner.members)
 
-    def statistics(self) -> trio_raft.Statistics:
+    def statistics(self) -> "trio_raft.Statistics":
         """The state of this server at this moment."""
         return self._portal.call_now(self._inner.statistics)
 
-    async def status(self) -> trio_raft.ClusterStatus:
+    async def status(self) -> "trio_raft.ClusterStatus":
         """Collect every member's status, and list the current problems with their remedies."""
         return await self._call(self._inner.status)
 
-    async def verify(self) -> trio_raft.Verification:
+    async def verify(self) -> "trio_raft.Verification":
         """Compare the members' states after one new entry of the log."""
         return await self._call(self._inner.verify)
 
@@ -283,7 +286,7 @@ class Node(Generic[MachineT_co]):
     def changes(
         self: "Node[StateMachine[CommandT, ResultT]]",
         *,
-        after: int | trio_raft.Expired | None = None,
+        after: "int | trio_raft.Expired | None" = None,
         expiries: Literal[False] = False,
         require_leader: bool = False,
     ) -> Feed[Committed[CommandT]]: ...
@@ -292,13 +295,13 @@ class Node(Generic[MachineT_co]):
     def changes(
         self: "Node[StateMachine[CommandT, ResultT]]",
         *,
-        after: int | trio_raft.Expired | None = None,
+        after: "int | trio_raft.Expired | None" = None,
         expiries: bool,
         require_leader: bool = False,
-    ) -> Feed[Committed[CommandT] | trio_raft.Expired]: ...
+    ) -> "Feed[Committed[CommandT] | trio_raft.Expired]": ...
 
     def changes(
-        self, *, after: int | trio_raft.Expired | None = None, expiries: bool = False, require_leader: bool = False
+        self, *, after: "int | trio_raft.Expired | None" = None, expiries: bool = False, require_leader: bool = False
     ) -> Feed[Any]:
         """Follow the committed commands in order: ``async for entry in node.changes(after=index): ...``."""
         changes = partial(self._inner.changes, after=after, expiries=expiries, require_leader=require_leader)
@@ -358,7 +361,7 @@ class Node(Generic[MachineT_co]):
         """Wait until this server has applied ``index``."""
         await self._call(self._inner.wait_applied, index)
 
-    async def wait_for(self, predicate: Callable[[trio_raft.Node[MachineT_co]], bool]) -> None:
+    async def wait_for(self, predicate: "Callable[[trio_raft.Node[MachineT_co]], bool]") -> None:
         """Wait until ``predicate`` is true.  It runs in the node's thread, and gets the ``trio_raft.Node``."""
         await self._call(self._inner.wait_for, predicate)
 
@@ -386,8 +389,12 @@ async def open_node(
 
     If the node fails, the task that opened it is cancelled, and this raises the node's error.
     """
-    opening = partial(
-        trio_raft.open_node, config, machine, log_store=log_store, snapshot_store=snapshot_store, transport=transport
-    )
+
+    def opening() -> "AbstractAsyncContextManager[trio_raft.Node[MachineT]]":
+        # The first use of this name imports the server, which must not block the caller's event loop.
+        return trio_raft.open_node(
+            config, machine, log_store=log_store, snapshot_store=snapshot_store, transport=transport
+        )
+
     async with in_own_thread(opening) as (portal, node):
         yield Node(portal, node)
