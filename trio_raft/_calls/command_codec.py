@@ -72,6 +72,8 @@ class CommandCodec(Generic[T]):
         """True if versions without ``Feature.EXACT_VALUES`` refuse the type."""
         self.is_loose = shapes.is_loose
         """True if versions up to 0.3.0 refuse the type."""
+        self.listed = shapes.root.listed
+        """See ``Shape.listed``."""
         self._kind, self._is_recursive = kind, shapes.is_recursive
         self._encode, self._structure, self._weigh = shapes.root.encode, shapes.root.structure, shapes.root.weigh
         self._structure_exact = None if shapes.has_classes else self._structure

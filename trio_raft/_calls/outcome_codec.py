@@ -73,9 +73,17 @@ class OutcomeCodec(Generic[ResultT]):
         self._usual = types.NoneType if kind is None else kind if kind in (int, types.NoneType) else None
         # Making a packer for each result would take most of the time.
         self._pack = msgpack.Packer().pack
+        self._before_list = self._start_of_lists()
         none = self.encode(cast("ResultT", None))
         self.of_none = none if is_result(none) else None
         """The outcome of the result None, if the declared type permits this result."""
+
+    def _start_of_lists(self) -> bytes:
+        """What an outcome has before a list of ``Shape.listed`` values.  Empty if there is no such list."""
+        if self._codec.is_extended or not self._codec.listed:
+            return b""
+        empty: Any = []
+        return _RESULT + self._codec.encode(empty).removesuffix(msgpack.packb(empty))
 
     def check_type(self) -> None:
         """Call before a command is sent.  Raises TypeError if no result can travel; warns once if only some can."""
@@ -87,12 +95,16 @@ class OutcomeCodec(Generic[ResultT]):
 
     def encode(self, result: ResultT) -> bytes:
         """The outcome of a command that was applied with this result."""
-        if type(result) is self._usual:
-            # A short path for results of type int or None, because this runs for each command.
-            try:
-                return _RESULT + self._pack(result)
-            except OverflowError:
-                pass
+        value: Any = result
+        kind: Any = type(result)
+        # Short paths for an int, None, and a list of primitives, because this runs for each command.
+        try:
+            if kind is self._usual:
+                return _RESULT + self._pack(value)
+            if kind is list and self._before_list and self._codec.listed.issuperset(map(type, value)):
+                return self._before_list + msgpack.packb(value)  # ``_pack`` would keep its largest buffer.
+        except (OverflowError, ValueError):
+            pass  # The codec says why.
         try:
             if self._codec.is_extended:
                 return _RESULT + self._encode_extended(result)

@@ -7,7 +7,6 @@ import msgpack
 
 from trio_raft._values.library import STORED_AS
 from trio_raft._values.plain import (
-    BULK,
     OTHER_PROGRAM,
     PRIMITIVES,
     UPGRADE,
@@ -36,8 +35,9 @@ def sequence_shape(kind: Any, item: Shape) -> Shape:
         return sorted(plain, key=msgpack.Packer().pack) if is_set else plain
 
     def structure(value: Any, _: Any) -> Any:
-        require(value, list)
-        if len(value) <= BULK or not primitives.issuperset(map(type, value)):
+        if value.__class__ is not list:
+            require(value, list)
+        if not primitives or not primitives.issuperset(map(type, value)):
             value = [structure_item(each, None) for each in value]
         return value if kind is list else kind(value)
 
@@ -49,7 +49,7 @@ def sequence_shape(kind: Any, item: Shape) -> Shape:
                 for each in plain:
                     item.weigh(each, budget)
 
-    return Shape(encode, structure, weigh=weigh)
+    return Shape(encode, structure, weigh=weigh, listed=primitives if kind is list else frozenset())
 
 
 def tuple_shape(parts: list[Shape]) -> Shape:
@@ -82,11 +82,17 @@ def mapping_shape(keys: Shape, items: Shape) -> Shape:
 
     def encode(value: Any, budget: Budget) -> Any:
         require(value, dict)
-        budget.spend(2 * len(value), 2 * len(value) + 2)
+        count = 2 * len(value)
+        budget.spend(count, count + 2)
+        if not value:
+            return {}
         return {keys.encode(key, budget): items.encode(item, budget) for key, item in value.items()}
 
     def structure(value: Any, _: Any) -> Any:
-        require(value, dict)
+        if value.__class__ is not dict:
+            require(value, dict)
+        if not value:
+            return {}
         return {keys.structure(key, None): items.structure(item, None) for key, item in value.items()}
 
     def weigh(plain: Any, budget: Budget) -> None:
@@ -158,7 +164,8 @@ def union_shape(members: list[Alternative]) -> Shape:
         return plain[kind](value, None)
 
     primitives = frozenset(kind for member in members for kind in member.shape.primitives)
-    return Shape(encode, structure, primitives, weigh=_union_weigher(members))
+    in_lists = frozenset(kind for member in members for kind in member.shape.listed)
+    return Shape(encode, structure, primitives, weigh=_union_weigher(members), listed=in_lists)
 
 
 def _union_weigher(members: list[Alternative]) -> Weigh:

@@ -134,6 +134,8 @@ class Shape:
     weigh: Weigh = weightless
     """Spends the steps of plain data without decoding it, and never more than ``encode`` spent on making it.  It skips
     what does not fit the type, which ``structure`` refuses."""
+    listed: frozenset[type] = frozenset()
+    """A list of values of these types is its own plain data, which a union only puts behind its name."""
 
 
 CONVERTER = strict_converter(_NUMBERS, detailed=True)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 import attrs
-from cattrs.gen import make_dict_structure_fn_from_attrs, override  # pyright: ignore[reportUnknownVariableType]
+from cattrs import AttributeValidationNote, ClassValidationError
 
 from trio_raft._values.classes import (
     Field,
@@ -22,7 +22,7 @@ from trio_raft._values.classes import (
     state_of,
 )
 from trio_raft._values.defaults import varying_defaults
-from trio_raft._values.plain import CONVERTER, UPGRADE, Budget, Encode, Exhausted, OtherCode, Shape, Weigh, weightless
+from trio_raft._values.plain import UPGRADE, Budget, Encode, Exhausted, OtherCode, Shape, Weigh, weightless
 from trio_raft._values.strict import Structure, require
 from trio_raft._values.untyped import weigh_untyped
 
@@ -52,50 +52,58 @@ class Misfit(Exception):
             self.error = problem.error
 
 
-def _constructor(kind: Any, fields: list[Field], parts: Parts) -> Structure:
-    """Generating this function takes a millisecond."""
-    template: Any = attrs.fields(Field).kind
-    attributes = [
-        template.evolve(name=_free(field.name), alias=field.parameter, default=None if field.default else attrs.NOTHING)
-        for field in fields
-    ]
-    hooks: dict[str, Any] = {
-        _free(field.name): override(rename=field.name, struct_hook=parts[field.name].structure) for field in fields
-    }
-    variables: dict[str, Any] = {each.__name__: object for each in getattr(kind, "__parameters__", ())}
-    construct: Structure = make_dict_structure_fn_from_attrs(
-        attributes, kind, CONVERTER, variables, _cattrs_use_linecache=False, **hooks
-    )
-    return construct
-
-
-def constructed_shape(
-    kind: Any, fields: list[Field], parts: Parts, if_changed: Structure | None = None, *, is_lazy: bool = False
-) -> Shape:
+def constructed_shape(kind: Any, fields: list[Field], parts: Parts, if_changed: Structure | None = None) -> Shape:
     """A class that is decoded by calling its constructor.  ``if_changed`` decodes values that have other fields.
 
-    ``is_lazy``: the first value that is decoded generates the decoder.  A client decodes no commands.
+    Decoding raises the errors of cattrs' detailed validation, which have the path of each wrong field.
     """
     fields = [field for field in fields if field.parameter]
-    construct = None if is_lazy else _constructor(kind, fields, parts)
-    known, required = frozenset(field.name for field in fields), [field.name for field in fields if not field.default]
-    reported: set[str] = set()
+    readers = [(field.name, parts[field.name].primitives, parts[field.name].structure) for field in fields]
+    parameters: dict[str, Any] = {field.name: field.parameter for field in fields}
+    has_aliases = any(field.name != field.parameter for field in fields)
+    known = frozenset(parameters)
+    check_names = _names_checker(kind, fields)
 
     def structure(value: Any, _: Any) -> Any:
-        nonlocal construct
         if value.__class__ is not dict or value.keys() != known:
             if if_changed is not None:
                 return if_changed(value, None)
-            _check_names(kind, value, known, required)
-            # No error, because a log that an earlier version could replay must still open.
-            for name in sorted((varying_defaults(kind) & known).difference(value, reported)):
-                reported.add(name)
-                logging.getLogger("trio_raft").warning("%s", _varying_default(kind, name))
-        if construct is None:
-            construct = _constructor(kind, fields, parts)
-        return construct(value, kind)
+            check_names(value)
+        arguments: dict[str, Any] = {**value}
+        problems: list[Exception] = []
+        for name, primitives, structure_field in readers:
+            if name in value and type(value[name]) not in primitives:
+                try:
+                    arguments[name] = structure_field(value[name], None)
+                except Exception as problem:
+                    problem.add_note(AttributeValidationNote(f"In {kind.__name__}.{name}", name, Any))
+                    problems.append(problem)
+        if has_aliases:
+            arguments = {parameters[name]: item for name, item in arguments.items()}
+        if not problems:
+            try:
+                return kind(**arguments)
+            except Exception as problem:
+                problems.append(problem)
+        raise ClassValidationError(f"While structuring {kind.__name__}", problems, kind)  # pyright: ignore[reportCallIssue]
 
     return Shape(_fields_encoder(kind, fields, parts), structure, weigh=_weigher(parts, steps=1))
+
+
+def _names_checker(kind: Any, fields: list[Field]) -> Callable[[Any], None]:
+    """The function that checks a value which does not have exactly these fields."""
+    known = frozenset(field.name for field in fields)
+    required = [field.name for field in fields if not field.default]
+    reported: set[str] = set()
+
+    def check(value: Any) -> None:
+        _check_names(kind, value, known, required)
+        # No error, because a log that an earlier version could replay must still open.
+        for name in sorted((varying_defaults(kind) & known).difference(value, reported)):
+            reported.add(name)
+            logging.getLogger("trio_raft").warning("%s", _varying_default(kind, name))
+
+    return check
 
 
 def or_exact(kind: Any, fields: list[Field], usual: Shape, exact: Shape) -> Shape:
@@ -111,11 +119,6 @@ def or_exact(kind: Any, fields: list[Field], usual: Shape, exact: Shape) -> Shap
         return encode_fields(value, budget)
 
     return attrs.evolve(usual, encode=encode)
-
-
-def _free(name: str) -> str:
-    """cattrs takes the hooks of fields as keyword arguments, beside its own."""
-    return f"{name}__" if name in ("attrs", "cl", "converter", "typevar_map") else name
 
 
 def exact_shape(kind: Any, fields: list[Field], parts: Parts, untyped: Shape) -> Shape:

@@ -184,7 +184,7 @@ class Shapes(Resolver):
         if classes.only_stores(kind):
             # Given all fields, this constructor runs no code of the program, and is the fastest way.
             if_changed = exact.structure if self._exact else None
-            usual = records.constructed_shape(kind, fields, parts, if_changed, is_lazy=not self._exact)
+            usual = records.constructed_shape(kind, fields, parts, if_changed)
             return records.or_exact(kind, fields, usual, exact)
         return (
             exact if self._exact else attrs.evolve(records.constructed_shape(kind, fields, parts), encode=exact.encode)
