@@ -52,13 +52,15 @@ class PutV1:
     lease: str
 
     def validate(self, value_bytes: int, /) -> int:
-        size = check_name("key", self.key)
-        check_size("value", len(self.value), value_bytes)
+        key_size = check_name("key", self.key)
+        value_size = len(self.value)
+        if value_size > value_bytes:
+            raise _too_large("value", value_size, value_bytes)
         if self.ttl is not None:
             check_seconds("ttl", self.ttl, 0.001)
             if self.lease:
                 raise InvalidArgument("a key has either a ttl or a lease: pass one of them")
-        return size + len(self.value)
+        return key_size + value_size
 
 
 @attrs.define
@@ -282,7 +284,8 @@ def check_commit(changes: Sequence[ChangeV1], expect: dict[str, bytes], value_by
         size += change.validate(value_bytes)
     for key in expect:
         size += check_name("key", key)
-    check_size("commit", size, COMMIT_BYTES)
+    if size > COMMIT_BYTES:
+        raise _too_large("commit", size, COMMIT_BYTES)
 
 
 def check_integer(what: str, value: int) -> None:
@@ -292,11 +295,12 @@ def check_integer(what: str, value: int) -> None:
 
 def check_name(what: str, name: str) -> int:
     """Returns its size in UTF-8."""
-    if 0 < len(name) <= KEY_BYTES and name.isascii():
-        return len(name)
+    length = len(name)
+    if 0 < length <= KEY_BYTES and name.isascii():
+        return length
     if not name:
         raise InvalidArgument(f"the {what} must not be empty")
-    check_size(what, len(name), KEY_BYTES)
+    check_size(what, length, KEY_BYTES)
     try:
         size = len(name.encode())
     except UnicodeEncodeError:
@@ -311,7 +315,11 @@ def check_queue(name: str) -> int:
 
 def check_size(what: str, size: int, limit: int) -> None:
     if size > limit:
-        raise InvalidArgument(f"the {what} has {size} bytes or more, but the limit is {limit}")
+        raise _too_large(what, size, limit)
+
+
+def _too_large(what: str, size: int, limit: int) -> InvalidArgument:
+    return InvalidArgument(f"the {what} has {size} bytes or more, but the limit is {limit}")
 
 
 def check_limit(limit: int) -> None:

@@ -378,7 +378,7 @@ class PlainStore(StateMachine[Command, Result]):
         if self._state.format == 1:
             changes = without_previous(changes)
         must_wake_all = self._state.history.add(changes)
-        if must_wake_all or len(changes) * len(lengths) > MOST_NOTIFIES:
+        if must_wake_all or (lengths and len(changes) * len(lengths) > MOST_NOTIFIES):
             self.notify(_ALL_WATCHES)
             lengths.clear()  # Those that still wait ask again.
         for length in lengths:

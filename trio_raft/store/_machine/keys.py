@@ -233,6 +233,8 @@ class Keys:
 
     def next_expiry(self) -> float:
         """While hidden keys are left, that is the very next log time."""
+        if not self.owners:
+            return math.inf
         very_next = math.nextafter(self.time, math.inf)
         if self.ended_leases:
             return very_next

@@ -612,6 +612,8 @@ class Leases:
     # ------------------------------------------------------------------------------------ expiry
 
     def next_expiry(self) -> float:
+        if not self.by_id and not self.lines:
+            return math.inf
         first_end = math.inf
         first_due = math.inf
         if self._by_end:

@@ -107,7 +107,10 @@ class State:
     @property
     def size(self) -> int:
         """Bytes, as the quota counts them."""
-        return self.keys.size + self.jobs.size + self.overhead(owned_keys=len(self.keys.owners), jobs=len(self.jobs))
+        size = self.keys.size + self.jobs.size
+        if self.keys.owners or self.jobs.size:
+            size += self.overhead(owned_keys=len(self.keys.owners), jobs=len(self.jobs))
+        return size
 
     def overhead(self, *, owned_keys: int, jobs: int) -> int:
         """Bytes that so many of each count beyond their own sizes."""
