@@ -139,6 +139,8 @@ class Link:
         self._decoders = decoders
         reads_batches = channel.peer_features & Feature.CLIENT_BATCHES
         self._batch_bytes = min(CLIENT_BATCH_BYTES, channel.max_frame_body) if reads_batches else 0
+        self._most_cancelled = min(MAX_CLIENT_BATCH, self._batch_bytes // BATCH_ITEM_BYTES)
+        """In one frame."""
         self._reads_urgent = bool(channel.peer_features & Feature.URGENT_CALLS)
         self._served_at = served_at
         self._unsent: deque[PendingCall] = deque()
@@ -273,7 +275,7 @@ class Link:
             self._probe_is_due, self._probed_number = False, self._last_number
             return self._probes.next_frame()
         first = self._last_number + 1
-        if cancelled := tuple(self._cancelled[: min(MAX_CLIENT_BATCH, self._batch_bytes // BATCH_ITEM_BYTES)]):
+        if self._cancelled and (cancelled := tuple(self._cancelled[: self._most_cancelled])):
             del self._cancelled[: len(cancelled)]
             return encode_frame(ClientCalls(first, cancelled=cancelled), request_id=0)
         calls = self._next_calls(self._urgent, 2) if self._urgent else []
@@ -365,7 +367,7 @@ class Link:
                 raise ProtocolError(self.member, f"it answered call {number}, which was not made")
             return  # The answer has crossed the cancellation.
         call.index, call.term = index, term
-        asks = min(call.asks, _QUESTION)
+        asks = _QUESTION if call.asks == _FOLLOW else call.asks
         if status in (WAITS, MORE):
             call.has_waited, self._waiting[number] = True, call
             if status == MORE:

@@ -68,9 +68,9 @@ class CallTasks:
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
-                    for task in (self._send, self._probe, self._watch, *beside):
+                    # Also ``_receive``: in this task, each reply would resume the coroutines of all callers of ``run``.
+                    for task in (self._send, self._receive, self._probe, self._watch, *beside):
                         nursery.start_soon(task)
-                    await self._receive()
         except* (ChannelBroken, ProtocolError) as group:
             # The first one is the cause of the others.
             failure = next(error for error in leaves(group) if isinstance(error, ChannelBroken | ProtocolError))
@@ -101,6 +101,7 @@ class CallTasks:
             else:
                 await self._outbox.work_lot.park()
 
+    @trio.lowlevel.enable_ki_protection
     async def _receive(self) -> None:
         while True:
             frames = await self._channel.receive_batch()

@@ -168,22 +168,26 @@ class EncodedMessage:
 
 def encode_frame(message: Message, *, request_id: int, compact: bool = False) -> bytes:
     """Return the bytes of one frame.  See ``encode_message``."""
+    if type(message) is ClientCalls or type(message) is ClientReplies:
+        # Without a header, and never shared by several frames.
+        message_type, pack = _BATCH_ENCODERS[type(message)]
+        body: bytes = pack(message)
+        fixed = _BEFORE_CHECKSUM.pack(MAGIC, PROTOCOL_VERSION, message_type, 0, 0, request_id, 0, len(body))
+        return fixed + _CHECKSUM.pack(zlib.crc32(fixed)) + body
     return frame_of(encode_message(message, compact=compact), request_id=request_id)
 
 
 def encode_message(message: Message, *, compact: bool = False) -> EncodedMessage:
     """Encode a message for one or several frames.  ``compact``: use the compact header if the message has one.
 
-    Raises ValueError if the header is larger than ``MAX_HEADER_BYTES``, which no peer accepts.
+    Raises ValueError if the header is larger than ``MAX_HEADER_BYTES``, which no peer accepts.  Only ``encode_frame``
+    takes ClientCalls and ClientReplies.
     """
     if compact and type(message) is AppendEntries:
         records = [entry.record for entry in message.entries]
         return EncodedMessage(COMPACT_REQUEST, _unstructure_request(message), records, sum(map(len, records)))
     if compact and type(message) is AppendEntriesReply and message.success:
         return EncodedMessage(COMPACT_SUCCESS, _unstructure_success(message), (), 0)
-    if type(message) is ClientCalls or type(message) is ClientReplies:
-        message_type, pack = _BATCH_ENCODERS[type(message)]
-        return EncodedMessage(message_type, b"", (packed := pack(message),), len(packed))
     kind: type = type(message)
     message_type = _MAP_TYPES[kind]
     header = msgpack.packb(_encoder(kind)(message))
@@ -225,7 +229,7 @@ class FrameDecoder:
         self.max_header = max_header
         """Bytes; the largest header that is accepted."""
         self._buffer: bytes | bytearray = b""
-        """The bytes as they arrived, without a copy, unless they continue a frame."""
+        """The bytes as they arrived, without a copy, unless they continue a frame.  Empty once all are used."""
         self._start = 0
         self._large: _LargeFrame | None = None
         """An incomplete frame with a large body; all bytes that arrive belong to it."""
@@ -237,7 +241,7 @@ class FrameDecoder:
             if not data:
                 return
         buffer, start, self._start = self._buffer, self._start, 0
-        if start == len(buffer):
+        if not buffer:
             self._buffer = bytes(data)
         elif isinstance(buffer, bytearray):
             del buffer[:start]
@@ -258,7 +262,7 @@ class FrameDecoder:
     @property
     def mid_frame(self) -> bool:
         """Has part of a frame arrived?  Valid after ``next_frame`` returned None."""
-        return self._large is not None or len(self._buffer) > self._start
+        return self._large is not None or bool(self._buffer)
 
     @property
     def wanted(self) -> int:
@@ -270,9 +274,11 @@ class FrameDecoder:
         if self._large is not None:
             return self._end_large(self._large)
         buffer, start = self._buffer, self._start
+        if not buffer:
+            return None
         held = len(buffer) - start
         if held < FRAME_HEADER_BYTES:
-            if held and not MAGIC.startswith(buffer[start : start + len(MAGIC)]):
+            if not MAGIC.startswith(buffer[start : start + len(MAGIC)]):
                 raise OtherProtocol(self.peer, _no_frame(buffer[start:]))
             return None
         fixed = _FIXED.unpack_from(buffer, start)
@@ -284,13 +290,16 @@ class FrameDecoder:
         end = start + size
         body_start = end - body_length
         header = bytes(buffer[start + FRAME_HEADER_BYTES : body_start])
-        if zlib.crc32(header, zlib.crc32(buffer[start : start + _BEFORE_CHECKSUM.size])) != checksum:
+        if zlib.crc32(buffer[start : start + _BEFORE_CHECKSUM.size] + header) != checksum:
             self._refuse("it sent a frame whose header does not match its checksum")
+        if held > size:
+            self._start = end
+        else:
+            self._buffer = b""
+            self._start = 0
         if held < size:
             self._large = _LargeFrame(request_id, message_type, header, size, size - held, [buffer[body_start:]])
-            self._start = len(buffer)
             return None
-        self._start = end
         return self._decode(request_id, message_type, header, bytes(buffer[body_start:end]), size)
 
     def _end_large(self, large: "_LargeFrame") -> Frame | UnknownFrame | None:
@@ -611,7 +620,8 @@ def _pack_replies(reply: ClientReplies) -> bytes:
 
 def _unpack_replies(parts: _Parts, _: object) -> ClientReplies:
     [replies] = _fields_in_body(parts, CLIENT_BATCH_BYTES // BATCH_ITEM_BYTES)
-    require(replies, tuple)
+    if replies.__class__ is not tuple:
+        require(replies, tuple)
     for number, status, index, term, data in replies:
         if not (type(number) is type(status) is type(index) is type(term) is int and type(data) is bytes):
             raise ValueError("a reply has a field of another type")
