@@ -14,7 +14,11 @@ import trio
 
 import trio_raft
 from trio_raft import SyncClient
+from trio_raft._calls.machine_types import CallCodecs
 from trio_raft._client import sync as module
+from trio_raft._client.client import settings_of
+from trio_raft._client.members import Members
+from trio_raft._runtime.threads import client_environment
 
 PATIENCE = 20
 """Seconds after which a call is taken for hung."""
@@ -53,10 +57,13 @@ def handled_signal() -> Iterator[None]:
     signal.signal(signal.SIGUSR1, before)
 
 
-class FakeClient:
-    """Calls a function for each question."""
+class FakeClient(trio_raft.Client[Question]):
+    """Calls a function for each question, and never connects."""
 
     def __init__(self, query: Callable[[int], Awaitable[int]]) -> None:
+        config = settings_of(["127.0.0.1:1"], "none", None, trio_raft.Timeouts(), insecure=False)
+        codecs = CallCodecs.of(Question)
+        super().__init__(Members(config, trio_raft.TCPTransport(), client_environment(), codecs), codecs)
         self.query = query
 
 

@@ -77,9 +77,13 @@ def start_thread(context: contextvars.Context, function: Callable[[], object], f
 
 
 async def within(
-    seconds: float | None, why: Callable[[], str], function: Callable[[], Awaitable[T]], may_write: bool = True
+    seconds: float | None,
+    why: Callable[[], str],
+    function: Callable[[], Awaitable[T]],
+    may_write: bool = True,
+    spent: float = 0,
 ) -> T:
-    """Await the function.  Raises TimeoutError after so many seconds; ``why`` may add a reason.
+    """Await the function.  Raises TimeoutError after so many seconds, less those ``spent``; ``why`` may add a reason.
 
     Unless a write may have been sent, the error is also a NoLeader.
     """
@@ -89,7 +93,7 @@ async def within(
         raise TypeError(f"timeout must be a number of seconds or None, not {type(seconds).__name__}")
     if not 0 <= seconds <= sys.float_info.max and seconds != math.inf:
         raise ValueError("timeout must be 0 or more seconds, or None")
-    with real_timeout.get()(seconds):
+    with real_timeout.get()(max(seconds - spent, 0)):
         try:
             return await function()
         except trio.Cancelled as cancelled:

@@ -83,6 +83,14 @@ class _Call:
     """Set once a copy has ended without an outcome."""
 
 
+@attrs.frozen
+class Reservation:
+    """Numbers of a session, from ``first`` on, under which another thread sends commands."""
+
+    session: tuple[int, int]
+    first: int
+
+
 class Session(Generic[CommandT, ResultT]):
     """Commands that are applied exactly once.  Created by ``Node.session``.  Many tasks may use one session."""
 
@@ -253,6 +261,37 @@ class Session(Generic[CommandT, ResultT]):
         await trio.lowlevel.checkpoint_if_cancelled()
         with self._in_time(self._clock.now()) as call:
             await self._repeat(call, await self._session_of(key, call.began), 0, b"", has_key=True)
+
+    def _reserve(self, count: int) -> Reservation | None:
+        """None unless the session is open, and has no command in flight.  ``_release`` must follow."""
+        if not self.is_open or self._in_flight:
+            return None
+        self._acknowledge()
+        reservation = Reservation(self._id, self._last_number + 1)
+        self._last_number += count
+        self._in_flight.add(reservation.first)  # So no other command acknowledges any of them.
+        return reservation
+
+    def _release(self, reservation: Reservation, kept: int | None) -> None:
+        """Give up the numbers, except one for ``_resume``."""
+        self._in_flight.remove(reservation.first)
+        if kept is not None:
+            self._in_flight.add(kept)
+        self._acknowledge()
+
+    async def _resume(
+        self, session: tuple[int, int], number: int, data: bytes, ticket: Ticket[Any], began: float
+    ) -> ResultT:
+        """The rest of ``propose``, for a command whose first copy has left under a reserved number."""
+        try:
+            with self._in_time(began, ticket) as call:
+                return await self._repeat(call, session, number, data)
+        except BaseException:
+            self._last_failed = max(self._last_failed, number)
+            raise
+        finally:
+            self._in_flight.remove(number)
+            self._acknowledge()
 
     @contextmanager
     def _in_time(self, began: float, ticket: Ticket[Any] | None = None) -> Iterator[_Call]:

@@ -21,7 +21,7 @@ from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers, CallCodecs, StoreHooks, codecs_of_store
 from trio_raft._calls.session import SESSION_LIFETIME, Session
-from trio_raft._client.link import OpenQuery, PendingCall
+from trio_raft._client.link import Link, OpenQuery, PendingCall
 from trio_raft._client.members import COMMAND, QUERY, Members
 from trio_raft._errors import (
     RESULT_LOST,
@@ -150,10 +150,14 @@ class Client(Generic[MachineT_co]):
         try:
             result: ResultT = await (self._urgent_session if urgent else self._session).propose(command, key=key)
         except SessionExpired as error:
-            if key is None and error.reason != RESULT_LOST and self._members.uses_restored_cluster:
-                raise OutcomeUnknown("the cluster was restored, and does not know the command's session") from error
+            if key is None:
+                self._raise_if_restored(error)
             raise
         return result
+
+    def _raise_if_restored(self, error: SessionExpired) -> None:
+        if error.reason != RESULT_LOST and self._members.uses_restored_cluster:
+            raise OutcomeUnknown("the cluster was restored, and does not know the command's session") from error
 
     async def new_key(self, *, lifetime: int = SESSION_LIFETIME) -> CommandKey:
         """Return a key for a command that must be applied once even if this program restarts: see ``CommandKey``.
@@ -217,6 +221,26 @@ class Client(Generic[MachineT_co]):
         For example, look here after a ``trio.TooSlowError``.
         """
         return self._members.why_not_connected()
+
+    async def _finish_command(
+        self, session: tuple[int, int], number: int, data: bytes, call: PendingCall, began: float
+    ) -> Any:
+        """The rest of ``propose``, for a command that a plain thread has sent (``direct.py``)."""
+        try:
+            return await self._session._resume(session, number, data, call, began)  # noqa: SLF001
+        except SessionExpired as error:
+            self._raise_if_restored(error)
+            raise
+
+    async def _finish_query(self: "Client[Any]", link: Link, call: PendingCall) -> Any:
+        """The same for a query."""
+        try:
+            with suppress(NoLeader, OutcomeUnknown, ProposalDropped):
+                return await call.wait()
+        finally:
+            if not call.settled:
+                link.cancel(call)
+        return await self.query(Encoded(call.data))
 
     def _renews_early_by(self, due_in: float) -> float:
         """For the store's leases: see ``crowd.py``."""

@@ -134,6 +134,10 @@ class Link:
         """Must the client stay with this cluster, because it has served a call, or a key names it?"""
         self.work_lot = trio.lowlevel.ParkingLot()
         self._channel = channel
+        self._recall: Callable[[], object] | None = None
+        """While the connection is lent (``direct.py``): asks for it back.  Nothing leaves until then."""
+        self._has_news = False
+        """Has something arrived during a loan that is not read yet?  No call leaves before: the member may be gone."""
         self._clock = clock
         self._timeouts = timeouts
         self._decoders = decoders
@@ -216,6 +220,50 @@ class Link:
         self._drop_unsent(reason)
         self._tasks.stop() if at_once else self._stop_if_retired()
 
+    # ------------------------------------------------------------------------------------ lending
+
+    @property
+    def channel(self) -> Channel:
+        return self._channel
+
+    @property
+    def largest_batched(self) -> int:
+        """Bytes of the largest call that fits into a batch."""
+        return self._batch_bytes - BATCH_ITEM_BYTES
+
+    @property
+    def is_idle(self) -> bool:
+        """Does the member serve, with no call waiting and no frame under way?"""
+        if self._sent or self._waiting or self._unsent or self._urgent or self._cancelled or self._probe_is_due:
+            return False
+        if self.problem or self.no_leader or self.old_member or self._has_news:
+            return False
+        return not self._channel.is_sending and not self._channel.is_receiving
+
+    def lend(self, recall: Callable[[], object]) -> PendingCall:
+        """Leave an idle connection to others, until ``take_back``.  All their calls have the number of this one."""
+        self._recall = recall
+        self._answered_at = self._clock.now()
+        self._last_number += 1
+        call = PendingCall(_NO_INDEX, _NO_TERM, number=self._last_number)
+        self._sent[call.number] = call
+        return call
+
+    def take_back(
+        self, call: PendingCall, unanswered: tuple[int, bytes] | None, *, answered: int, has_news: bool
+    ) -> None:
+        """``unanswered``: what the last call asks, and its data.  Then ``call`` gets its reply."""
+        self._recall = None
+        self._has_news = has_news
+        self._last_number += answered  # For ``count_calls``.
+        if unanswered is None:
+            self._sent.pop(call.number, None)
+        else:
+            call.asks, call.data = unanswered
+            self._size += len(call.data)
+        self.work_lot.unpark_all()
+        self._stop_if_retired()
+
     # ------------------------------------------------------------------------------------ the connection
 
     async def run(self) -> str:
@@ -271,6 +319,12 @@ class Link:
 
     def next_frames(self) -> bytes:
         """See ``Outbox``."""
+        if self._recall is not None:
+            if self._probe_is_due or self._unsent or self._urgent:
+                self._recall()
+            return b""
+        if self._has_news:
+            return b""
         if self._probe_is_due:
             self._probe_is_due, self._probed_number = False, self._last_number
             return self._probes.next_frame()
@@ -318,6 +372,9 @@ class Link:
     def _note_replies(self, frames: list[Frame]) -> float | None:
         """See ``CallTasks``.  Beats do not show that the member gets what this client sends."""
         sent, now, only_beats = len(self._sent), self._clock.now(), True
+        if self._has_news:
+            self._has_news = False
+            self.work_lot.unpark_all()
         for frame in frames:
             message = frame.message
             only_beats &= type(message) is ClientReply and message.is_beat

@@ -9,12 +9,14 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, TypeVar, cast, overload
 
-from trio_raft._bridge.blocking import OpenOnDemand, call, within
-from trio_raft._calls.arguments import copy_of
+from trio_raft._bridge.blocking import Opened, OpenOnDemand, call, within
+from trio_raft._calls.arguments import Encoded, copy_of
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.machine_types import Answers
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._client.client import Addresses, Client, open_client, take_command, take_question
+from trio_raft._client.direct import Direct, Hooks, Way
+from trio_raft._client.members import COMMAND, QUERY
 from trio_raft._settings.config import TLS, Timeouts
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
@@ -52,6 +54,7 @@ class SyncClient(Generic[MachineT_co]):
         members, kind = copy_of(members), cast("type[StateMachine[Any, Any]]", machine)
         opening = partial(open_client, members, cluster_id, kind, tls=tls, insecure=insecure, timeouts=timeouts)
         self._client = OpenOnDemand[Client[Any]]("client", opening)
+        self._direct: tuple[Opened[Client[Any]], Direct] | None = None
 
     def __enter__(self) -> "SyncClient[MachineT_co]":
         """Raises ConfigurationError."""
@@ -102,8 +105,15 @@ class SyncClient(Generic[MachineT_co]):
         program, and under gevent; ``trio.ClosedResourceError``; and TimeoutError after ``timeout`` seconds.  After
         that, unless it is also a NoLeader, and after Ctrl-C, the command may still be applied, once.
         """
-        taken = take_command(self._client.get().value, command)
-        return cast("ResultT", self._call(lambda client: client.propose(taken, key=key, urgent=urgent), timeout))
+        client, direct = self._open()
+        taken = take_command(client, command)
+        if key is not None or urgent:
+            return cast("ResultT", self._call(lambda client: client.propose(taken, key=key, urgent=urgent), timeout))
+        if direct.is_open_to(timeout) and (data := client._encoder.if_quick(taken)) is not None:  # noqa: SLF001
+            result = direct.attempt(COMMAND, data, timeout)
+            if result is not Way.USUAL:
+                return cast("ResultT", result)
+        return cast("ResultT", direct.usual(timeout, lambda: client.propose(taken)))
 
     def new_key(self, *, lifetime: int = SESSION_LIFETIME, timeout: float | None = None) -> CommandKey:
         """Return a key for a command that must be applied once even if this program restarts: see ``CommandKey``.
@@ -143,12 +153,26 @@ class SyncClient(Generic[MachineT_co]):
 
         Raises the errors of ``Client.query``, and those of every call: see ``propose``.
         """
-        taken = take_question(self._client.get().value, question)
-        return cast("AnswerT_co", self._call(lambda client: client.query(taken), timeout))
+        client, direct = self._open()
+        taken = take_question(client, question)
+        if direct.is_open_to(timeout):
+            data = taken.data if isinstance(taken, Encoded) else client._codecs.questions.encode(taken)  # noqa: SLF001
+            answer = direct.attempt(QUERY, data, timeout)
+            if answer is not Way.USUAL:
+                return cast("AnswerT_co", answer)
+        return cast("AnswerT_co", direct.usual(timeout, lambda: client.query(taken)))
 
     def close(self) -> None:
         """End the client's thread, within a second or two.  Calls of other threads end.  Closing twice does no harm."""
         self._client.close()
+
+    def _open(self) -> tuple[Client[Any], Direct]:
+        opened = self._client.get()
+        known = self._direct
+        if known is None or known[0] is not opened:
+            known = opened, Direct(opened.value, opened.bridge, Hooks())
+            self._direct = known
+        return opened.value, known[1]
 
     def _call(self, function: Callable[[Client[Any]], Awaitable[T]], timeout: float | None) -> T:
         opened = self._client.get()

@@ -17,7 +17,7 @@ from trio_raft import store as on_trio
 from trio_raft._bridge.blocking import OpenOnDemand, call, start_thread, within
 from trio_raft._bridge.thread import Block
 from trio_raft._calls.arguments import copy_of
-from trio_raft._client.client import Addresses
+from trio_raft._client.client import Addresses, Client
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import StateMachine
 from trio_raft.store import (
@@ -53,6 +53,7 @@ from trio_raft.store._client.values import Duration, Packed, TypeForm, held_id
 from trio_raft.store._machine.machine import OwnT, OwnT_co
 from trio_raft.store._store import Expect, take_changes, take_expect
 from trio_raft.store._typed.values import ANY
+from trio_raft.sync._direct import DirectStore, Prepare
 from trio_raft.sync._timeouts import ANSWER_SECONDS, nothing_came, seconds_of
 
 T = TypeVar("T")
@@ -66,6 +67,7 @@ class Store(Generic[OwnT_co]):
 
     def __init__(self, open_one: Callable[[], AbstractAsyncContextManager[on_trio.Store[OwnT_co]]]) -> None:
         self._store = OpenOnDemand("store", open_one)
+        self._direct: DirectStore | None = None
 
     def __enter__(self) -> Self:
         self._store.get()
@@ -86,7 +88,7 @@ class Store(Generic[OwnT_co]):
         self, key: str, *, value_type: TypeForm[ValueT] = ANY, timeout: Duration | None = None
     ) -> Item[ValueT] | None:
         """Return the key's item, or None."""
-        return self._call(timeout, lambda store: store.get(key, value_type=value_type))
+        return self._lone_call(timeout, lambda store: lambda: store.get(key, value_type=value_type))
 
     def put(
         self,
@@ -101,15 +103,15 @@ class Store(Generic[OwnT_co]):
     ) -> str:
         """Set a key, and return its revision."""
         value = Packed(value, key)
-        return self._call(
-            timeout, lambda store: store.put(key, value, ttl=ttl, lease=lease, expect=expect, holding=holding)
+        return self._lone_call(
+            timeout, lambda store: lambda: store.put(key, value, ttl=ttl, lease=lease, expect=expect, holding=holding)
         )
 
     def delete(
         self, key: str, *, expect: Expect = ..., holding: Lease | None = None, timeout: Duration | None = None
     ) -> bool:
         """Delete a key.  Returns whether it existed."""
-        return self._call(timeout, lambda store: store.delete(key, expect=expect, holding=holding))
+        return self._lone_call(timeout, lambda store: lambda: store.delete(key, expect=expect, holding=holding))
 
     def delete_prefix(
         self, prefix: str, *, atomic: bool = True, holding: Lease | None = None, timeout: Duration | None = None
@@ -127,7 +129,7 @@ class Store(Generic[OwnT_co]):
         timeout: Duration | None = None,
     ) -> int:
         """Add to a counter, and return the sum."""
-        return self._call(timeout, lambda store: store.add(key, amount, ttl=ttl, holding=holding))
+        return self._lone_call(timeout, lambda store: lambda: store.add(key, amount, ttl=ttl, holding=holding))
 
     def commit(
         self,
@@ -140,7 +142,9 @@ class Store(Generic[OwnT_co]):
     ) -> str:
         """Make all changes, or none.  Returns the store's revision after them."""
         changes, expect = take_changes(changes), take_expect(expect)
-        return self._call(timeout, lambda store: store.commit(changes, expect=expect, holding=holding, finish=finish))
+        return self._lone_call(
+            timeout, lambda store: lambda: store.commit(changes, expect=expect, holding=holding, finish=finish)
+        )
 
     def list(
         self,
@@ -220,7 +224,7 @@ class Store(Generic[OwnT_co]):
     ) -> str:
         """Add a job to a queue, and return its id."""
         value = Packed(value, queue)
-        return self._call(timeout, lambda store: store.push(queue, value, delay=delay, holding=holding))
+        return self._lone_call(timeout, lambda store: lambda: store.push(queue, value, delay=delay, holding=holding))
 
     def take(
         self,
@@ -363,8 +367,8 @@ class Store(Generic[OwnT_co]):
         timeout: Duration | None = None,
     ) -> ResultT:
         """Apply a command to your own machine, once, and return its result."""
-        propose = self._store.get().value._own.proposal(command, held_id("holding", holding))  # noqa: SLF001
-        return cast("ResultT", self._call(timeout, lambda _: propose()))
+        lease = held_id("holding", holding)
+        return cast("ResultT", self._lone_call(timeout, lambda store: store._own.proposal(command, lease)))  # noqa: SLF001
 
     @overload
     def query(
@@ -379,8 +383,7 @@ class Store(Generic[OwnT_co]):
         self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT, *, timeout: Duration | None = None
     ) -> AnswerT:
         """Return the answer of your own machine's ``query``."""
-        ask = self._store.get().value._own.inquiry(question)  # noqa: SLF001
-        return cast("AnswerT", self._call(timeout, lambda _: ask()))
+        return cast("AnswerT", self._lone_call(timeout, lambda store: store._own.inquiry(question)))  # noqa: SLF001
 
     def usage(self, *, timeout: Duration | None = None) -> Usage:
         """Return the store's counts and its size."""
@@ -405,6 +408,19 @@ class Store(Generic[OwnT_co]):
     def blocked_namespaces(self, *, timeout: Duration | None = None) -> Sequence[str]:
         """Return the blocked namespaces, in order."""
         return self._call(timeout, lambda store: store.blocked_namespaces())
+
+    def _lone_call(self, timeout: Duration | None, prepare: Prepare[T]) -> T:
+        """For a call that is one command or one query.  A client may make it in this thread."""
+        opened = self._store.get()
+        direct = self._direct
+        if direct is None or direct.opened is not opened:
+            source = opened.value._source  # noqa: SLF001
+            if type(source) is not Client:  # A member, or the stand-in of a ``MemoryStore``.
+                rest = prepare(opened.value)
+                return call(opened.bridge, within, seconds_of(timeout), lambda: opened.value.why_not_connected, rest)
+            direct = DirectStore(opened, source)
+            self._direct = direct
+        return direct.call(seconds_of(timeout), prepare)
 
     def _call(self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:
         opened = self._store.get()

@@ -194,6 +194,22 @@ class Calls:
         """True if no write is under way, and none that is in doubt can still be applied."""
         return self.writes.in_doubt == self._fenced and self.writes.are_idle
 
+    @property
+    def reads_format_2(self) -> bool:
+        """Does a get leave in format 2?"""
+        return self._format_1_until is None
+
+    @property
+    def sends_commits_at_once(self) -> bool:
+        """Would a commit leave now, alone, and with nothing else to do before or after it?"""
+        needs_name = bool(self.prefix) and not self._is_limited and self._naming.is_due()
+        return self._has_format_2 and not needs_name and self.writes.are_idle and not self._commits.with_cancelled
+
+    def finish_write(self, rest: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+        """Await the rest of a write that a plain thread has sent itself."""
+        send: Send = lambda _: rest()  # noqa: E731
+        return self.writes.run(partial(_send_limited, send) if self._is_limited else send, None)
+
     async def settle_writes(self) -> None:
         """After this, none of the writes under way can follow an urgent command."""
         await self.writes.wait()

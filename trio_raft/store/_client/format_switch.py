@@ -39,6 +39,10 @@ class FormatSwitch:
         self.under_way = trio.Event()
         self._nursery.start_soon(self._switch, self.under_way)
 
+    def is_due(self) -> bool:
+        """Is a request under way, or would ``ask`` make one?"""
+        return self.under_way is not None or trio.current_time() >= self._not_before
+
     def forget(self) -> None:
         """The cluster was restored, perhaps from a backup in an earlier format."""
         self._not_before = -math.inf

@@ -1,0 +1,259 @@
+"""The short way for a plain thread that makes one call after the other: it uses the client's socket itself.
+
+That saves waking the client's thread twice.  The client *lends* its own connection and numbers of its own session
+(``loan.py``).  So a member sees nothing new: no further connection or session, and the same frames in the same order.
+
+    the connection is   shown by            until
+    the client's        ``_loan`` is None   ``STREAK`` lone calls have followed each other closely: *lent*
+    lent                ``_loan`` is set    the client has something to send, ``LOAN`` has passed, or a thread meets
+                                            anything but the plain reply to its call: *recalled*
+    recalled            ``loan.is_closed``  no thread is in a call, or the client takes that call over: *the client's*
+
+Nobody reads a lent connection between two calls.  So there is no loan while a query waits, such as that of a watch.
+
+House rule: a plain thread repairs nothing.  The client finishes an unanswered call as if it had sent it itself.
+"""
+
+import enum
+import select
+import threading
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, TypeVar
+
+import attrs
+import trio
+
+from trio_raft._bridge.blocking import call, within
+from trio_raft._bridge.thread import Bridge, BridgedCall
+from trio_raft._calls.method_results import for_caller
+from trio_raft._client.client import Client
+from trio_raft._client.lendable import LendableStream
+from trio_raft._client.link import Link
+from trio_raft._client.loan import MOST_TURNS, DirectCall, Loan
+from trio_raft._client.members import COMMAND
+from trio_raft._errors import OutcomeUnknown
+from trio_raft._transport.tcp import TCPStream
+
+T = TypeVar("T")
+Rest = Callable[[], Awaitable[Any]]
+
+STREAK = 8
+"""Calls.  After a loan that served fewer than two, they are counted anew."""
+
+LOAN = 0.2
+"""Seconds, like the next three.  All are shorter in proportion if ``heartbeat_timeout`` is under a second."""
+
+LONGEST_GAP = 0.05
+"""Between the ends of two calls of a streak."""
+
+PATIENCE = 0.025
+"""How long a thread waits for its reply, and how long the client waits for that thread."""
+
+STUCK = 0.25
+"""How long the client waits for a thread that has stopped in the middle of a send or a read.  Then it reconnects."""
+
+LONGEST_TIMEOUT = 1e9
+"""Seconds.  The usual way knows which larger ones are valid."""
+
+
+class Way(enum.Enum):
+    """In place of a result."""
+
+    USUAL = "nothing was sent: make the call in the usual way"
+
+
+@attrs.frozen
+class Hooks:
+    """What a store adds to the calls of its client.  All are called in Trio's thread."""
+
+    may_write: Callable[[], bool] = lambda: True
+    """Asked when a loan begins."""
+    finish: Callable[[int, Rest], Awaitable[Any]] = lambda _, rest: rest()
+    """Awaits the rest of a command or a query that the client has taken over."""
+    note_in_doubt: Callable[[], object] = bool
+    """A command was interrupted."""
+
+
+class Direct:
+    """Makes the calls of plain threads for one client in one process."""
+
+    def __init__(self, client: Client[Any], bridge: Bridge, hooks: Hooks) -> None:
+        self._client = client
+        self._members = client._members
+        self._session = client._session
+        self._codecs = client._codecs
+        self._clock = self._members.clock
+        self._bridge = bridge
+        self._hooks = hooks
+        self._scale = min(self._members.timeouts.heartbeat_timeout, 1)
+        self._patience = PATIENCE * self._scale
+        self._loan: Loan | None = None
+        self._until_recall = trio.CancelScope()
+        self._callers = 0
+        """How many calls are under way in Trio's thread."""
+        self._streak = 0
+        self._last_call_at = 0.0
+        self.answered = 0
+        """How many calls have got their reply on the short way."""
+
+    # ------------------------------------------------------------------------------------ for plain threads
+
+    def is_open_to(self, timeout: object) -> bool:
+        """Is ``attempt`` worth its preparation?  The usual way has the errors for bad calls."""
+        if self._loan is None or trio.lowlevel.in_trio_run():
+            return False
+        return timeout is None or (isinstance(timeout, int | float) and self._patience < timeout < LONGEST_TIMEOUT)
+
+    def attempt(self, asks: int, data: bytes, timeout: float | None) -> Any:
+        """Return the result of an encoded command or query, or ``Way.USUAL``.  Raises what the usual way raises."""
+        loan = self._loan
+        if loan is None:
+            return Way.USUAL
+        running = threading.Lock()
+        running.acquire()
+        rest = BridgedCall(self._finish, (), lambda _: running.release(), must_begin=True)
+        made = DirectCall(asks, data, rest, timeout, self._clock.stopwatch())
+        try:
+            if not loan.take_turn(made):
+                return Way.USUAL
+            reply = loan.exchange(made, self._patience)
+            if reply is None or loan.is_closed:
+                self._bridge.soon(self._note_left, loan, made)
+            if reply is None:
+                running.acquire()
+        except BaseException:
+            self._bridge.cancel(rest)
+            self._bridge.soon(self._note_left, loan, made)
+            raise
+        if reply is None:
+            return _outcome_of(made)
+        self.answered += 1
+        codec = self._codecs.results if asks == COMMAND else self._codecs.answers
+        return for_caller(codec.decode(reply)) if reply else None
+
+    def usual(self, timeout: float | None, function: Callable[[], Awaitable[T]]) -> T:
+        """Make a call in Trio's thread.  Later calls of its kind may take the short way."""
+        return call(self._bridge, self._call_and_lend, timeout, function)
+
+    # ------------------------------------------------------------------------------------ lending
+
+    async def _call_and_lend(self, seconds: float | None, function: Callable[[], Awaitable[T]]) -> T:
+        self._callers += 1
+        try:
+            result = await within(seconds, self._members.why_not_connected, function)
+        finally:
+            self._callers -= 1
+        link = self._members.link
+        # The link is also idle after a batch, but several threads are faster with batches than with turns.
+        if self._callers or link is None or not link.is_idle:
+            self._streak = 0
+            return result
+        now = self._clock.now()
+        self._streak = self._streak + 1 if now < self._last_call_at + LONGEST_GAP * self._scale else 1
+        self._last_call_at = now
+        if self._streak >= STREAK:
+            await self._lend(link)
+        return result
+
+    async def _lend(self, link: Link) -> None:
+        """A cancel does not end this: the caller's result is there already."""
+        stream = _lendable_stream(link)
+        if stream is None or not await stream.pause():
+            return
+        if not link.is_idle or not self._bridge.is_serving:
+            stream.resume()
+            return
+        self._until_recall = trio.CancelScope()
+        numbers = self._session._reserve(MOST_TURNS) if self._hooks.may_write() else None
+        loan = Loan(link, stream, link.lend(self._until_recall.cancel), numbers)
+        stream.before_close = partial(self._take_back, loan, by_force=True)
+        self._loan = loan
+        self._bridge.nursery.start_soon(self._keep, loan, self._until_recall)
+
+    async def _keep(self, loan: Loan, until_recall: trio.CancelScope) -> None:
+        """End the loan in time.  Counting the pauses keeps a pause of the whole process from counting as stuck."""
+        try:
+            with until_recall:
+                await self._clock.sleep(LOAN * self._scale)
+            if loan.close() is not None:
+                for _ in range(round(STUCK / PATIENCE)):
+                    if self._loan is not loan:
+                        break
+                    await self._clock.sleep(self._patience)
+                    self._take_back(loan, by_force=False)
+        finally:
+            self._take_back(loan, by_force=True)
+
+    def _note_left(self, loan: Loan, made: DirectCall) -> None:
+        """A thread touches the socket no more.  It may not have had a turn."""
+        if self._loan is loan:
+            self._until_recall.cancel()
+            if loan.close() in (made, None):
+                self._take_back(loan, by_force=True)
+
+    def _take_back(self, loan: Loan, *, by_force: bool) -> None:
+        """End the loan.  If a thread is sending or reading, only ``by_force``, which ends the connection, too."""
+        if self._loan is not loan:
+            return
+        made = loan.close()
+        if made is None or made.at_socket.acquire(blocking=False):
+            unread = b"" if made is None else made.unread
+            has_news = bool(unread) or loan.has_data()
+            loan.stream.resume(unread)
+        elif by_force:
+            has_news = True
+            loan.stream.give_up(loan)
+        else:
+            return
+        self._loan = None
+        self._until_recall.cancel()
+        self._last_call_at = self._clock.now()
+        if loan.next_turn < 2:
+            self._streak = 0
+        unanswered = None if made is None else (made.asks, loan.sent_data(made))
+        loan.link.take_back(loan.ticket, unanswered, answered=loan.next_turn, has_news=has_news)
+        kept = None if made is None else self._take_over(loan, made)
+        if loan.numbers is not None:
+            self._session._release(loan.numbers, kept)
+
+    # ------------------------------------------------------------------------------------ taking a call over
+
+    def _take_over(self, loan: Loan, made: DirectCall) -> int | None:
+        """Returns the number of the session that stays in use."""
+        if made.rest.must_end:
+            # At once, so that the thread's next command tells the cluster to refuse a late copy of this one.
+            loan.link.cancel(loan.ticket)
+            if made.asks == COMMAND:
+                self._hooks.note_in_doubt()
+            return None
+        number = loan.number_of(made)
+        began = self._clock.now() - (self._clock.stopwatch() - made.began)
+        if loan.numbers is None or number is None:
+            rest = partial(self._client._finish_query, loan.link, loan.ticket)
+        else:
+            finish = self._client._finish_command
+            rest = partial(finish, loan.numbers.session, number, made.data, loan.ticket, began)
+        made.rest.arguments = made.timeout, began, partial(self._hooks.finish, made.asks, rest)
+        self._bridge.submit([made.rest])
+        return number
+
+    async def _finish(self, seconds: float | None, began: float, rest: Rest) -> Any:
+        return await within(seconds, self._members.why_not_connected, rest, spent=self._clock.now() - began)
+
+
+def _lendable_stream(link: Link) -> LendableStream | None:
+    """Only a client that lends pays for the additional layer."""
+    stream = link.channel.stream
+    if isinstance(stream, TCPStream) and hasattr(select, "poll"):
+        link.channel.stream = LendableStream(stream)
+    return stream if isinstance(stream, LendableStream) else None
+
+
+def _outcome_of(made: DirectCall) -> Any:
+    try:
+        return made.rest.outcome()
+    except trio.ClosedResourceError as error:
+        if made.asks == COMMAND:
+            raise OutcomeUnknown("the client was closed") from error
+        raise

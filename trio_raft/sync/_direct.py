@@ -1,0 +1,123 @@
+"""The short way (``_client/direct.py``) for those calls of a store that are one command or one query.
+
+The thread runs the method of the Trio store itself, on a copy whose calls are not sent, but yielded.  So both ways
+check the same arguments, send the same bytes, and make the same results.
+
+House rule: a store that has a lease writes the usual way, where the end of a block can wait for the write (X9).
+"""
+
+import copy
+import types
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from typing import Any, TypeVar, cast
+
+from trio_raft._bridge.blocking import Opened
+from trio_raft._calls.arguments import Encoded
+from trio_raft._client.client import Client
+from trio_raft._client.direct import Direct, Hooks, Rest, Way
+from trio_raft._client.members import COMMAND, QUERY
+from trio_raft.store import Store
+from trio_raft.store._client.calls import Calls
+from trio_raft.store._format import commands_v2 as v2
+
+T = TypeVar("T")
+
+Prepare = Callable[[Store[Any]], Callable[[], Awaitable[T]]]
+"""Takes the arguments in the caller's thread, and returns the rest of the call."""
+
+_Yielded = Generator[tuple[int, object], Any, Any]
+
+
+class _YieldedCalls:
+    """Stands in for ``Calls``.  Each method yields what that would send, or ``Way.USUAL``."""
+
+    def __init__(self, calls: Calls) -> None:
+        self._calls = calls
+        self.prefix = calls.prefix
+        self.is_member = calls.is_member
+
+    @types.coroutine
+    def propose(self, commit: v2.StoreCommitV2) -> _Yielded:
+        inside = self._calls.inside(commit)
+        inside.validate()
+        return (yield COMMAND, Way.USUAL if commit.finish else v2.as_v1(inside) or inside)
+
+    @types.coroutine
+    def query(self, get: v2.StoreGetV2) -> _Yielded:
+        inside = self._calls.inside(get)
+        inside.validate()
+        return (yield QUERY, inside if self._calls.reads_format_2 else Way.USUAL)
+
+    @types.coroutine
+    def propose_as_is(self, command: object) -> _Yielded:
+        return (yield COMMAND, command)
+
+    @types.coroutine
+    def query_as_is(self, query: object) -> _Yielded:
+        return (yield QUERY, query)
+
+
+class DirectStore:
+    """Makes such calls for the store of one client in one process."""
+
+    def __init__(self, opened: Opened[Store[Any]], client: Client[Any]) -> None:
+        self.opened = opened
+        self._store = store = opened.value
+        self._holding = store._holding
+        self._calls = self._holding.calls
+        self._encoder = client._encoder
+        self._questions = client._codecs.questions
+        self.direct = Direct(client, opened.bridge, Hooks(self._may_write, self._finish, self._note_in_doubt))
+        self._yielding = _with_calls(store, cast("Calls", _YieldedCalls(self._calls)))
+
+    def call(self, timeout: float | None, prepare: Prepare[T]) -> T:
+        """Make the call on the short way if possible, and otherwise in Trio's thread."""
+        if self.direct.is_open_to(timeout):
+            steps = cast("Coroutine[tuple[int, object], Any, T]", prepare(self._yielding)())
+            try:
+                asks, sent = steps.send(None)
+                try:
+                    result = self._attempt(asks, sent, timeout)
+                except Exception as error:
+                    result = steps.throw(error)
+                if result is not Way.USUAL:
+                    steps.send(result)
+            except StopIteration as returned:
+                return cast("T", returned.value)
+            finally:
+                steps.close()
+        return self.direct.usual(timeout, prepare(self._store))
+
+    def _attempt(self, asks: int, sent: object, timeout: float | None) -> Any:
+        if sent is Way.USUAL:
+            return Way.USUAL
+        if asks == COMMAND:
+            data = self._encoder.if_quick(sent)
+            return Way.USUAL if data is None else self.direct.attempt(COMMAND, data, timeout)
+        if isinstance(sent, Encoded):
+            return self.direct.attempt(QUERY, sent.data, timeout)
+        try:
+            return self.direct.attempt(QUERY, self._questions.encode(sent), timeout)
+        except ValueError:
+            return Way.USUAL  # Perhaps the member knows only format 1.
+
+    # ------------------------------------------------------------------------------------ in Trio's thread
+
+    def _may_write(self) -> bool:
+        """A lease that is asked for later ends the loan before its request leaves."""
+        return self._calls.sends_commits_at_once and not self._holding.renewers and not self._holding.is_closed
+
+    async def _finish(self, asks: int, rest: Rest) -> Any:
+        with self._store._guard():
+            return await (self._calls.finish_write(rest) if asks == COMMAND else rest())
+
+    def _note_in_doubt(self) -> None:
+        self._calls.writes.in_doubt += 1
+
+
+def _with_calls(store: Store[Any], calls: Calls) -> Store[Any]:
+    twin = copy.copy(store)
+    twin._calls = calls
+    twin._own = copy.copy(store._own)
+    twin._own._calls = calls
+    return twin
