@@ -23,6 +23,8 @@ from trio_raft._types.messages import (
     ClientsReply,
     ClientsRequest,
     CommandsReply,
+    Confirm,
+    ConfirmReply,
     ForwardedCall,
     ForwardedCallReply,
     ForwardedCommands,
@@ -274,6 +276,8 @@ MESSAGES: dict[str, Message] = {
         (ClientConnection("n1", "shop", "10.0.0.9:50000", 1.5, "native", 2),), has_more=True, missing={"n2": "why"}
     ),
     "clients_reply_denial": ClientsReply(denial="why"),
+    "confirm": Confirm(term=Term(7), round=12),
+    "confirm_reply": ConfirmReply(term=Term(7), round=12),
     "unsupported": Unsupported(message_type=77),
 }
 """File name → the message that it holds, with ``REQUEST_ID``."""

@@ -52,16 +52,11 @@ def test_acknowledge_an_earlier_round_confirms_no_later_one() -> None:
     rounds.sent()
     rounds.acknowledge(N2, 1)
     assert rounds.confirmed(THREE, N1) == 1 < late
-    assert (rounds.outstanding(N2), rounds.outstanding(N3)) == (True, True)
+    assert (rounds.has_acknowledged(N2, late), rounds.has_acknowledged(N3, late)) == (False, False)
     rounds.acknowledge(N2, 2)
     rounds.acknowledge(N2, 1)
     assert rounds.confirmed(THREE, N1) == late
-    assert (rounds.outstanding(N2), rounds.outstanding(N3)) == (False, True)
-
-
-def test_outstanding_without_reads() -> None:
-    """Without reads, no server has a round left to acknowledge."""
-    assert not ReadRounds().outstanding(N2)
+    assert (rounds.has_acknowledged(N2, late), rounds.has_acknowledged(N3, late)) == (True, False)
 
 
 def test_acknowledge_refuses_a_future_round() -> None:

@@ -31,6 +31,8 @@ from trio_raft._types.messages import (
     AppendEntries,
     AppendEntriesReply,
     CommandsReply,
+    Confirm,
+    ConfirmReply,
     Heartbeat,
     HeartbeatReply,
     Incarnation,
@@ -337,6 +339,7 @@ class ScriptedPeer:
     answers_heartbeats: bool = True
     ready: bool = True
     """What its heartbeat replies say: may it vote and acknowledge?"""
+    confirms: list[Confirm] = attrs.field(factory=list)
     heartbeats: list[tuple[float, Heartbeat]] = attrs.field(factory=list)
     """The heartbeats that arrived, with the time of each."""
     notices: list[LossNotice] = attrs.field(factory=list)
@@ -387,6 +390,11 @@ class ScriptedPeer:
                     self.notices.append(frame.message)
                     known = LossNoticeReply(frame.message.term, noted=True)
                     await channel.send(known if self.knows_notices else Unsupported(13), request_id=frame.request_id)
+                    continue
+                if isinstance(frame.message, Confirm):
+                    self.confirms.append(frame.message)
+                    confirmed = ConfirmReply(frame.message.term, frame.message.round if self.ready else 0)
+                    await channel.send(confirmed, request_id=frame.request_id)
                     continue
                 assert isinstance(frame.message, Heartbeat)
                 self.heartbeats.append((trio.current_time(), frame.message))

@@ -166,7 +166,7 @@ async def test_read_index_waits_for_the_no_op(autojump_clock: MockClock, nursery
         await confirm_read_index(server)
     assert scope.cancelled_caught
     assert server.state.commit_index == 0
-    assert begin_reads(server, trio.lowlevel.ParkingLot()) is None
+    assert begin_reads(server, pytest.fail) is None
 
 
 async def test_read_index_after_the_no_op(autojump_clock: MockClock, nursery: trio.Nursery) -> None:

@@ -72,7 +72,3 @@ class ReadRounds:
     def confirmed(self, configuration: Configuration, own: ServerId) -> int:
         """The highest round that a majority acknowledged.  The leader, ``own``, acknowledges every round."""
         return configuration.quorum_value({**self._acknowledged, own: self.current}) or 0
-
-    def outstanding(self, server: ServerId) -> bool:
-        """True if the server has not acknowledged the current round yet and should get a heartbeat at once."""
-        return self._acknowledged.get(server, 0) < self.current

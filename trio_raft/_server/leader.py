@@ -22,6 +22,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.elections.transfer import run_transfers
 from trio_raft._server.jobs import watch_earlier_jobs
 from trio_raft._server.membership.reconfiguration import manage_members
+from trio_raft._server.reads.confirming import watch_rounds
 from trio_raft._server.replication.sending import start_followers
 from trio_raft._server.version_switch import VersionSwitch
 from trio_raft._types.entry import seconds_of
@@ -39,6 +40,7 @@ async def lead(server: Server) -> None:
         start_followers(server, leadership, nursery)
         nursery.start_soon(manage_members, server, leadership, nursery)
         nursery.start_soon(_watch_log, server, leadership)
+        nursery.start_soon(watch_rounds, server, leadership, name="read rounds")
         nursery.start_soon(run_transfers, server, leadership, name="transfers")
         nursery.start_soon(watch_earlier_jobs, server, leadership, name="earlier jobs")
         await _watch_contact(server, leadership)

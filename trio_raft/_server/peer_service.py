@@ -43,6 +43,7 @@ from trio_raft._transport.frames import Frame
 from trio_raft._types.messages import (
     CLIENT,
     BootstrapStatement,
+    Confirm,
     Heartbeat,
     LossNotice,
     Message,
@@ -257,6 +258,8 @@ class PeerService:
 
     def _answer_control(self, channel: Channel, request: Message) -> tuple[Message, int]:
         match request:
+            case Confirm():
+                return self._server.answer_confirm(request, channel.peer), 0
             case Heartbeat():
                 check_sender(channel, request.leader)
                 return self._server.answer_heartbeat(request, channel.peer_boot_id), 0

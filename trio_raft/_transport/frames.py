@@ -17,6 +17,8 @@ its own.  It is sent only to a peer that has announced ``Feature.COMPACT_HEADERS
     type 25, AppendEntries   term i64 · prev_log_index i64 · prev_log_term i64 · leader_commit i64 · leader in UTF-8
     type 26, success reply   term i64 · match_index i64
 
+Every read needs a Confirm and its reply, which have only such a header: ``term i64 · round i64``.
+
 A compact header never changes.  A message that needs another field must use the map.
 
 ClientCalls and ClientReplies are as frequent.  They have no header; the body is a msgpack array of their fields.
@@ -67,6 +69,8 @@ from trio_raft._types.messages import (
     ClientsReply,
     ClientsRequest,
     CommandsReply,
+    Confirm,
+    ConfirmReply,
     ForwardedCall,
     ForwardedCallReply,
     ForwardedCommands,
@@ -188,6 +192,8 @@ def encode_message(message: Message, *, compact: bool = False) -> EncodedMessage
         return EncodedMessage(COMPACT_REQUEST, _unstructure_request(message), records, sum(map(len, records)))
     if compact and type(message) is AppendEntriesReply and message.success:
         return EncodedMessage(COMPACT_SUCCESS, _unstructure_success(message), (), 0)
+    if type(message) is Confirm or type(message) is ConfirmReply:
+        return EncodedMessage(_ROUND_TYPES[type(message)], _ROUND.pack(message.term, message.round), (), 0)
     kind: type = type(message)
     message_type = _MAP_TYPES[kind]
     header = msgpack.packb(_encoder(kind)(message))
@@ -409,6 +415,8 @@ MESSAGE_TYPES: Mapping[int, type[Message]] = {
     30: StatusReply,
     31: ClientsRequest,
     32: ClientsReply,
+    33: Confirm,
+    34: ConfirmReply,
     255: Unsupported,
 }
 """The type byte of a frame.  A released number is never reused for another message."""
@@ -565,6 +573,7 @@ _CompactSuccess = NewType("_CompactSuccess", AppendEntriesReply)
 
 _REQUEST = struct.Struct("<qqqq")
 _SUCCESS = struct.Struct("<qq")
+_ROUND = struct.Struct("<qq")
 
 
 def _pack_request(request: AppendEntries) -> bytes:
@@ -595,6 +604,15 @@ def _unpack_success(parts: _Parts, _: object) -> AppendEntriesReply:
         raise ValueError(f"it has a negative number: {numbers}")
     _require_no_body(body)
     return AppendEntriesReply(term, True, match_index)
+
+
+def _unpack_round(parts: _Parts, kind: type[Confirm | ConfirmReply]) -> Message:
+    header, body = parts
+    term, round_number = numbers = _ROUND.unpack(header)
+    if term < 0 or round_number < 0:
+        raise ValueError(f"it has a negative number: {numbers}")
+    _require_no_body(body)
+    return kind(term, round_number)
 
 
 def _pack_calls(request: ClientCalls) -> bytes:
@@ -650,11 +668,15 @@ _CONVERTER.register_structure_hook(_CompactSuccess, _unpack_success)
 _unstructure_request = _CONVERTER.get_unstructure_hook(_CompactRequest)
 _unstructure_success = _CONVERTER.get_unstructure_hook(_CompactSuccess)
 _BATCHES = {number: kind for number, kind in MESSAGE_TYPES.items() if kind in (ClientCalls, ClientReplies)}
-_WITH_MAPS = {number: kind for number, kind in MESSAGE_TYPES.items() if number not in _BATCHES}
+_ROUND_TYPES = {kind: number for number, kind in MESSAGE_TYPES.items() if kind in (Confirm, ConfirmReply)}
+_WITH_MAPS = {
+    number: kind for number, kind in MESSAGE_TYPES.items() if number not in _BATCHES and kind not in _ROUND_TYPES
+}
 _BATCH_ENCODERS = {kind: (number, _CONVERTER.get_unstructure_hook(kind)) for number, kind in _BATCHES.items()}
 _MAP_TYPES: Mapping[type, int] = {kind: number for number, kind in _WITH_MAPS.items()}
 _DECODERS: Mapping[int, tuple[type[Message], Callable[[_Parts, Any], Message]]] = {
     **{number: (kind, _decode_map) for number, kind in _WITH_MAPS.items()},
+    **{number: (kind, _unpack_round) for kind, number in _ROUND_TYPES.items()},
     **{number: (kind, _CONVERTER.get_structure_hook(kind)) for number, kind in _BATCHES.items()},
     COMPACT_REQUEST: (AppendEntries, _CONVERTER.get_structure_hook(_CompactRequest)),
     COMPACT_SUCCESS: (AppendEntriesReply, _CONVERTER.get_structure_hook(_CompactSuccess)),

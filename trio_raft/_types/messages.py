@@ -34,6 +34,8 @@ __all__ = [
     "ClientsReply",
     "ClientsRequest",
     "CommandsReply",
+    "Confirm",
+    "ConfirmReply",
     "Entry",
     "EntryKind",
     "Feature",
@@ -130,6 +132,9 @@ class Feature(enum.IntFlag):
 
     VERSIONS = 64
     """Switches of the state machine's version (C7).  An earlier release passes over them."""
+
+    CONFIRMATIONS = 128
+    """Confirm."""
 
 
 # ---------------------------------------------------------------------------------------------- handshake
@@ -372,6 +377,23 @@ class HeartbeatReply:
     """Seconds since 1970, as the sender's clock shows them (C2); 0 if it does not say."""
     state_version: int = 1
     """The latest that the cluster may switch to, as far as the sender is concerned (C7)."""
+
+
+@attrs.define
+class Confirm:
+    """The leader asks whether the follower is still in its term, to confirm a round of reads (Q4)."""
+
+    term: Term
+    round: int
+
+
+@attrs.define
+class ConfirmReply:
+    """The follower's reply.  It promises nothing that must survive a crash."""
+
+    term: Term
+    round: int
+    """That of the request; 0 if the follower does not confirm it."""
 
 
 @attrs.frozen
@@ -748,6 +770,8 @@ Message: TypeAlias = (
     | AppendEntriesReply
     | Heartbeat
     | HeartbeatReply
+    | Confirm
+    | ConfirmReply
     | LossNotice
     | LossNoticeReply
     | InstallSnapshot

@@ -20,6 +20,7 @@ from trio_raft._errors import LeadershipLost
 from trio_raft._rules.progress import NEVER
 from trio_raft._rules.reads import ReadRounds
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
+from trio_raft._server.core.confirmations import Confirmations
 from trio_raft._server.core.follower_progress import EncodedRequest, Follower, HeartbeatSchedule
 from trio_raft._server.core.pace import Pace
 from trio_raft._types.entry import EntryKind, LogIndex, LogTime, Term, record_size
@@ -113,6 +114,7 @@ class Leadership:
     step_index: LogIndex = LogIndex(0)
     """Index of the last configuration that this leader appended without a caller."""
     reads: ReadRounds = attrs.field(factory=ReadRounds)
+    confirmations: Confirmations = attrs.field(factory=Confirmations)
     tickets: dict[LogIndex, Ticket[Any]] = attrs.field(factory=dict[LogIndex, Ticket[Any]])
     """The proposals that are not applied yet, by log index."""
     pending_bytes: int = 0
@@ -133,7 +135,7 @@ class Leadership:
     idle_senders: list[Sender] = attrs.field(factory=list[Sender])
     """The open pipelines that have nothing to send."""
     heartbeat_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
-    """Where heartbeat tasks wait between two heartbeats.  A read wakes them."""
+    """Where heartbeat tasks wait between two heartbeats.  ``begin_round`` wakes them."""
     read_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where reads wait for a round of heartbeats, and until their index is applied."""
     waiting: WaitingCommands = attrs.field(factory=WaitingCommands)
@@ -204,7 +206,8 @@ class Leadership:
     def begin_round(self) -> int:
         """Send heartbeats at once.  Returns the round whose confirmation proves that this server leads now."""
         self.heartbeat_lot.unpark_all()
-        return self.reads.join()
+        self.confirmations.for_all = self.reads.join()
+        return self.confirmations.for_all
 
     def wake_senders(self) -> None:
         """There is something to send, and their tasks do it."""
@@ -238,12 +241,6 @@ class Leadership:
             yield
         finally:
             self.eager_members.remove(member)
-
-    def acknowledge_round(self, follower: ServerId, number: int) -> None:
-        """A follower answered a heartbeat that carried this round (dissertation 6.4)."""
-        self.reads.acknowledge(follower, number)
-        if self.read_lot:
-            self.read_lot.unpark_all()
 
 
 @attrs.define(eq=False)

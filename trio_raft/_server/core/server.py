@@ -75,6 +75,8 @@ from trio_raft._types.entry import Entry, EntryKind, LogIndex, Term, make_entry,
 from trio_raft._types.messages import (
     AppendEntries,
     AppendEntriesReply,
+    Confirm,
+    ConfirmReply,
     Heartbeat,
     HeartbeatReply,
     Incarnation,
@@ -246,6 +248,7 @@ class Server:
             self.events.publish(LeaderChanged(state.leader, term))
         if ended is not None:
             ended.read_lot.unpark_all()
+            ended.confirmations.end()
         self.change_lot.unpark_all()
         self.jobs.lot.unpark_all()
 
@@ -530,6 +533,11 @@ class Server:
         clock = self.environment.clock.wall_time()
         version = self.versions.code.announced
         return HeartbeatReply(self.state.current_term, request.round, self.standing.may_vote, promise, clock, version)
+
+    def answer_confirm(self, request: Confirm, leader: ServerId) -> ConfirmReply:
+        """As ``answer_heartbeat``, but it changes nothing, and is no sign of the leader's life."""
+        confirms = self.standing.may_vote and self.follows(leader, request.term)
+        return ConfirmReply(self.state.current_term, request.round if confirms else 0)
 
     def answer_vote(self, request: RequestVote, process: str = "") -> tuple[RequestVoteReply, int]:
         """The reply to a RequestVote, and the journal position that it must wait for; 0 for a pre-vote.

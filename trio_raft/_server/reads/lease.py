@@ -53,12 +53,14 @@ def has_lease(server: Server, leadership: Leadership) -> bool:
 def may_read(server: Server) -> bool:
     """May this server answer a read from its present state, without asking the others?
 
-    If not, the next heartbeats ask for promises, so that it may soon.
+    From the first call on, heartbeats ask for promises, so that it may soon.
     """
     leadership, state = server.leadership, server.state
     if leadership is None:
         return False
-    leadership.needs_lease = True
+    if not leadership.needs_lease:
+        leadership.needs_lease = True
+        leadership.begin_round()
     # Everything that any server may have shown to a client must be applied (Q3, Q5).
     return leadership.no_op_index <= state.commit_index <= state.last_applied and has_lease(server, leadership)
 

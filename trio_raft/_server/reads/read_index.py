@@ -1,14 +1,18 @@
 """Linearizable reads without a log entry (dissertation 6.4).
 
-The leader notes its commit index, proves with a new round of heartbeats that it still leads, and waits until the state
-machine has applied that index.  Reads that arrive together share a round.
+The leader notes its commit index, proves with a new round that it still leads (``confirming.py``), and waits until the
+state machine has applied that index.  Reads that arrive together share a round.
 """
+
+from collections.abc import Callable
 
 import attrs
 import trio
 
+from trio_raft._server.core.confirmations import WaitingRead
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
+from trio_raft._server.reads.confirming import join_round, send_round
 from trio_raft._types.entry import LogIndex
 
 
@@ -31,7 +35,7 @@ async def confirm_applied(server: Server) -> None:
 
 @attrs.define(eq=False)
 class BegunReads:
-    """Reads that join a round as they arrive.  So the task that answers them is first woken by a follower's answer."""
+    """Reads that join a round as they arrive."""
 
     _server: Server
     _leadership: Leadership
@@ -40,9 +44,15 @@ class BegunReads:
     count: int = 0
 
     def join(self) -> None:
-        """Add a read that has just arrived, unless a heartbeat has carried the round (Q4)."""
+        """Add a read that has just arrived, unless the round has left (Q4)."""
         if self._server.leadership is self._leadership and self._leadership.reads.next_unsent == self._round:
             self._index, self.count = self._server.state.commit_index, self.count + 1
+
+    @property
+    def are_applied(self) -> bool:
+        """After ``go_on``: may they be answered from the present state?"""
+        server = self._server
+        return server.leadership is self._leadership and server.state.last_applied >= self._index and not server.closed
 
     async def confirm_applied(self) -> None:
         """As the function of this name, for the reads that have joined."""
@@ -52,22 +62,22 @@ class BegunReads:
             await _park(server, leadership)
 
 
-def begin_reads(server: Server, lot: trio.lowlevel.ParkingLot) -> BegunReads | None:
-    """Begin a round for the task in this lot, and let it sleep on.  If that cannot be, wake it and return None."""
+def begin_reads(server: Server, go_on: Callable[[], object]) -> BegunReads | None:
+    """Join the next round without a task; None if that cannot be.  ``send_round`` must follow.
+
+    ``go_on`` is called when the round is confirmed or the leadership has ended, and must not raise.
+    """
     leadership = server.leadership
-    if leadership is not None and leadership.no_op_index <= server.state.commit_index:  # Q3
-        number = leadership.begin_round()
-        # The only voter gets no answer.
-        if not _is_confirmed(server, leadership, number):
-            lot.repark_all(leadership.read_lot)
-            return BegunReads(server, leadership, number)
-    lot.unpark_all()
-    return None
+    if leadership is None or server.state.commit_index < leadership.no_op_index:  # Q3
+        return None
+    number = join_round(leadership)
+    leadership.confirmations.waiting.append(WaitingRead(number, go_on))
+    return BegunReads(server, leadership, number)
 
 
 async def confirm_leadership(server: Server) -> None:
     """Return once a majority has answered a heartbeat that was sent after this call.  Raises NotLeader."""
-    await _confirm_round(server, server.require_leadership())
+    await _confirm_by_heartbeats(server, server.require_leadership())
 
 
 async def confirm_own_entry(server: Server, index: LogIndex) -> None:
@@ -77,7 +87,7 @@ async def confirm_own_entry(server: Server, index: LogIndex) -> None:
     leadership = server.require_leadership()
     while server.state.last_applied < index:
         await _park(server, leadership)
-    await _confirm_round(server, leadership)
+    await _confirm_by_heartbeats(server, leadership)
 
 
 async def _confirm_read_index(server: Server, leadership: Leadership) -> LogIndex:
@@ -90,6 +100,23 @@ async def _confirm_read_index(server: Server, leadership: Leadership) -> LogInde
 
 
 async def _confirm_round(server: Server, leadership: Leadership) -> None:
+    number = join_round(leadership)
+    confirmations = leadership.confirmations
+    if not confirmations.is_gathering:
+        confirmations.is_gathering = True
+        try:
+            await trio.lowlevel.checkpoint()
+        finally:
+            confirmations.is_gathering = False
+            if server.leadership is leadership:
+                send_round(server, leadership)
+        _require_same(server, leadership)
+    while not _is_confirmed(server, leadership, number):
+        await _park(server, leadership)
+
+
+async def _confirm_by_heartbeats(server: Server, leadership: Leadership) -> None:
+    """Unlike a ``Confirm``, they also renew the lease."""
     number = leadership.begin_round()
     while not _is_confirmed(server, leadership, number):
         await _park(server, leadership)

@@ -2,6 +2,7 @@
 
     follower                 sending.py    cancelled when the leadership ends or the follower is removed
     +-- heartbeat            heartbeat.py  on its own connection: no disk and no large batch delays it
+    |   +-- decoder                        reads its replies, and those that confirm reads (``heartbeat_link``)
     +-- replicate            replicate.py  dials, and probes until the logs agree; then opens a
         +-- pipeline         pipeline.py   one for each connection; ends in any doubt
             +-- sender                     keeps several requests in flight

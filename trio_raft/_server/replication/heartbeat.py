@@ -1,7 +1,7 @@
 """Heartbeats to one follower, during one leadership.
 
 Heartbeats have a connection of their own and say nothing about the log.  So no disk and no large batch delays them, on
-either side.  Their replies prove that the follower still follows, and confirm linearizable reads (dissertation 6.4).
+either side.  Their replies prove that the follower still follows.  Reads use the connection, too (``heartbeat_link``).
 """
 
 import trio
@@ -13,7 +13,9 @@ from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.member_vocabularies import Shared
 from trio_raft._server.core.peers import connected
 from trio_raft._server.core.server import Server
+from trio_raft._server.reads.confirming import note_acknowledged
 from trio_raft._server.reads.lease import note_promise
+from trio_raft._server.replication.heartbeat_link import HeartbeatLink
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import Channel, ChannelBroken, unanswered
 from trio_raft._types.entry import seconds_of
@@ -41,13 +43,15 @@ class HeartbeatTask:
         """Contains the wait for its answer."""
         self._shared: Shared = {}
         """The vocabularies that the present connection has told."""
+        self._silent_since: float | None = None
+        """Set while an event has reported the silence."""
 
     def _leads(self) -> bool:
         """Does this server still lead, with this follower?"""
         return self._server.leadership is self._leadership and self._follower.is_member
 
     async def run(self) -> None:
-        """Send a heartbeat in every drawn interval, and at once when a read needs a confirmation round."""
+        """Send a heartbeat in every drawn interval, and at once after ``Leadership.begin_round``."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_answers, name=f"heartbeat watch[{self._follower.id}]")
             await self._run()
@@ -56,7 +60,6 @@ class HeartbeatTask:
     async def _run(self) -> None:
         # Short pauses: if another follower is down, one that restarts must be reached before the lease ends.
         backoff = Backoff(self._timeouts, longest=2 * self._timeouts.heartbeat_interval)
-        silent_since: float | None = None
         while self._leads():
             problem = ""
             try:
@@ -69,30 +72,63 @@ class HeartbeatTask:
                 ) as channel:
                     self._follower.note_process(channel.peer_boot_id)
                     self._shared = {}
-                    while await self._send_heartbeat(channel):
-                        backoff.reset()
-                        if silent_since is not None:
-                            silence = self._clock.now() - silent_since
-                            self._publish(ContactResumed(self._follower.id, silence))
-                            silent_since = None
-                        await self._wait_for_next()
+                    problem = await self._use(channel, backoff)
             except (ChannelBroken, ProtocolError) as error:
                 problem = error.reason
             finally:
                 self._follower.process = ""
                 self._follower.state_version = 0
             if self._leads():
-                if silent_since is None and self._is_member():
-                    silent_since = self._progress.last_contact
+                if self._silent_since is None and self._is_member():
+                    self._silent_since = self._progress.last_contact
                     self._publish(ContactLost(self._follower.id, problem))
                 with self._clock.move_on_after(backoff.next_pause()):
                     await self._leadership.heartbeat_lot.park()
+
+    async def _use(self, channel: Channel, backoff: Backoff) -> str:
+        """Send heartbeats on this connection.  Returns why it has failed; empty if the leadership is over."""
+        link = HeartbeatLink(channel, self._leadership.term, self._note_confirmation)
+        problem = ""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(link.decode, name=f"heartbeat decoder[{self._follower.id}]")
+            try:
+                while await self._send_heartbeat(link):
+                    backoff.reset()
+                    self._end_silence()
+                    await self._wait_for_next()
+            except (ChannelBroken, ProtocolError) as error:
+                problem = error.reason
+            finally:
+                self._offer(None)
+            nursery.cancel_scope.cancel()
+        return problem
+
+    def _end_silence(self) -> None:
+        if self._silent_since is not None:
+            self._publish(ContactResumed(self._follower.id, self._clock.now() - self._silent_since))
+            self._silent_since = None
+
+    def _offer(self, link: HeartbeatLink | None) -> None:
+        """Reads may use this link; with None, they may use none."""
+        self._leadership.confirmations.offer(self._follower.id, link)
+
+    def _note_confirmation(self, round_number: int) -> None:
+        """0: the follower has refused, or the connection has failed."""
+        if not self._leads():
+            return
+        leadership = self._leadership
+        if round_number and self._is_member():
+            note_acknowledged(self._server, leadership, self._follower.id, round_number)
+        else:
+            self._offer(None)
+            if leadership.confirmations.asked > leadership.confirmations.confirmed:
+                leadership.begin_round()
 
     def _publish(self, event: Event) -> None:
         """A follower may fail and resume as often as it likes, so these events are counted."""
         self._server.events.publish_problem(event, host=self._follower.id)
 
-    async def _send_heartbeat(self, channel: Channel) -> bool:
+    async def _send_heartbeat(self, link: HeartbeatLink) -> bool:
         """One round trip.  False once the leadership is over."""
         if not self._leads():
             return False
@@ -110,7 +146,7 @@ class HeartbeatTask:
         request = Heartbeat(
             leadership.term, server.node_id, leadership.reads.sent(), leadership.needs_lease, time, upgraded, news
         )
-        reply = await self._wait_for_answer(channel, request, sent_at)
+        reply = await self._wait_for_answer(link, request, sent_at)
         if not self._leads():
             return False
         if reply.term > request.term:
@@ -118,6 +154,7 @@ class HeartbeatTask:
             return False
         self._follower.ready = reply.ready
         self._follower.state_version = reply.state_version
+        self._offer(link if reply.ready and link.can_confirm and self._is_member() else None)
         if reply.ready:
             self._note_contact(request, reply, sent_at)
             self._follower.answered_at = lease_begins
@@ -127,11 +164,11 @@ class HeartbeatTask:
                 server.proposals.admit_waiting(leadership)
         return True
 
-    async def _wait_for_answer(self, channel: Channel, request: Heartbeat, sent_at: float) -> HeartbeatReply:
+    async def _wait_for_answer(self, link: HeartbeatLink, request: Heartbeat, sent_at: float) -> HeartbeatReply:
         self._sent_at = sent_at
         try:
             with trio.CancelScope() as self._waiting:
-                return await channel.request(request, HeartbeatReply)
+                return await link.request(request)
         finally:
             self._waiting = None
         raise unanswered(self._follower.id, round(self._clock.now() - sent_at, 2))
@@ -161,7 +198,7 @@ class HeartbeatTask:
         self._follower.note_round_trip(self._clock.now() - sent_at)
         self._follower.note_contact(sent_at, silence=self._timeouts.heartbeat_timeout)
         if self._is_member():
-            self._leadership.acknowledge_round(self._follower.id, request.round)
+            note_acknowledged(self._server, self._leadership, self._follower.id, request.round)
 
     def _is_member(self) -> bool:
         """False for a server that was removed, and is only told so."""
@@ -170,7 +207,8 @@ class HeartbeatTask:
     async def _wait_for_next(self) -> None:
         # A follower that is not ready acknowledges no round, however often it is asked.
         confirms_reads = self._follower.ready and self._is_member()
-        if confirms_reads and self._leadership.reads.outstanding(self._follower.id):
+        urgent_round = self._leadership.confirmations.for_all
+        if confirms_reads and not self._leadership.reads.has_acknowledged(self._follower.id, urgent_round):
             return
         with self._clock.move_on_at(self._next_due):
             await self._leadership.heartbeat_lot.park()

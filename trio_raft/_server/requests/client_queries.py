@@ -35,6 +35,7 @@ from trio_raft._types.messages import (
     WAITS,
     Reply,
 )
+from trio_raft.events import LoopBlocked
 
 T = TypeVar("T")
 
@@ -115,6 +116,7 @@ class Queries:
         self._codec, self._answers = codecs.questions, codecs.answers
         self._connection = connection
         self._read = read
+        self._machine = codecs.machine
         self._bounds, self._shared = bounds, shared
         self._quick_bytes = math.inf if self._codec.is_identity else QUICK_BYTES
         self._new: list[_Query] = []
@@ -137,10 +139,35 @@ class Queries:
 
     def take(self, number: int, data: bytes, stays_open: bool = False) -> None:
         self._new.append(_Query(number, data, stays_open))
-        if self._new_lot:
-            self._begun = begin_reads(self._server, self._new_lot)
+        if self._begun is None and self._new_lot:
+            self._begun = begin_reads(self._server, self._go_on)
+            if self._begun is None:
+                self._new_lot.unpark_all()
         if self._begun is not None:
             self._begun.join()
+
+    def _go_on(self) -> None:
+        """The wait for ``_begun`` is over.  A lone, small query is answered in this step; all others by the task."""
+        server, begun, queries = self._server, self._begun, self._new
+        is_lone = len(queries) == 1 and len(queries[0].data) <= self._quick_bytes
+        # A number that waits already ends the connection, which only its own task may do.
+        may_reply = is_lone and queries[0].number not in self._waiting and not self._connection.is_sending
+        if may_reply and begun is not None and begun.are_applied and server.machine_thread is None:
+            self._begun = None
+            self._new = []
+            self._answer_now(queries[0])
+        else:
+            self._new_lot.unpark_all()
+
+    def _answer_now(self, query: _Query) -> None:
+        server = self._server
+        began = server.stalls.begin()
+        [outcome] = self._ask_machine([query], self._codec.decode, self._machine)
+        seconds = server.environment.clock.stopwatch() - began
+        if reply := self._reply(query, outcome):
+            self._connection.reply_soon(reply)
+        if seconds > server.config.timeouts.loop_blocked_threshold:
+            server.events.publish(LoopBlocked(server.stalls.cause("a query", seconds), seconds))
 
     def cancel(self, number: int) -> None:
         """Forget a waiting query."""
@@ -152,6 +179,7 @@ class Queries:
 
     def abandon(self) -> None:
         """The connection has ended."""
+        self._new = []
         for number in list(self._waiting):
             self.cancel(number)
 

@@ -27,6 +27,7 @@ from trio_raft._types.messages import (
     AppendEntriesReply,
     BootstrapReply,
     BootstrapStatement,
+    ConfirmReply,
     Heartbeat,
     HeartbeatReply,
     Hello,
@@ -66,7 +67,7 @@ def check_sent(observed: ObservedServer, life: ObservedLife, message: Message) -
         case AppendEntries():
             _check_leadership(life, message)
             _check_entries(life, message)
-        case Heartbeat() | HeartbeatReply():
+        case Heartbeat() | HeartbeatReply() | ConfirmReply():
             _note_heartbeat(life, message)
         case InstallSnapshot() | InstallSnapshotReply():
             _check_snapshot_message(observed, life, message)
@@ -78,7 +79,10 @@ def check_sent(observed: ObservedServer, life: ObservedLife, message: Message) -
             pass  # These promise nothing.
 
 
-def _note_heartbeat(life: ObservedLife, message: Heartbeat | HeartbeatReply) -> None:
+def _note_heartbeat(life: ObservedLife, message: Heartbeat | HeartbeatReply | ConfirmReply) -> None:
+    if isinstance(message, ConfirmReply):
+        _note_round(life, message)
+        return
     if isinstance(message, Heartbeat):
         _check_leadership(life, message)
         life.heartbeat_sent_at = life.server.environment.clock.now()
@@ -86,8 +90,12 @@ def _note_heartbeat(life: ObservedLife, message: Heartbeat | HeartbeatReply) -> 
     # The promise began a little earlier, when the server answered.
     life.promised_until = life.server.environment.clock.now() + 0.9 * message.lease_promise
     if message.ready:
-        rounds = life.truth.rounds.setdefault(message.term, {})
-        rounds[life.identity] = max(message.round, rounds.get(life.identity, 0))
+        _note_round(life, message)
+
+
+def _note_round(life: ObservedLife, reply: HeartbeatReply | ConfirmReply) -> None:
+    rounds = life.truth.rounds.setdefault(reply.term, {})
+    rounds[life.identity] = max(reply.round, rounds.get(life.identity, 0))
 
 
 def _fail(life: ObservedLife, rules: str, message: Message, implied: str, durable: str) -> None:

@@ -8,6 +8,7 @@ from trio_raft._rules.reads import ReadRounds
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._server.reads import read_index as linearizable_reads
+from trio_raft._server.replication.heartbeat import HeartbeatTask
 from trio_raft._server.requests import forwarding
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.entry import LogIndex, Term
@@ -19,6 +20,12 @@ from trio_raft.testing._mutants.mutant import Patch, patches, replaced, replaces
 def join_a_round_that_left(self: ReadRounds) -> int:
     """a read is confirmed by a round of heartbeats that began before the read"""
     return self.current
+
+
+@wraps("earlier-reply-confirms", "Q4", HeartbeatTask, "_note_confirmation")
+def accept_reply_of_earlier_round(original: Any, self: HeartbeatTask, round_number: int) -> None:
+    """a read is confirmed by the reply to a Confirm that was sent before the read"""
+    original(self, round_number and self._leadership.reads.current)
 
 
 @wraps("rounds-outlive-leadership", "Q4", Server, "_begin_leadership")

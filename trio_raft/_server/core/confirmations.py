@@ -1,0 +1,63 @@
+"""What a leader keeps for confirming reads.  ``reads/confirming.py`` uses it."""
+
+from collections import deque
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
+
+import attrs
+import trio
+
+from trio_raft._types.messages import ServerId
+
+
+class Confirmer(Protocol):
+    """The connection for heartbeats to a voter that answers ``Confirm``."""
+
+    is_asked: bool
+    """Is one in flight?"""
+
+    def ask(self, round_number: int) -> bool:
+        """Send a ``Confirm``.  False if that cannot be done without waiting.  Never raises."""
+        ...
+
+
+class WaitingRead(NamedTuple):
+    """One that has no task."""
+
+    round: int
+    go_on: Callable[[], object]
+    """Called once, when the round is confirmed or the leadership has ended.  It must not raise."""
+
+
+@attrs.define(eq=False)
+class Confirmations:
+    """The numbers are rounds (``_rules/reads.py``), and only rise."""
+
+    wanted: int = 0
+    """The newest for which a read waits."""
+    asked: int = 0
+    """The newest that was sent for reads."""
+    confirmed: int = 0
+    for_all: int = 0
+    """The newest that every follower gets at once, in a heartbeat."""
+    is_gathering: bool = False
+    """Will a task send the wanted round in the next turn?  Until then, other tasks only join it."""
+    confirmers: dict[ServerId, Confirmer] = attrs.field(factory=dict[ServerId, Confirmer])
+    chosen: list[Confirmer] | None = None
+    """Those that were asked last.  None after news, which may change the choice."""
+    waiting: deque[WaitingRead] = attrs.field(factory=deque[WaitingRead])
+    watch_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
+    """Where the task that watches for a silent follower waits while there are no reads."""
+
+    def offer(self, follower: ServerId, confirmer: Confirmer | None) -> None:
+        """This follower may be asked; with None, it may not."""
+        self.chosen = None
+        if confirmer is None:
+            self.confirmers.pop(follower, None)
+        else:
+            self.confirmers[follower] = confirmer
+
+    def end(self) -> None:
+        """The leadership has ended."""
+        while self.waiting:
+            self.waiting.popleft().go_on()

@@ -1,0 +1,100 @@
+"""Confirms the rounds of reads with one small exchange, and only with a majority (dissertation 6.4).
+
+One round is in flight at a time.  The reads that arrive meanwhile share the next one.
+
+    if                                                   the round is sent
+    the voters that know ``Confirm`` are a majority      as a ``Confirm``, to the fastest that make one
+    they are not, because of earlier releases            in a heartbeat, to all followers
+    one of those asked refuses, or is silent too long    in a heartbeat, to all followers
+
+A silent follower is not asked again before it has answered.
+
+House rule: this only chooses whom to ask.  ``ReadRounds`` decides what is confirmed (Q4).
+"""
+
+import math
+
+from trio_raft._server.core.confirmations import Confirmer
+from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.server import Server
+from trio_raft._types.messages import ServerId
+
+PATIENCE = 0.1
+"""Heartbeat intervals.  A silent follower delays a read by twice that at most."""
+
+
+def join_round(leadership: Leadership) -> int:
+    """The round that a new read needs.  ``send_round`` must follow."""
+    number = leadership.confirmations.wanted = leadership.reads.join()
+    return number
+
+
+def send_round(server: Server, leadership: Leadership) -> None:
+    """Send the round for which reads wait, unless one is in flight."""
+    state = leadership.confirmations
+    if state.wanted <= state.confirmed or state.asked > state.confirmed:
+        return
+    chosen = state.chosen
+    if chosen is None or any(each.is_asked for each in chosen):
+        chosen = state.chosen = _choose(server, leadership)
+    if chosen is None:
+        state.asked = leadership.begin_round()
+    else:
+        state.asked = leadership.reads.sent()
+        for confirmer in chosen:
+            if not confirmer.ask(state.asked):
+                leadership.begin_round()
+    if chosen == []:  # The only voter gets no answer.
+        _look_at_rounds(server, leadership)
+    if state.watch_lot and state.asked > state.confirmed:
+        state.watch_lot.unpark_all()
+
+
+def _choose(server: Server, leadership: Leadership) -> list[Confirmer] | None:
+    """The fastest idle ones that are a majority with the leader; None if there are too few."""
+    configuration, confirmers = server.state.configuration, leadership.confirmations.confirmers
+    idle = [
+        follower
+        for follower in leadership.followers.values()
+        if configuration.is_voter(follower.id) and follower.id in confirmers and not confirmers[follower.id].is_asked
+    ]
+    idle.sort(key=lambda follower: math.inf if follower.round_trip is None else follower.round_trip)
+    for count in range(len(idle) + 1):
+        ids = [follower.id for follower in idle[:count]]
+        if configuration.is_quorum({server.node_id, *ids}):
+            return [confirmers[each] for each in ids]
+    return None
+
+
+def note_acknowledged(server: Server, leadership: Leadership, follower: ServerId, number: int) -> None:
+    """A follower has answered a heartbeat or a ``Confirm`` that carried this round."""
+    leadership.reads.acknowledge(follower, number)
+    if leadership.read_lot:
+        leadership.read_lot.unpark_all()
+    if leadership.confirmations.wanted > leadership.confirmations.confirmed:
+        _look_at_rounds(server, leadership)
+
+
+def _look_at_rounds(server: Server, leadership: Leadership) -> None:
+    state = leadership.confirmations
+    state.confirmed = max(state.confirmed, leadership.reads.confirmed(server.state.configuration, server.node_id))
+    # First, so that the follower answers the next round while the reads of this one are answered.
+    send_round(server, leadership)
+    while state.waiting and state.waiting[0].round <= state.confirmed:
+        state.waiting.popleft().go_on()
+
+
+async def watch_rounds(server: Server, leadership: Leadership) -> None:
+    """Ask all followers if a round stays unconfirmed.  One timer serves all reads.  Runs until cancelled."""
+    state, patience = leadership.confirmations, PATIENCE * server.config.timeouts.heartbeat_interval
+    while server.leadership is leadership:
+        asked = state.asked
+        await server.environment.clock.sleep(patience)
+        if server.leadership is not leadership:
+            return
+        # A new configuration may have confirmed it without an answer.
+        _look_at_rounds(server, leadership)
+        if max(state.confirmed, state.for_all) < asked:
+            leadership.begin_round()
+        if state.asked == asked and state.wanted <= state.confirmed:
+            await state.watch_lot.park()

@@ -1,0 +1,87 @@
+"""The leader's connection for heartbeats to one follower.  It also carries the ``Confirm`` of reads.
+
+At most one of each is in flight.  A decoder reads the replies, so a read is answered in the step in which its
+confirmation arrives.
+
+House rule: an error of the connection is raised by the next heartbeat, and only there.
+"""
+
+from collections.abc import Callable
+
+import trio
+
+from trio_raft._errors import ProtocolError
+from trio_raft._transport.channel import Channel, ChannelBroken, expect
+from trio_raft._transport.frames import Frame, encode_frame
+from trio_raft._types.entry import Term
+from trio_raft._types.messages import Confirm, ConfirmReply, Feature, Heartbeat, HeartbeatReply
+
+
+class HeartbeatLink:
+    """Run ``decode`` beside its calls."""
+
+    def __init__(self, channel: Channel, term: Term, note_answer: Callable[[int], object]) -> None:
+        """``note_answer`` gets the round that a ``Confirm`` has confirmed, and 0 if none will."""
+        self._channel = channel
+        self._term = term
+        self._note_answer = note_answer
+        self._can_confirm = bool(channel.peer_features & Feature.CONFIRMATIONS) and channel.can_send_soon
+        self.is_asked = False
+        """Is a ``Confirm`` in flight?"""
+        self._asked_round = 0
+        self._request_id = 0
+        """Of the heartbeat in flight; 0 if there is none."""
+        self._reply: HeartbeatReply | None = None
+        self._failure: ChannelBroken | ProtocolError | None = None
+        self._reply_lot = trio.lowlevel.ParkingLot()
+
+    @property
+    def can_confirm(self) -> bool:
+        return self._can_confirm and self._failure is None
+
+    async def request(self, heartbeat: Heartbeat) -> HeartbeatReply:
+        """Raises ChannelBroken and ProtocolError.  Cancelled: the link is of no more use."""
+        if self._failure is None:
+            self._request_id = self._channel.next_request_id()
+            await self._channel.send(heartbeat, request_id=self._request_id)
+        while self._reply is None:
+            if self._failure is not None:
+                raise self._failure
+            await self._reply_lot.park()
+        reply, self._reply = self._reply, None
+        return reply
+
+    def ask(self, round_number: int) -> bool:
+        """See ``Confirmer``.  If this returns False, the next heartbeat sends the rest."""
+        self.is_asked = True
+        self._asked_round = round_number
+        return self._channel.send_soon(encode_frame(Confirm(self._term, round_number), request_id=0))
+
+    async def decode(self) -> None:
+        """Returns when the connection has failed."""
+        try:
+            while True:
+                for frame in await self._channel.receive_batch():
+                    if type(frame.message) is ConfirmReply and self.is_asked:
+                        self._take_confirmation(frame.message)
+                    else:
+                        self._take_reply(frame)
+        except (ChannelBroken, ProtocolError) as error:
+            self._failure = error
+            self._reply_lot.unpark_all()
+            self._note_answer(0)
+
+    def _take_confirmation(self, reply: ConfirmReply) -> None:
+        if reply.round and (reply.term, reply.round) != (self._term, self._asked_round):
+            asked = f"round {self._asked_round} of term {self._term}"
+            raise ProtocolError(self._channel.peer, f"answered {asked} with {reply.round} of {reply.term}")
+        self.is_asked = False
+        self._note_answer(reply.round)
+
+    def _take_reply(self, frame: Frame) -> None:
+        peer = self._channel.peer
+        if not self._request_id or frame.request_id != self._request_id:
+            raise ProtocolError(peer, f"it replied to request {frame.request_id} instead of {self._request_id}")
+        self._reply = expect(frame.message, HeartbeatReply, peer)
+        self._request_id = 0
+        self._reply_lot.unpark_all()
