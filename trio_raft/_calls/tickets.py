@@ -8,7 +8,7 @@ command would cost several times as much.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, Generic, TypeVar
 
@@ -49,6 +49,8 @@ class Ticket(Generic[ResultT]):
     _waiter: trio.lowlevel.Task | None = None
     """The first task that waits.  Usually there is no other."""
     _more_waiters: trio.lowlevel.ParkingLot | None = None
+    _when_settled: Callable[[], object] | None = None
+    """Called once, in place of waking a task.  It must not raise."""
 
     @trio.lowlevel.enable_ki_protection
     async def wait(self) -> ResultT:
@@ -131,6 +133,9 @@ class Ticket(Generic[ResultT]):
             # Runs once per command, so there is no helper function here.
             trio.lowlevel.reschedule(self._waiter)
             self._waiter = None
+        elif self._when_settled is not None:
+            when_settled, self._when_settled = self._when_settled, None
+            when_settled()
         if self._more_waiters is not None:
             self._more_waiters.unpark_all()
 
