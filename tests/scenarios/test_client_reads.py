@@ -1,10 +1,12 @@
-"""A client's query joins a round of heartbeats as it arrives.  It is linearizable all the same, and fair to others."""
+"""A client's query joins a round as it arrives.  It is linearizable all the same, and fair to others."""
 
+import random
 from contextlib import asynccontextmanager
 
 import pytest
 import trio
 
+import trio_raft
 from tests.scenarios.test_clients import Store, client_of
 from tests.support.scenario import running_scenario
 from trio_raft._server.requests import client_queries
@@ -12,7 +14,7 @@ from trio_raft.testing import Latency
 
 
 class Steps(trio.abc.Instrument):
-    """Counts the turns of the event loop, and the steps of the tasks that answer new queries."""
+    """Counts the turns of the event loop, and the steps of the tasks that answer new queries and commands."""
 
     turns = answering = 0
 
@@ -20,7 +22,7 @@ class Steps(trio.abc.Instrument):
         self.turns += 1
 
     def before_task_step(self, task):
-        self.answering += task.name.endswith("answer_new")
+        self.answering += task.name.endswith(("answer_new", "_Commands.run"))
 
 
 @asynccontextmanager
@@ -73,17 +75,53 @@ async def test_query_outlasts_the_leadership_in_which_it_began(autojump_clock):
         assert any(cluster.nodes[name].term > leader.term for name in others)
 
 
-async def test_lone_query_wakes_its_task_once(autojump_clock):
-    """The steps of tasks are much of the CPU time that a member needs for a lone query."""
+async def test_lone_calls_wake_no_task_for_their_replies(autojump_clock):
+    """The steps of tasks are much of the CPU time that a member needs for a lone call."""
     async with client_of_the_leader() as (_, _, client):
         trio.lowlevel.add_instrument(steps := Steps())
         for _ in range(50):
             await client.query("first")
+            await client.propose(b"more")
             await trio.sleep(0.01)
         trio.lowlevel.remove_instrument(steps)
-        # The answer to a regular heartbeat may wake it too.
-        assert 50 <= steps.answering < 75
+        assert steps.answering == 0
 
+
+class Mirror(Store):
+    def apply(self, entry):
+        if entry.command == b"no":
+            raise trio_raft.Rejected("refused", len(self.applied) > 0)
+        return 7
+
+    def query(self, kind: str) -> bytes:
+        if kind in ("refuses", "fails"):
+            raise trio_raft.Rejected(kind) if kind == "refuses" else KeyError(kind)
+        return "wrong type" if kind == "wrong" else bytes(int(kind))
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_lone_call_gets_what_the_task_would_reply(autojump_clock, seed):
+    draws = random.Random(seed)
+    async with client_of_the_leader(machine=Mirror) as (_, _, client):
+        sizes = [str(draws.choice([0, 1, 100, 200_000])) for _ in range(4)]
+        calls = [(client.query, kind) for kind in ("refuses", "fails", "wrong", *sizes)]
+        calls += [(client.propose, draws.choice([b"no", b"yes", bytes(40_000)])) for _ in range(6)]
+        draws.shuffle(calls)
+        alone, together = {}, {}
+
+        async def note(outcomes, number):
+            call, argument = calls[number]
+            try:
+                outcomes[number] = await call(argument)
+            except Exception as error:
+                outcomes[number] = type(error), str(error)
+
+        for number in range(len(calls)):
+            await note(alone, number)
+        async with trio.open_nursery() as nursery:
+            for number in range(len(calls)):
+                nursery.start_soon(note, together, number)
+        assert alone == together
 
 @pytest.mark.parametrize("size", [1, 3])
 async def test_other_tasks_run_between_slow_answers(autojump_clock, monkeypatch, size):

@@ -1,0 +1,135 @@
+"""A read costs one small exchange with a majority, and falls back to heartbeats whenever that is not enough."""
+
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import attrs
+import pytest
+import trio
+
+from tests.scenarios.test_clients import Store, client_of
+from tests.scenarios.test_membership_safety import versions  # noqa: F401
+from tests.support.scenario import running_scenario
+from trio_raft._server.core.server import Server
+from trio_raft._server.reads.confirming import PATIENCE
+from trio_raft._transport.handshake import FEATURES
+from trio_raft._types.messages import Feature
+from trio_raft.events import ContactLost
+
+INTERVAL = 0.1
+
+
+@pytest.fixture
+def answered(monkeypatch):
+    """How often each server has answered each kind of request."""
+    counts = Counter()
+    for kind in ("confirm", "heartbeat"):
+
+        def answer(self, *arguments, kind=kind, original=getattr(Server, f"answer_{kind}")):  # noqa: B008
+            counts[kind, self.node_id] += 1
+            return original(self, *arguments)
+
+        monkeypatch.setattr(Server, f"answer_{kind}", answer)
+    return counts
+
+
+@asynccontextmanager
+async def reading(size, way):
+    """The cluster, its leader, and a function that reads and returns its duration."""
+    async with running_scenario(size, machine=Store) as cluster:
+        leader = await cluster.elected()
+        assert cluster.settings.timeouts.heartbeat_interval == INTERVAL
+        async with client_of(cluster, leader.node_id) as client:
+            await client.propose(b"first")
+            reader = {"client": client, "leader": leader, "follower": cluster.nodes[cluster.others(leader)[0]]}[way]
+
+            async def read():
+                began = trio.current_time()
+                assert await reader.query("first")
+                return trio.current_time() - began
+
+            await read()
+            await trio.sleep(1)
+            yield cluster, leader, read
+
+
+def total(answered, kind):
+    return sum(count for (each, _), count in answered.items() if each == kind)
+
+
+@pytest.mark.parametrize("way", ["client", "leader", "follower"])
+@pytest.mark.parametrize("size", [3, 4, 5])
+async def test_only_a_majority_is_asked(autojump_clock, answered, size, way):
+    async with reading(size, way) as (_, _, read):
+        answered.clear()
+        for _ in range(20):
+            await read()
+        assert total(answered, "confirm") == 20 * (size // 2)
+        assert total(answered, "heartbeat") < size
+
+
+async def test_the_nearest_voter_is_asked(autojump_clock):
+    async with reading(3, "client") as (cluster, leader, read):
+        for far in cluster.others(leader):
+            cluster.network.set_delay(far, leader.node_id, 0.005)
+            await trio.sleep(5)
+            assert max([await read() for _ in range(20)]) < 0.001
+            cluster.network.set_delay(far, leader.node_id, 0.0001)
+
+
+@pytest.mark.parametrize("way", ["client", "leader"])
+@pytest.mark.parametrize("fault", ["pause", "cut", "kill"])
+async def test_a_silent_follower_delays_one_read_briefly(autojump_clock, answered, fault, way):
+    async with reading(3, way) as (cluster, leader, read):
+        answered.clear()
+        await read()
+        [asked] = [name for kind, name in answered if kind == "confirm"]
+        if fault == "pause":
+            cluster.pause(asked)
+        elif fault == "cut":
+            cluster.network.cut(asked, leader.node_id)
+        else:
+            await cluster.kill(asked)
+        durations = [await read() for _ in range(100)]
+        assert max(durations) < 2 * PATIENCE * INTERVAL + 0.002
+        assert len([each for each in durations if each > 0.002]) <= 1
+
+
+@pytest.mark.parametrize("old", [("n1", "n2", "n3"), ("n2",)])
+async def test_an_earlier_release_gets_only_heartbeats(autojump_clock, answered, versions, old):  # noqa: F811
+    versions.update(dict.fromkeys(old, FEATURES - Feature.CONFIRMATIONS))
+    async with reading(3, "client") as (cluster, leader, read):
+        assert max([await read() for _ in range(20)]) < 0.001
+        await cluster.kill(next(name for name in cluster.others(leader) if name != "n2"))
+        assert max([await read() for _ in range(20)]) < 0.001
+        assert not [name for kind, name in answered if kind == "confirm" and name in old]
+
+
+@pytest.mark.parametrize("change", [{"round": 1 << 40}, {"round": 1}, {"term": 99}])
+async def test_a_reply_to_another_question_confirms_nothing(autojump_clock, monkeypatch, change):
+    """It ends the connection, and heartbeats confirm the read (Q4)."""
+    async with reading(3, "client") as (cluster, leader, read):
+        await read()
+        original = Server.answer_confirm
+        with monkeypatch.context() as patch:
+            patch.setattr(Server, "answer_confirm", lambda *arguments: attrs.evolve(original(*arguments), **change))
+            await read()
+        await trio.sleep(1)
+        [lost] = cluster.seen(leader.node_id, ContactLost)
+        assert "answered round" in str(lost)
+
+
+async def test_reads_go_on_while_the_voters_change(autojump_clock):
+    async with reading(3, "client") as (cluster, leader, read), trio.open_nursery() as nursery:
+        durations = []
+
+        async def keep_reading():
+            while True:
+                durations.append(await read())
+
+        nursery.start_soon(keep_reading)
+        for name in cluster.others(leader):
+            await leader.remove_member(name)
+            await trio.sleep(0.05)
+        nursery.cancel_scope.cancel()
+        assert max(durations) < 2 * PATIENCE * INTERVAL + 0.002
