@@ -259,3 +259,27 @@ async def test_bases_and_mixins_bring_their_state_and_methods(raft_cluster):
         assert await client.query(Orders.counted()) == 2
         with pytest.raises(TypeError, match=r"Stock\.put is no command of Orders"):
             await client.propose(Stock.put("tea", 1))
+
+
+@pytest.mark.parametrize(
+    "second", [{"name": "b", "size": 2}, {"name": "b", "size": 2, "note": "x"}, {"name": "b", "note": "x"}]
+)
+def test_snapshot_has_the_attributes_of_each_record(second):
+    """Also of one that has more than its fields, or another attribute in place of a field."""
+
+    @dataclasses.dataclass
+    class Box:
+        name: str
+        size: int = 1
+
+    class Shelf(trio_raft.Replicated):
+        boxes: list[Box] = []
+        first: Box | None = None
+
+    shelf = Shelf()
+    shelf.boxes = [Box("a") for _ in range(SLICE)]
+    shelf.boxes[1].__dict__ = dict(second)
+    shelf.first = shelf.boxes[0]
+    twin = restored(shelf)
+    assert twin.first is twin.boxes[0]
+    assert [vars(box) for box in twin.boxes[:2]] == [{"name": "a", "size": 1}, {"size": 1, **second}]

@@ -4,14 +4,16 @@ Commands wait while the state is captured, so that is only the first step of ``_
 built later, in slices.  So no single step holds the GIL for long, and a snapshot needs memory for only one slice.
 """
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
-from functools import cached_property
-from itertools import chain
+from functools import cached_property, lru_cache
+from itertools import chain, repeat
+from operator import itemgetter
 from typing import Any
 
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.bulk_copy import BulkCopier, is_constant
+from trio_raft._values.classes import declared_fields, is_record, slots_of, type_of
 from trio_raft._values.plain import UNLIMITED
 
 SLICE = 2000
@@ -38,13 +40,27 @@ class Copier(BulkCopier):
 
     def of_kind(self, kind: Any, values: list[Any]) -> Iterator[Any]:
         try:
-            copies = super().of_kind(kind, values)
+            copies = self._by_fields(kind, values) or super().of_kind(kind, values)
         except (TypeError, AttributeError):  # It is no plain record, or a slot has no value.
             copies = iter([copy_of(each) for each in values])
         if is_constant(kind) or kind in (tuple, frozenset):
             return copies
         self._originals.append(values)
         return self._labelled(values, copies)
+
+    def _by_fields(self, kind: Any, records: list[Any]) -> Iterator[Any] | None:
+        """Half the work of copying each ``__dict__``.  Only for many records that have their fields, and no more."""
+        names = _fields_in_dict(kind)
+        if not names or len(records) < SLICE:
+            return None
+        states = list(map(vars, records))
+        if set(map(len, states)) != {len(names)}:
+            return None
+        try:
+            columns = {name: list(map(itemgetter(name), states)) for name in names}
+        except KeyError:
+            return None
+        return _records(kind, len(records), {name: self.of_all(column) for name, column in columns.items()})
 
     def _labelled(self, originals: list[Any], copies: Iterator[Any]) -> Iterator[Any]:
         if not self.labels:
@@ -62,6 +78,23 @@ class Copier(BulkCopier):
             counts.update(map(id, group))
         shared = (each for each, count in counts.items() if count > 1)
         self.labels = {each: label for label, each in enumerate(shared, start=1)}
+
+
+@lru_cache(maxsize=1024)
+def _fields_in_dict(kind: Any) -> tuple[str, ...]:
+    """The fields of a record that has all its state in its ``__dict__``.  Empty for any other class."""
+    if not is_record(kind) or kind.__new__ is not object.__new__ or not kind.__dictoffset__ or slots_of(kind):
+        return ()
+    names = tuple(field.name for field in declared_fields(kind))
+    members = [each for base in kind.__mro__ for name, each in base.__dict__.items() if name in names]
+    return () if any(hasattr(type_of(each), "__set__") for each in members) else names
+
+
+def _records(kind: type, count: int, columns: Mapping[str, Iterator[Any]]) -> Iterator[Any]:
+    records: list[Any] = list(map(object.__new__, repeat(kind, count)))
+    for name, column in columns.items():
+        deque(map(object.__setattr__, records, repeat(name), column), maxlen=0)
+    yield from records
 
 
 class Captured:
