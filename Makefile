@@ -114,6 +114,7 @@ compare: $(WITH)-test
 	@$(RUN) benchmarks/compare.py overview
 	@$(RUN) benchmarks/compare.py clients
 	@$(RUN) benchmarks/compare.py fleet
+	@$(RUN) benchmarks/compare.py replicated --loads hand-written,pysyncobj
 
 # Both suites. Tracing makes the longest simulations several times as slow.
 coverage: $(WITH)-dev $(WITH)-test-etcd

@@ -9,9 +9,9 @@ Columns:
                              run in a separate client process
   others_percent             the part of the machine that other programs used meanwhile
   figure, lowest, highest    for clients: per_second divided by its_per_second within one round, or KiB; the median
-                             and the extremes. For store, fleet, schedules, workers and gateway-watchers: the column
-                             ours divided by the column its. For gateway: trio_raft's per_second divided by etcd's, or
-                             in a baseline's row by the baseline's
+                             and the extremes. For store, fleet, schedules, workers, replicated and gateway-watchers:
+                             the column ours divided by the column its. For gateway: trio_raft's per_second divided by
+                             etcd's, or in a baseline's row by the baseline's
   member_cpu_us              processor time per request of the member that the callers are connected to
 
 Compare only figures of one run on a quiet machine.
@@ -52,10 +52,11 @@ from comparison.program import (
     work_until_signal,
 )
 from comparison.queue_peers import ARQ, PGQUEUER
+from comparison.replicated import PYSYNCOBJ
 from comparison.systems import ETCD, HASHICORP, SKELETON, SUBJECT, System, baseline, etcd_at, hashicorp_at
 from comparison.tables import Row
 
-SYSTEMS = {system.name: system for system in (SUBJECT, SKELETON, HASHICORP, ETCD, ARQ, PGQUEUER)}
+SYSTEMS = {system.name: system for system in (SUBJECT, SKELETON, HASHICORP, ETCD, ARQ, PGQUEUER, PYSYNCOBJ)}
 
 QUIET_PERCENT = 5.0
 """If other programs use more of the machine than this, the figures are no reference."""
@@ -214,15 +215,15 @@ def read_arguments() -> argparse.Namespace:
         "--rounds",
         type=count,
         metavar="N",
-        help="number of rounds (default: 4, overview, fleet, schedules and workers 3, clients and crowd 5, "
+        help="number of rounds (default: 4, overview, fleet, schedules, workers and replicated 3, clients and crowd 5, "
         "failover 10, certificates 21, store-size and store-jobs 1)",
     )
     parser.add_argument(
         "--seconds",
         type=positive,
         metavar="S",
-        help="time of each measurement (default: 2, clients, crowd, fleet, schedules, workers, store-size and "
-        "store-jobs 1, certificates 0.4)",
+        help="time of each measurement (default: 2, clients, crowd, fleet, schedules, workers, replicated, "
+        "store-size and store-jobs 1, certificates 0.4)",
     )
     parser.add_argument("--minutes", type=positive, default=60.0, metavar="M", help="store-steady only (default: 60)")
     parser.add_argument(
@@ -237,7 +238,7 @@ def read_arguments() -> argparse.Namespace:
         type=int,
         default=1_000_000,
         metavar="N",
-        help="keys of store-size, jobs of store-jobs (default and goals: 1000000)",
+        help="keys of store-size and replicated, jobs of store-jobs (default and goals: 1000000)",
     )
     parser.add_argument(
         "--watchers", type=count, default=480, metavar="N", help="gateway-watchers: those that reconnect (default: 480)"
@@ -275,7 +276,8 @@ def read_arguments() -> argparse.Namespace:
     if len(set(builds)) < len(builds):
         parser.error("argument --hashicorp: each program needs a label of its own")
     if arguments.loads is not None and not measure.loads:
-        parser.error("argument --loads: only for store, overview and fleet")
+        with_loads = ", ".join(name for name, each in MEASURES.items() if each.loads)
+        parser.error(f"argument --loads: only for {with_loads}")
     try:
         arguments.loads = () if arguments.loads is None else names_among(arguments.loads, measure.loads)
     except argparse.ArgumentTypeError as error:

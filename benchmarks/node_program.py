@@ -5,6 +5,7 @@ run in the node's process and only propose and note the time, so that the benchm
 """
 
 import gc
+import itertools
 import json
 import os
 import sys
@@ -59,6 +60,16 @@ async def serve_requests(handle: Callable[[Request], Awaitable[Answer]]) -> None
             await answers.send_all(json.dumps(answer).encode() + b"\n")
 
 
+def serve_plain_requests(handle: Callable[[Request], Answer]) -> None:
+    """The same for a program without async."""
+    for line in sys.stdin:
+        try:
+            answer = handle(json.loads(line))
+        except RequestFailed as problem:
+            answer = {"error": str(problem)}
+        print(json.dumps(answer), flush=True)
+
+
 def distinct_commands(command_bytes: int) -> list[bytes]:
     """Make commands of this size, each with a different key in its first eight bytes. They share no memory."""
     padding = b"v" * (command_bytes - KEY_BYTES)
@@ -90,6 +101,17 @@ async def propose_in_loops(
     async with trio.open_nursery() as nursery:
         for number in range(callers):
             nursery.start_soon(caller, number)
+    return summary(latencies, time.perf_counter() - began)
+
+
+def write_in_loop(write: Callable[[bytes], object], *, seconds: float, command_bytes: int) -> Answer:
+    """Run one caller without async for some seconds."""
+    commands = itertools.cycle(distinct_commands(command_bytes))
+    latencies: list[float] = []
+    began = time.perf_counter()
+    while (sent_at := time.perf_counter()) < began + seconds or not latencies:
+        write(next(commands))
+        latencies.append(time.perf_counter() - sent_at)
     return summary(latencies, time.perf_counter() - began)
 
 

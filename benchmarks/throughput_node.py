@@ -5,7 +5,9 @@ import itertools
 import sys
 import time
 from collections import deque
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import trio
 from node_program import (
@@ -109,16 +111,17 @@ async def handle(node: BenchmarkNode, request: Request) -> Answer:
                 command_bytes=request["command_bytes"],
             )
         case "submit":
-            return await submit_in_window(node, request["callers"], request["seconds"], request["command_bytes"])
+            return await submit_in_window(node, request, bytes)
         case "write":
             return await write_when_possible(node, request["seconds"])
         case unknown:
             raise RequestFailed(f"unknown request {unknown!r}")
 
 
-async def submit_in_window(node: BenchmarkNode, in_flight: int, seconds: float, command_bytes: int) -> Answer:
-    """Keep so many writes in flight from one task, for some seconds."""
-    commands, now = itertools.cycle(distinct_commands(command_bytes)), time.perf_counter
+async def submit_in_window(node: trio_raft.Node[Any], request: Request, command_for: Callable[[bytes], Any]) -> Answer:
+    """Keep as many writes in flight from one task as the request has callers."""
+    in_flight, seconds = request["callers"], request["seconds"]
+    commands, now = map(command_for, itertools.cycle(distinct_commands(request["command_bytes"]))), time.perf_counter
     window = deque[tuple[trio_raft.Ticket[None], float]]()
     latencies: list[float] = []
     began = now()

@@ -10,7 +10,8 @@ In reading order:
 * ``outside``: clients in their own processes.
 * ``writes``: embedded writes, and the figures of any load.
 * ``clients``, ``store``, ``store_size``, ``store_steady``, ``fleet``, ``gateway``, ``gateway_watchers``,
-  ``workers``, ``schedules``, ``nodes``, ``failover``: one measurement each.
+  ``workers``, ``schedules``, ``replicated``, ``nodes``, ``failover``: one measurement each.
+* ``replicated_size``: the large states of ``replicated``.
 * ``overview``: ``store`` and ``writes`` in one run and one table.
 * ``monitoring``: what scrapes cost, for ``throughput.py``.
 * ``measures``: the list of the measurements, with their defaults.

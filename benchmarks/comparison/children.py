@@ -37,6 +37,7 @@ class Child:
     """One child process."""
 
     name: str
+    command: Sequence[str]
     process: trio.Process
     _channel: Channel
     _log: Path
@@ -70,7 +71,7 @@ async def run_child(name: str, command: Sequence[str], log: Path) -> AsyncIterat
             process, channel = await running.enter_async_context(open_child(command, log=log))
         except OSError as error:
             raise BenchmarkFailed(f"{name} did not start: {error}") from None
-        yield Child(name, process, channel, log)
+        yield Child(name, command, process, channel, log)
 
 
 async def output_of(command: Sequence[str], *, within: float) -> str:

@@ -102,6 +102,11 @@ def peak_resident_bytes(process: int) -> int:
     return int(Path(f"/proc/{process}/status").read_text().split("VmHWM:")[1].split()[0]) * 1024
 
 
+def reset_peak_resident_bytes(process: int) -> None:
+    """Let ``peak_resident_bytes`` begin again at the resident memory of now."""
+    Path(f"/proc/{process}/clear_refs").write_text("5")
+
+
 def _busy_seconds() -> float:
     """The time that all processors together have worked so far, without waiting for disks."""
     user, nice, system, _idle, _waiting, interrupt, soft_interrupt, stolen = (

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs hashicorp/raft with boltdb, etcd, Redis and PostgreSQL from Debian's packages (apt-get, as root or through
-# sudo), and builds the programs with which benchmarks/compare.py drives them. It installs arq, pgqueuer and grpcio with
-# pip, for the Python that will run compare.py: $PYTHON, or that of the checkout's .venv, or python3.
+# sudo), and builds the programs with which benchmarks/compare.py drives them. It installs arq, pgqueuer, grpcio and
+# PySyncObj with pip, for the Python that will run compare.py: $PYTHON, or that of the checkout's .venv, or python3.
 #
 # The programs go to ${XDG_CACHE_HOME:-~/.cache}/trio_raft-benchmarks; remove that directory to uninstall them. If one
 # system fails, the script reports it, installs the others and ends with status 1.
@@ -59,6 +59,7 @@ go_program etcd-client etcd
 # shellcheck disable=SC2086  # a list of packages
 python_packages queues $QUEUES || failed 'arq and pgqueuer are missing'
 python_packages grpc grpcio==1.86.1 || failed 'grpcio is missing'
+python_packages pysyncobj pysyncobj==0.3.17 || failed 'PySyncObj is missing'
 {
     echo "hashicorp $(package_version golang-github-hashicorp-raft-dev)"
     echo "etcd $(package_version etcd-server)"

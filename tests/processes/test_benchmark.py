@@ -27,6 +27,7 @@ from comparison import (
     gateway_watchers,
     interleaving,
     nodes,
+    replicated,
     schedules,
     store,
     store_size,
@@ -123,7 +124,7 @@ def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
         *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates", "crowd"),
-        "schedules",
+        *("schedules", "replicated"),
     }
 
 
@@ -132,6 +133,32 @@ async def test_certificates(table):
     rows = await table("certificates", "--callers=1")
     assert [row["load"] for row in rows] == ["puts/s, 1 caller, limited", "gets/s, 1 caller, limited"]
     assert all(row["figure"] > 0 and row["beside"] == "full" for row in rows)
+
+
+@pytest.mark.usefixtures("warm_starts")
+async def test_replicated_writes(table, monkeypatch):
+    monkeypatch.setattr(replicated, "PAIRS", 1)
+    rows = await table("replicated", "--loads=hand-written")
+    assert [row["beside"] for row in rows] == ["hand-written", "hand-written"]
+    assert all(row["figure"] > 0 and row["met"] for row in rows)
+
+
+@pytest.mark.soak
+async def test_replicated_beside_pysyncobj(measure):
+    need(replicated.PYSYNCOBJ)
+    printed = await measure(compare, "replicated", "--loads=pysyncobj", *TINY)
+    assert printed["versions"]["pysyncobj"]
+    assert all(row["figure"] > 0 for row in printed["table"])
+
+
+@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.parametrize(
+    "state", ["records", *(pytest.param(each, marks=pytest.mark.soak) for each in ("numbers", "thread"))]
+)
+async def test_replicated_size(table, state):
+    rows = await table("replicated", f"--loads={state}", "--keys=3000")
+    assert all(row["figure"] > 0 for row in rows if "goal" not in row)
+    assert (rows[-1]["what"], rows[-1]["goal"]) == (f"{state}, in all: elections", "0")
 
 
 @pytest.mark.soak
