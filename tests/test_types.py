@@ -249,6 +249,7 @@ async def use_methods(config: trio_raft.Config, cluster: trio_raft.testing.Clust
     async with trio_raft.store.open_store("data", machine=Stock()) as store:
         assert_type(await store.propose(call), int)
         assert_type(await store.query(Stock.names()), list[str])
+    trio_raft.testing.check_machine(Stock, [Stock.take("tea"), Stock.clear()])
     assert_type(await cluster.client().propose(call), int)
     assert_type(await cluster.client().query(Stock.names()), list[str])
 

@@ -140,13 +140,20 @@ async def test_a_method_may_go_once_a_snapshot_covers_its_calls(shop, one_node):
         assert await node.query(second.counts()) == {"tea": 1}
 
 
-async def test_the_default_of_an_added_parameter_must_stay(shop, one_node):
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        (("extra: int = 0", "extra: int = 1"), r"put\(\) got extra with the default 0"),
+        (("note: str = ''", "note: str = 'new'"), "Item got note with the default ''"),
+    ],
+)
+async def test_the_default_of_an_added_parameter_or_field_must_stay(shop, one_node, change, problem):
     await store_tea(one_node, shop(), "log")
-    for change in (NEW_PARAMETER, GROWN):
-        async with one_node(shop(*change)()):
+    for growth in ((*NEW_PARAMETER, *NEW_FIELD), GROWN):
+        async with one_node(shop(*growth)()):
             pass
-    with pytest.raises(trio_raft.ConfigurationError, match=r"Shop\.put got its parameter extra with the default 0"):
-        async with one_node(shop(*NEW_PARAMETER, "extra: int = 0", "extra: int = 1")()):
+    with pytest.raises(trio_raft.ConfigurationError, match=problem):
+        async with one_node(shop(*GROWN, *change)()):
             pass
 
 
@@ -230,13 +237,20 @@ async def test_in_a_rolling_upgrade_only_the_use_of_new_things_waits(shop, raft_
         assert (await old_client.propose(first.put("rum", 4))).count == 4
 
 
-async def test_a_new_attribute_alone_is_no_divergence(shop, raft_cluster):
-    first, second = shop(), shop(*NEW_ATTRIBUTE)
+async def test_new_attributes_and_fields_alone_are_no_divergence(shop, raft_cluster):
+    first, second = shop(), shop(*GROWN)
     async with raft_cluster(first) as cluster:
         await cluster.client().propose(first.put("tea"))
         await cluster.deploy(second, "n1")
         report = await (await cluster.wait_leader()).verify()
         assert (report.diverged, report.missing) == ((), ())
+
+        # A test may make its calls with either class.
+        for node in cluster.nodes.values():
+            for shop_class in (first, second):
+                assert (await node.propose(shop_class.put("rum", 2))).count == 2
+        with pytest.raises(TypeError, match=r"Shop\.put.* unexpected keyword argument 'extra'"):
+            await cluster.nodes["n2"].propose(second.put("rum", extra=1))
 
 
 async def test_behaviour_changes_at_the_switch(shop, raft_cluster):

@@ -93,6 +93,8 @@ def test_an_attribute_without_annotation_cannot_be_set():
     shop = define("total = 0")()
     with pytest.raises(AttributeError, match=r"Shop\.total is not annotated"):
         shop.total += 1
+    with pytest.raises(AttributeError, match="only a node sets the state_version"):
+        shop.state_version = 1
 
 
 def test_constants_class_variables_and_properties_are_no_state():

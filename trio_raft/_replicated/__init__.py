@@ -8,6 +8,7 @@
 * ``query_guard.py``: notices a query that changes the state.
 * ``capture.py``: a quick copy of the state, for snapshots and digests.
 * ``sharing.py``: objects that the state holds in several places.
+* ``defaults.py``: the defaults of the fields and parameters in a type.
 * ``snapshots.py``: the state as bytes, and back.
 * ``evolution.py``: defaults that must stay, because stored data relies on them.
 

@@ -1,7 +1,7 @@
 """The types that a replicated class declares, and their codecs.  Made at the first use of the class."""
 
 import types
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -22,8 +22,6 @@ from trio_raft._values.plain import PRIMITIVES
 class TypedMethod:
     method: Method
     signature: Signature
-    default_codecs: Mapping[str, CommandCodec[Any]]
-    """Of the parameters that have a default."""
     results: ResultCodec
     plain_results: frozenset[type]
     """The primitives among its declared results.  They need no encoding (``_calls/method_results.py``)."""
@@ -54,33 +52,25 @@ class Declaration:
             return Attribute(title, hint, getattr(cls, name))
 
     def _method(self, definitions: list[tuple[type, Method]]) -> TypedMethod:
-        (owner, method), *overridden = definitions
+        owner, method = definitions[0]
         place = self._bases[owner]
         parameters = {each.name: place.inside(each.annotation) for each in method.parameters}
         defaults = {each.name: each.default for each in method.parameters if each.default is not each.empty}
-        codecs: dict[str, CommandCodec[Any]] = {}
         for name, hint in parameters.items():
             with _named(f"{method.title}, parameter {name}"):
                 codec = CommandCodec[Any](hint)
                 if name in defaults:
                     codec.encode(defaults[name])
-                    codecs[name] = codec
         result = place.inside(method.result)
         done = "was applied" if method.kind is Command else "has run"
         with _named(f"the result of {method.title}"):
             results = ResultCodec(result, f"{method.title} {done}, but its result")
         plain_results = frozenset(each.kind for each in Resolver().members(result) if each.origin in PRIMITIVES)
-        earlier = tuple(each.call_class for _, each in overridden if each.kind is method.kind)
-        signature = Signature(method.call_class, earlier, parameters, defaults)
-        return TypedMethod(method, signature, codecs, results, plain_results)
+        signature = Signature(method.call_class, frozenset(each.title for _, each in definitions), parameters, defaults)
+        return TypedMethod(method, signature, results, plain_results)
 
     def _by_call_class(self, kind: type[Any]) -> dict[type, TypedMethod]:
-        return {
-            call_class: each
-            for each in self.methods.values()
-            if each.method.kind is kind
-            for call_class in (each.signature.call_class, *each.signature.overridden)
-        }
+        return {each.method.call_class: each for each in self.methods.values() if each.method.kind is kind}
 
     def _calls_type(self, kind: type[Any]) -> type[MethodCalls]:
         signatures = {name: each.signature for name, each in self.methods.items() if each.method.kind is kind}

@@ -13,6 +13,7 @@ from trio_raft._replicated.failures import is_of_this_host, rejection_for
 from trio_raft._replicated.query_guard import QueryGuard
 from trio_raft._runtime.topics import is_off_limits, is_run_by_node
 from trio_raft._types.entry import LogIndex, Term
+from trio_raft._values.digest import WithoutDefaults
 from trio_raft._values.method_calls import Command, Query, wrong_call
 from trio_raft.abc import Committed, SavedState, StateMachine
 
@@ -168,14 +169,14 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
         vars(self).update(snapshots.read(declaration.name, declaration.attributes, state))
 
     def state_digest(self) -> object:
-        """Copy the annotated attributes.  Those with their defaults are left out, because older code may lack them."""
+        """Copy the annotated attributes.  What has its default does not count, because older code may lack it."""
         declaration: Declaration = self.__raft_declaration__
         state, copier = vars(self), Copier()
-        return {
-            name: snapshots.captured(each, state[name], copier).whole()
+        return WithoutDefaults(
+            (name, snapshots.captured(each, state[name], copier).whole())
             for name, each in declaration.attributes.items()
             if not each.is_default(state[name])
-        }
+        )
 
     # ------------------------------------------------------------------------------------ at the start of a node
 
@@ -201,8 +202,13 @@ _set_guard = vars(Replicated)["_raft_guard"].__set__
 
 def _require_known(cls: type, name: str) -> None:
     """A property may be set, and a test may replace a method."""
+    if name == "state_version":
+        raise AttributeError(
+            f"only a node sets the state_version of a {cls.__name__}. Put it into the class statement; in a unit test, "
+            f"assign an entry with another version"
+        )
     member = getattr(cls, name, None)
-    if not (callable(member) or isinstance(member, property) or name in ("state_version", "__orig_class__")):
+    if not (callable(member) or isinstance(member, property) or name == "__orig_class__"):
         raise AttributeError(
             f"{cls.__name__}.{name} is not annotated as state, so it would not be replicated. Add it to the class "
             f"statement, with its type and a default"

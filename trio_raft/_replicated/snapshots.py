@@ -15,7 +15,7 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
 from types import GenericAlias
-from typing import Any, cast
+from typing import Any
 
 import attrs
 import msgpack
@@ -23,14 +23,12 @@ import msgpack
 from trio_raft._calls.command_codec import PREFIXES, CommandCodec
 from trio_raft._log_text import with_log_text
 from trio_raft._replicated.capture import SLICE, Captured, Copier
+from trio_raft._replicated.defaults import GroupedShapes, unpacked
 from trio_raft._replicated.sharing import joined, marks_of
 from trio_raft._values import classes, records
-from trio_raft._values.defaults import varying_defaults
 from trio_raft._values.hints import Hint, name_of
-from trio_raft._values.method_calls import packed_default
-from trio_raft._values.plain import Budget, Shape, long_integer_in
+from trio_raft._values.plain import Budget, Shape
 from trio_raft._values.results import why_unreadable
-from trio_raft._values.shapes import Shapes
 
 HEADER = ["trio_raft.Replicated", 1]
 
@@ -46,9 +44,9 @@ class Attribute:
         # In a tuple, a record is stored without the name of its class, which may change.
         self.kind = GenericAlias(tuple, (hint,))
         self._codec = CommandCodec[Any](self.kind, any_integers=True)
-        shapes = _StateShapes(self.kind, {})
+        shapes = GroupedShapes(self.kind)
         self._structure = shapes.root.structure
-        self.field_defaults = shapes.own_defaults()
+        self.field_defaults = {group.name: group.packed_defaults() for group in shapes.groups if group.defaults}
         self._default_data = self._codec.encode((default,))
         self.default = self.new_default()
 
@@ -78,31 +76,24 @@ class Attribute:
             structure = _StateShapes(self.kind, field_defaults).root.structure
         for data in slices:
             try:
-                [value] = structure(_plain(data), None)
+                [value] = structure(unpacked(data[4:] if data.startswith(PREFIXES) else data), None)
             except MemoryError:
                 raise
             except Exception as error:
                 problem = f"the stored {self.title} does not fit its type, {name_of(self._hint)}"
-                text = f"{problem}: {why_unreadable(error, self.title)}. If you changed the type, change it back"
-                raise with_log_text(ValueError(text), problem) from None
+                reason = why_unreadable(error, self.title).replace("the command ", "a value ")
+                raise with_log_text(ValueError(f"{problem}: {reason}"), problem) from None
             yield value
 
 
-def _plain(data: bytes) -> Any:
-    packed = data[4:] if data.startswith(PREFIXES) else data
-    return cast("Any", msgpack).unpackb(packed, strict_map_key=False, ext_hook=long_integer_in)
-
-
-class _StateShapes(Shapes):
+class _StateShapes(GroupedShapes):
     """Reads records that have further fields, if these have the writer's defaults."""
 
     def __init__(self, kind: Any, written: FieldDefaults) -> None:
         self._written = written
-        self._records: list[tuple[Any, list[classes.Field], records.Parts]] = []
-        super().__init__(kind, exact=True, any_integers=True)
+        super().__init__(kind)
 
     def _record_of(self, kind: Any, fields: list[classes.Field], parts: records.Parts) -> Shape:
-        self._records.append((kind, fields, parts))
         shape = super()._record_of(kind, fields, parts)
         known = classes.field_names(kind)
         unknown = {name: data for name, data in self._written.get(kind.__name__, {}).items() if name not in known}
@@ -116,16 +107,6 @@ class _StateShapes(Shapes):
             return shape.structure(plain, None)
 
         return attrs.evolve(shape, structure=structure)
-
-    def own_defaults(self) -> FieldDefaults:
-        found: dict[str, dict[str, bytes]] = {}
-        for kind, fields, parts in self._records:
-            for field in fields:
-                if field.parameter and field.default and field.name not in varying_defaults(kind):
-                    with suppress(Exception):  # It may depend on other fields, or not fit its type.
-                        data = packed_default(parts[field.name], field.default({}))
-                        found.setdefault(kind.__name__, {})[field.name] = data
-        return found
 
 
 def capture(attributes: Mapping[str, Attribute], state: Mapping[str, Any]) -> Iterator[bytes]:
@@ -161,7 +142,7 @@ def _written(
 
 def read(owner: str, attributes: Mapping[str, Attribute], pieces: Iterable[bytes]) -> dict[str, Any]:
     """The attributes that the snapshot has.  Raises ValueError."""
-    values = _unpacked(pieces)
+    values = _values_in(pieces)
     header = None
     with suppress(ValueError, TypeError, msgpack.UnpackException):
         header = next(values, None)
@@ -184,7 +165,7 @@ def read(owner: str, attributes: Mapping[str, Attribute], pieces: Iterable[bytes
     return state
 
 
-def _unpacked(pieces: Iterable[bytes]) -> Iterator[Any]:
+def _values_in(pieces: Iterable[bytes]) -> Iterator[Any]:
     unpacker = msgpack.Unpacker(max_buffer_size=0, strict_map_key=False)
     for piece in pieces:
         unpacker.feed(piece)

@@ -11,6 +11,7 @@ import enum
 import functools
 import types
 import uuid
+from contextlib import suppress
 from typing import Any, get_origin
 
 from trio_raft._values.classes import declared_fields, is_record, only_stores, type_of
@@ -33,6 +34,17 @@ def varying_defaults(kind: type, depth: int = 0) -> frozenset[str]:
     return frozenset(
         field.name for field in fields if not all(_is_pure(each, attributes, depth) for each in field.default_calls)
     )
+
+
+@functools.lru_cache(1024)
+def constant_defaults(kind: type) -> dict[str, Any]:
+    """The other defaults, by the names of their fields.  The caller must not change them."""
+    defaults: dict[str, Any] = {}
+    for field in declared_fields(kind):
+        if field.default and field.name not in varying_defaults(kind):
+            with suppress(Exception):  # It may depend on other fields.
+                defaults[field.name] = field.default({})
+    return defaults
 
 
 def _is_pure(function: Any, attributes: frozenset[str], depth: int) -> bool:

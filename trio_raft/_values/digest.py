@@ -26,7 +26,8 @@ from typing import Any, cast
 import attrs
 
 from trio_raft._log_text import with_log_text
-from trio_raft._values.classes import content_base, is_model, is_named_tuple, is_record
+from trio_raft._values.classes import are_alike, content_base, is_model, is_named_tuple, is_record
+from trio_raft._values.defaults import constant_defaults
 from trio_raft._values.library import library_shape
 from trio_raft._values.plain import Budget
 
@@ -53,7 +54,12 @@ _ABSENT = enum.Enum("absent", "field").field  # type: ignore[attr-defined]
 
 def digest_of(value: object) -> Steps:
     """Raises TypeError for a value of an unknown type, and ValueError for one that contains itself."""
-    return blake2b((yield from _Hasher().of(value, 0)), digest_size=16).digest()
+    hasher = _Hasher(omits_defaults=False)
+    return blake2b((yield from hasher.of(value, 0)), digest_size=16).digest()
+
+
+class WithoutDefaults(dict[str, Any]):
+    """In this value, the fields of records that have their defaults do not count.  So a record can gain a field."""
 
 
 @attrs.frozen
@@ -75,7 +81,8 @@ class _Layout:
 
 
 class _Hasher:
-    def __init__(self) -> None:
+    def __init__(self, *, omits_defaults: bool) -> None:
+        self._omits_defaults = omits_defaults
         self._work = 0
         self._layouts: dict[type, _Layout] = {}
         self._encoders: dict[type, Callable[[Any], bytes] | None] = {}
@@ -93,7 +100,9 @@ class _Hasher:
                 return (yield from self.of(value.first, depth + 1))
             except TypeError:
                 return (yield from self.of(value.second, depth + 1))
-        layout = self._layouts.get(kind) or self._layouts.setdefault(kind, _layout_of(kind))
+        if kind is WithoutDefaults:
+            return (yield from _Hasher(omits_defaults=True).of(dict(value), depth + 1))
+        layout = self._layouts.get(kind) or self._layouts.setdefault(kind, _layout_of(kind, self._omits_defaults))
         if layout.is_ordered:
             ordered = blake2b(layout.label, digest_size=16)
             for item in layout.parts(value):
@@ -220,9 +229,9 @@ def _name_of(kind: type) -> bytes:
 # ---------------------------------------------------------------------------------------------- values with parts
 
 
-def _layout_of(kind: Any) -> _Layout:
+def _layout_of(kind: Any, omits_defaults: bool) -> _Layout:
     if is_record(kind):
-        return _record_layout(kind)
+        return _record_layout(kind, omits_defaults)
     if issubclass(kind, OrderedDict):
         return _Layout(b"O", lambda mapping: mapping.items())
     if issubclass(kind, Counter):
@@ -241,7 +250,7 @@ def _layout_of(kind: Any) -> _Layout:
     raise with_log_text(TypeError(f"it has a {kind.__name__}; {advice}"))
 
 
-def _record_layout(kind: Any) -> _Layout:
+def _record_layout(kind: Any, omits_defaults: bool) -> _Layout:
     """The class, and the fields that count for equality.  Other attributes may be caches."""
     keys: dict[str, Callable[[Any], object] | None]
     if attrs.has(kind):
@@ -268,4 +277,23 @@ def _record_layout(kind: Any) -> _Layout:
             found.append(str.__str__(record))
         return found
 
+    if omits_defaults:
+        return _Layout(b"r" + _name_of(kind), _without_defaults(kind, sorted(keys), parts))
     return _Layout(b"R" + _name_of(kind) + b"%d:" % len(fields) + b"".join(map(_text, sorted(keys))), parts)
+
+
+def _without_defaults(
+    kind: Any, names: list[str], parts: Callable[[Any], list[object]]
+) -> Callable[[Any], list[object]]:
+    """Like ``parts``, which begins with the fields of these names.  Each that is kept follows its name."""
+    defaults = constant_defaults(kind)
+
+    def named_parts(record: Any) -> list[object]:
+        found = parts(record)
+        kept = found[len(names) :]
+        for name, item in zip(names, found, strict=False):
+            if name not in defaults or not are_alike(item, defaults[name]):
+                kept += name, item
+        return kept
+
+    return named_parts

@@ -44,8 +44,9 @@ class Signature:
     """What the calls of one method carry."""
 
     call_class: type[Any]
-    overridden: tuple[type[Any], ...]
-    """The classes of calls of the methods that this one overrides.  Their calls are taken, too."""
+    titles: frozenset[str]
+    """Such as ``Stock.take``: its own, and those of the methods that it overrides.  Calls with these are taken, too,
+    also if another version of the class has made them."""
     parameters: Mapping[str, Hint]
     defaults: Mapping[str, Any]
 
@@ -67,17 +68,12 @@ def are_method_calls(kind: object) -> bool:
 def calls_shape(calls: type[MethodCalls], parts: Mapping[str, Mapping[str, Shape]]) -> Shape:
     """``parts``: the shapes of each method's parameters."""
     shapes = {name: _call_shape(signature, parts[name]) for name, signature in calls.signatures.items()}
-    encoders = {
-        call_class: (name, shapes[name].encode)
-        for name, signature in calls.signatures.items()
-        for call_class in (signature.call_class, *signature.overridden)
-    }
+    encoders = {signature.call_class: (name, shapes[name].encode) for name, signature in calls.signatures.items()}
 
     def encode(call: Any, budget: Budget) -> Any:
-        try:
-            name, encode_arguments = encoders[call.__class__]
-        except KeyError:
-            raise wrong_call(calls, call) from None
+        if call.__class__ not in encoders:
+            call = _as_own_call(calls, call)
+        name, encode_arguments = encoders[call.__class__]
         return [name, encode_arguments(call, budget)]
 
     def structure(plain: Any, _: Any) -> Any:
@@ -97,6 +93,21 @@ def calls_shape(calls: type[MethodCalls], parts: Mapping[str, Mapping[str, Shape
                 pass
 
     return Shape(encode, structure, weigh=weigh)
+
+
+def _as_own_call(calls: type[MethodCalls], call: Any) -> Any:
+    """Raises TypeError."""
+    given: Any = call.__class__
+    signature = calls.signatures.get(given.__name__)
+    if signature is None or not issubclass(given, calls.kind) or given.__qualname__ not in signature.titles:
+        raise wrong_call(calls, call)
+    defaults = {field.name: field.default for field in attrs.fields(given)}
+    arguments = {
+        name: value
+        for name, value in call.__dict__.items()
+        if name in signature.parameters or not are_alike(value, defaults[name])
+    }
+    return signature.call_class(**arguments)
 
 
 def wrong_call(calls: type[MethodCalls], call: Any) -> TypeError:
@@ -128,8 +139,8 @@ def _arguments_encoder(signature: Signature, parts: Mapping[str, Shape]) -> Enco
         for name, value in call.__dict__.items():
             try:
                 item = parts[name].encode(value, budget)
-            except (TypeError, ValueError, KeyError, Misfit) as problem:
-                raise _misfit(problem, call_class, name) from None
+            except (TypeError, ValueError, Misfit) as problem:
+                raise Misfit(problem, call_class, name) from None
             is_default = name in defaults and (value is defaults[name] or are_alike(value, defaults[name]))
             plain[name.encode() if is_default else name] = item
         return plain
@@ -164,12 +175,6 @@ def _call_shape(signature: Signature, parts: Mapping[str, Shape]) -> Shape:
                 parts[names[key]].weigh(plain[key], budget)
 
     return Shape(_arguments_encoder(signature, parts), structure, weigh=weigh)
-
-
-def _misfit(problem: Exception, call_class: type, name: str) -> Misfit:
-    if isinstance(problem, KeyError):
-        problem = TypeError("the method that overrides it has no such parameter")
-    return Misfit(problem, call_class, name)
 
 
 def _add_defaults(signature: Signature, parts: Mapping[str, Shape], arguments: dict[str, Any]) -> None:

@@ -8,6 +8,7 @@
 House rule: the note comes before the migration.  So older code never starts on a state that was migrated.
 """
 
+import logging
 from contextlib import suppress
 from typing import Any
 
@@ -96,6 +97,7 @@ class Switches:
         """
         self.is_just_applied = False
         server, snapshots = self._server, self._server.snapshots
+        logging.getLogger("trio_raft").info("%s has applied the switch to version %d", server.node_id, self.version)
         server.waiters.wake_all()
         settings = snapshots.settings
         is_automatic = bool(settings.threshold_entries or settings.threshold_bytes or settings.interval)

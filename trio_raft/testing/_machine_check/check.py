@@ -21,12 +21,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._errors import Rejected, error_text
+from trio_raft._replicated.machine import Replicated
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import defines_snapshots
 from trio_raft._server.machine.versioning import code_of
@@ -111,10 +112,18 @@ class MachineCheckFailed(AssertionError):
         self.command = command
 
 
+@overload
+def check_machine(
+    machine: Callable[[], Replicated] | Callable[[Path], Replicated], commands: Iterable[object]
+) -> None: ...
+@overload
 def check_machine(
     machine: Callable[[], StateMachine[CommandT, ResultT]] | Callable[[Path], StateMachine[CommandT, ResultT]],
     commands: Iterable[CommandT],
-) -> None:
+) -> None: ...
+
+
+def check_machine(machine: MakeMachine, commands: Iterable[object]) -> None:
     """Test a state machine without a cluster: apply these commands in several ways, and compare results and states.
 
     ``machine`` is the class, or a function without arguments that makes an empty machine.  Define it at the top level

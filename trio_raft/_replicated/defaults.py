@@ -1,0 +1,55 @@
+"""The fields of records and the parameters of methods that a type has, with their defaults."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, cast
+
+import attrs
+import msgpack
+
+from trio_raft._values import classes, records
+from trio_raft._values.defaults import constant_defaults
+from trio_raft._values.method_calls import MethodCalls, packed_default
+from trio_raft._values.plain import Shape, long_integer_in
+from trio_raft._values.shapes import Shapes
+
+
+@attrs.frozen
+class Group:
+    """The fields of one record, or the parameters of one method."""
+
+    name: str
+    parts: Mapping[str, Shape]
+    defaults: Mapping[str, Any]
+    """Those that are the same on every server."""
+
+    def packed_defaults(self) -> dict[str, bytes]:
+        packed: dict[str, bytes] = {}
+        for name, default in self.defaults.items():
+            with suppress(TypeError, ValueError, records.Misfit):  # It does not fit its type.
+                packed[name] = packed_default(self.parts[name], default)
+        return packed
+
+
+def unpacked(data: bytes) -> Any:
+    return cast("Any", msgpack).unpackb(data, strict_map_key=False, ext_hook=long_integer_in)
+
+
+class GroupedShapes(Shapes):
+    """Also lists the groups."""
+
+    def __init__(self, kind: Any) -> None:
+        self.groups: list[Group] = []
+        super().__init__(kind, exact=True, any_integers=True)
+
+    def _record_of(self, kind: Any, fields: list[classes.Field], parts: records.Parts) -> Shape:
+        given = {field.name: parts[field.name] for field in fields if field.parameter}
+        defaults = {name: default for name, default in constant_defaults(kind).items() if name in given}
+        self.groups.append(Group(kind.__name__, given, defaults))
+        return super()._record_of(kind, fields, parts)
+
+    def _method_calls(self, calls: type[MethodCalls]) -> Shape:
+        for method, signature in calls.signatures.items():
+            parts = {name: self._of(hint) for name, hint in signature.parameters.items()}
+            self.groups.append(Group(f"{method}()", parts, signature.defaults))
+        return super()._method_calls(calls)
