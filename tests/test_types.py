@@ -204,6 +204,21 @@ async def use_annotations_without_arguments(store: trio_raft.store.Store, job: J
 trio_raft.Timeouts(dial_timeout=timedelta(seconds=1), frame_timeout="5s")
 
 
+class Loose(trio_raft.StateMachine[Any, str]):
+    def apply(self, entry: trio_raft.Committed[Any]) -> str:
+        return ""
+
+    def query(self, question: Any) -> str:
+        return ""
+
+
+async def use_any(node: trio_raft.Node[Loose], anything: Any) -> None:
+    assert_type(await node.propose(anything), str)
+    assert_type(await node.query(anything), str)
+    async with node.session() as session:
+        assert_type(await session.propose(anything), str)
+
+
 class Stock(trio_raft.Replicated):
     counts: dict[str, int] = {}
 

@@ -17,6 +17,7 @@ from trio_raft._calls.machine_types import (
     Machine,
     StoreHooks,
     command_type,
+    compared_version,
     declared_command_type,
     latest_state_version,
     query_types,
@@ -92,6 +93,7 @@ class Guest(_Outcomes):
         super().__init__(result_type(machine), query_types(machine)[1])
         check_state_version(machine)
         self.latest_version = latest_state_version(machine)
+        self.compared_version = compared_version(machine)
         self.set_version, self.switch_version = partial(set_version, machine), partial(switch_version, machine)
         self.catch_up = partial(migrate, machine, FIRST_VERSION)
         """For a machine that has missed all switches."""

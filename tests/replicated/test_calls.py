@@ -3,7 +3,7 @@
 import asyncio
 import copy
 import logging
-from functools import partial
+from functools import partial, wraps
 from types import SimpleNamespace
 
 import pytest
@@ -197,6 +197,44 @@ def test_check_machine_takes_calls():
     check_machine(Stock, [Stock.put("tea", 2), Stock.order("tea"), Stock.take("rum"), Stock.take("tea", 9)])
 
 
+def by_place(method):
+    @wraps(method)
+    def wrapper(*arguments):
+        return method(*arguments)
+
+    return wrapper
+
+
+class Timer(trio_raft.Replicated):
+    state_version = 2
+    due: float | None = None
+    marks: list[tuple[str, float, int]] = []
+
+    @command
+    @by_place
+    def mark(self, why: str) -> None:
+        self.marks.append((why, self.entry.time, self.entry.version))
+        self.due = self.entry.time + 5 if why == "command" else None
+
+    def switch_version(self, entry):
+        self.mark("switch")
+
+    def next_expiry(self):
+        return self.due
+
+    def expire(self, time):
+        self.mark("expiry")
+
+
+async def test_hooks_may_call_commands_that_use_the_entry(raft_cluster):
+    async with raft_cluster(Timer) as cluster:
+        await cluster.client().propose(Timer.mark("command"))
+        await trio.sleep(10)
+        switch, called, expired = await cluster.client().read(lambda timer: list(timer.marks))
+    assert [(why, version) for why, _, version in (switch, expired)] == [("switch", 2), ("expiry", 2)]
+    assert 5 <= expired[1] - called[1] < 6
+
+
 class Faulty(trio_raft.Replicated):
     calls: int = 0
 
@@ -232,6 +270,8 @@ ERRORS = {
     "StopIteration": StopIteration,
     "OddError": OddError,
     "NotYet": lambda: trio_raft.NotYet("topic"),
+    "PermissionError": lambda: PermissionError("not the owner"),
+    "system": lambda: PermissionError(13, "Permission denied"),
     "secret": lambda: ValueError("password"),
     "memory": MemoryError,
     "disk": lambda: OSError(28, "No space left on device"),
@@ -242,7 +282,7 @@ ERRORS = {
 
 async def test_an_ordinary_bug_stops_nobody_and_is_logged_once_without_data(raft_cluster, caplog):
     async with raft_cluster(Faulty, SETTINGS) as cluster, cluster.open_client() as client:
-        for name in ("ZeroDivisionError", "StopIteration", "OddError", "NotYet"):
+        for name in ("ZeroDivisionError", "StopIteration", "OddError", "NotYet", "PermissionError"):
             with pytest.raises(Rejected, match=f"fail raised {name}"):
                 await client.propose(Faulty.fail(name))
         for _ in range(2):
@@ -254,13 +294,13 @@ async def test_an_ordinary_bug_stops_nobody_and_is_logged_once_without_data(raft
             await client.propose(Faulty.undeclared())
         with pytest.raises(Rejected, match=r"Faulty\.entry is known only in a command"):
             await client.query(Faulty.time())
-        assert [await node.read(lambda faulty: faulty.calls) for node in cluster.nodes.values()] == [7, 7, 7]
+        assert [await node.read(lambda faulty: faulty.calls) for node in cluster.nodes.values()] == [8, 8, 8]
     warnings = [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
     assert len([each for each in warnings if "has raised ValueError in Faulty.fail" in each]) == 1
     assert "password" not in caplog.text
 
 
-@pytest.mark.parametrize("error", ["memory", "disk", "stack", "group"])
+@pytest.mark.parametrize("error", ["memory", "disk", "system", "stack", "group"])
 async def test_an_error_of_the_host_stops_the_node(one_node, error):
     with pytest.raises(trio_raft.StateMachineError):
         async with one_node(Faulty()) as node:

@@ -112,6 +112,7 @@ def files_in(directory):
         (("name: str, count", "key: str, count"), "log", "Shop.put has no parameter 'name'"),
         (("name: str, count", "name: str, shelf: int, count"), "log", "Shop.put lacks 'shelf'"),
         (("name: str, count", "name: bytes, count"), "log", "expected bytes"),
+        (("count: int = 1", "amount: int = 12"), "log", "lost the parameter count and gained amount"),
         (("limit: int = 10", "limit: int = 20"), "log", "the default of Shop.limit was 10"),
         (("limit: int = 10", "limit: int = 20"), "snapshot", "the default of Shop.limit was 10"),
         (("items: dict", "things: dict"), "snapshot", "data in the attribute 'items', which Shop lacks"),
@@ -251,6 +252,26 @@ async def test_new_attributes_and_fields_alone_are_no_divergence(shop, raft_clus
                 assert (await node.propose(shop_class.put("rum", 2))).count == 2
         with pytest.raises(TypeError, match=r"Shop\.put.* unexpected keyword argument 'extra'"):
             await cluster.nodes["n2"].propose(second.put("rum", extra=1))
+
+
+@pytest.mark.parametrize("wrap", [lambda machine: machine, StoreMachine], ids=["alone", "beside the store"])
+async def test_members_of_different_versions_compare_their_states(shop, raft_cluster, wrap):
+    first, second = shop(), shop(*DOUBLED, "Item", "Thing")
+    async with raft_cluster(lambda: wrap(first())) as cluster:
+        cluster.expect_divergence()
+        node = cluster.nodes["n3"]
+        await node.wait_leader()
+        async with use_store(node) if wrap is StoreMachine else node.session() as caller:
+            await caller.propose(first.put("tea"))
+        await cluster.deploy(lambda: wrap(second()), "n1")
+        await cluster.nodes["n1"].barrier()
+        report = await node.verify()
+        assert (report.diverged, report.missing) == ((), ())
+        machine = cluster.machines["n1"]
+        items = getattr(machine, "own", machine).items
+        lost = items.popitem()  # As if new code had failed on an old command.
+        assert (await node.verify()).diverged == ("n1",)
+        items.update([lost])
 
 
 async def test_behaviour_changes_at_the_switch(shop, raft_cluster):

@@ -7,6 +7,7 @@ import logging
 import socket
 import typing
 
+import attrs
 import pytest
 
 import trio_raft
@@ -46,6 +47,8 @@ def define(body, base="trio_raft.Replicated"):
         ("@property / @query / def buy(self) -> None: ...", "Shop.buy: .* must be the first decorator"),
         ("@command / def buy(self) -> None: ... / get = buy", "Shop.get is another name for Shop.buy"),
         ("@command / def restore(self) -> None: ...", "Shop.restore needs another name"),
+        ("def restore(self, item): ...", "Shop.restore needs another name"),
+        ("def apply(self, discount): ...", "Shop.apply needs another name"),
         ("entry: int = 0", "Shop.entry needs another name"),
         ("counts: dict[str, int]", "Shop.counts needs a default"),
         ("counts: list[int] = dataclasses.field(default_factory=list)", "Shop.counts needs a plain default"),
@@ -100,6 +103,7 @@ def test_an_attribute_without_annotation_cannot_be_set():
 def test_constants_class_variables_and_properties_are_no_state():
     class Shop(trio_raft.Replicated):
         LIMITS = (1, "two")
+        MOST: typing.Final = 5
         prices: typing.ClassVar[dict[str, int]] = {"tea": 2}
         log: "typing.ClassVar[logging.Logger]" = logging.getLogger(__name__)
         state_version: int = 2
@@ -118,6 +122,26 @@ def test_constants_class_variables_and_properties_are_no_state():
     assert vars(shop) == {"cents": 300}
 
 
+@pytest.mark.parametrize("decorator", [attrs.define, attrs.define(slots=False), dataclasses.dataclass(frozen=True)])
+def test_a_class_decorator_that_would_break_it_is_named(decorator):
+    with pytest.raises(TypeError, match="no decorator of attrs or dataclasses"):
+        decorator(define("count: int = 0"))()
+
+
+class Forgetful(Stock):
+    @trio_raft.command
+    def restock(self) -> None:
+        Stock.put("tea", 1)
+
+
+async def test_a_call_that_was_meant_to_run_is_refused(raft_cluster):
+    with pytest.raises(TypeError, match=r"write self\.take\(...\) or super"):
+        Stock.take(Stock(), "tea")
+    async with raft_cluster(Forgetful) as cluster:
+        with pytest.raises(trio_raft.MethodFailed, match=r"Stock\.put\(...\) only makes a call"):
+            await cluster.client().propose(Forgetful.restock())
+
+
 async def test_a_node_refuses_an_instance_that_was_used(one_node):
     stock = Stock()
     stock.put("tea", 1)
@@ -126,4 +150,4 @@ async def test_a_node_refuses_an_instance_that_was_used(one_node):
             pass
 
 
-USED_BY_BODIES = collections, dataclasses, socket
+USED_BY_BODIES = collections, socket

@@ -73,9 +73,10 @@ def test_in_a_large_state_a_new_item_is_noticed_once(caplog):
     assert caplog.text.count("Careless.inserts is a query") == 1
 
 
-def test_checks_go_on_after_many_calls():
+@pytest.mark.parametrize(("length", "calls"), [(10, 1), (200, 200)])
+def test_checks_go_on_after_many_calls(length, calls):
     class Late(trio_raft.Replicated):
-        numbers: list[int] = [0]
+        numbers: list[int] = [0] * length
 
         @query
         def look(self, step: int) -> None:
@@ -85,7 +86,7 @@ def test_checks_go_on_after_many_calls():
     for _ in range(2000):
         machine.query(Late.look(0))
     with pytest.raises(Rejected, match="That was undone"):
-        for _ in range(100):
+        for _ in range(calls):
             machine.query(Late.look(1))
 
 

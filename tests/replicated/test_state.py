@@ -2,7 +2,9 @@
 
 import dataclasses
 import random
+from datetime import UTC, datetime
 from typing import Any, Generic, NamedTuple, TypeVar
+from zoneinfo import ZoneInfo
 
 import attrs
 import pydantic
@@ -138,6 +140,20 @@ def test_a_sum_may_outgrow_64_bits(number):
     machine.total, machine.many, machine.keys = number, [*range(50), number], {number: {1, number}}
     assert vars(restored(machine)) == vars(machine)
     assert digest(restored(machine)) == digest(machine)
+
+
+def test_numbers_and_times_come_back_exactly():
+    class Exact(trio_raft.Replicated):
+        prices: list[float | None] = []
+        times: list[datetime] = []
+
+    machine, berlin = Exact(), ZoneInfo("Europe/Berlin")
+    machine.prices = [10, 10.0, None]
+    machine.times = [
+        datetime(2030, 10, 27, 2, 30, tzinfo=zone, fold=fold)
+        for zone, fold in [(berlin, 1), (berlin, 0), (UTC, 0), (None, 0)]
+    ]
+    assert repr(vars(restored(machine))) == repr(vars(machine))
 
 
 def test_a_restore_replaces_all_of_the_state():

@@ -59,12 +59,12 @@ _TOO_DEEP = f"the value contains itself, or has more than {DEPTH} levels"
 class CommandCodec(Generic[T]):
     """Encodes and decodes the commands of one state machine.  Raises TypeError for a type that it does not know."""
 
-    def __init__(self, kind: Any, *, is_lenient: bool = False, any_integers: bool = False) -> None:
+    def __init__(self, kind: Any, *, is_lenient: bool = False, is_state: bool = False) -> None:
         """``is_lenient``: for results.  See ``Budget`` for their encoding, and ``_values/results.py`` for decoding.
 
-        ``any_integers``: for the state of a replicated class, which has its own decoder.
+        ``is_state``: for the state of a replicated class, which has its own decoder.
         """
-        shapes = Shapes(kind, exact=False, is_lenient=is_lenient, any_integers=any_integers)
+        shapes = Shapes(kind, exact=False, is_lenient=is_lenient, is_state=is_state)
         self._is_lenient = is_lenient
         self.is_identity = kind is bytes
         """True if commands are bytes, which encoding and decoding do not change."""

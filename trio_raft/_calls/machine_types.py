@@ -4,6 +4,7 @@ import functools
 import inspect
 from abc import abstractmethod
 from collections.abc import Iterable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, ClassVar, ForwardRef, NamedTuple, Protocol, TypeVar, cast
 
 import attrs
@@ -68,6 +69,10 @@ class DeclaredByMethods:
 
     _raft_query_types: ClassVar[Any]
     """Of its questions and answers."""
+
+    @abstractmethod
+    def _raft_during(self, entry: Committed[None]) -> AbstractContextManager[None]:
+        """The block calls a hook for this entry."""
 
     @abstractmethod
     def _raft_changed_attribute(self) -> str:
@@ -190,6 +195,16 @@ def latest_state_version(machine: StateMachine[Any, Any]) -> int:
     """The latest format that a machine can restore.  The instance may still write an earlier one than its class."""
     declared = cast("object", type(machine).state_version)  # It may be a property, or a slot.
     return max(declared, machine.state_version) if isinstance(declared, int) else machine.state_version
+
+
+def compared_version(machine: StateMachine[Any, Any]) -> int:
+    """Members compare their digests only if this is equal.  Those of a replicated class hold for all its versions."""
+    return 0 if isinstance(machine, DeclaredByMethods) else latest_state_version(machine)
+
+
+def during(machine: object, entry: Committed[None]) -> AbstractContextManager[None]:
+    """The block calls ``expire`` or ``switch_version``.  A replicated class shows the entry to its methods."""
+    return machine._raft_during(entry) if isinstance(machine, DeclaredByMethods) else nullcontext()  # noqa: SLF001
 
 
 def _declared_types(machine: Machine) -> tuple[Any, ...]:

@@ -153,7 +153,7 @@ class Session(Generic[CommandT, ResultT]):
 
     @overload
     async def propose(
-        self: "Session[Command[Any], Any]", command: Command[ValueT], *, key: CommandKey | None = None
+        self: "Session[Command[Any], object]", command: Command[ValueT], *, key: CommandKey | None = None
     ) -> ValueT: ...
     @overload
     async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT: ...

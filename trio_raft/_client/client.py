@@ -12,7 +12,7 @@ What happens to a call when the connection ends:
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import Any, Generic, Never, TypeVar, cast, overload
 
 import trio
 
@@ -94,7 +94,7 @@ class Client(Generic[MachineT_co]):
 
     @overload
     async def propose(
-        self: "Client[StateMachine[Command[Any], Any]]",
+        self: "Client[StateMachine[Command[Any], object]]",
         command: Command[ValueT],
         *,
         key: CommandKey | None = None,
@@ -173,7 +173,7 @@ class Client(Generic[MachineT_co]):
         await self._session.release_key(key)
 
     @overload
-    async def query(self: "Client[Answers[Query[Any], Any]]", question: Query[ValueT]) -> ValueT: ...
+    async def query(self: "Client[Answers[Query[Any], Never]]", question: Query[ValueT]) -> ValueT: ...
     @overload
     async def query(
         self: "Client[Answers[QuestionT_contra, AnswerT_co]]", question: QuestionT_contra

@@ -7,7 +7,7 @@ process.  So a client may be made, and used, while a module is imported, also in
 from collections.abc import Awaitable, Callable
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import Any, Generic, Never, TypeVar, cast, overload
 
 from trio_raft._bridge.blocking import OpenOnDemand, call, within
 from trio_raft._calls.arguments import copy_of
@@ -65,7 +65,7 @@ class SyncClient(Generic[MachineT_co]):
 
     @overload
     def propose(
-        self: "SyncClient[StateMachine[Command[Any], Any]]",
+        self: "SyncClient[StateMachine[Command[Any], object]]",
         command: Command[ValueT],
         *,
         key: CommandKey | None = None,
@@ -123,7 +123,7 @@ class SyncClient(Generic[MachineT_co]):
 
     @overload
     def query(
-        self: "SyncClient[Answers[Query[Any], Any]]", question: Query[ValueT], *, timeout: float | None = None
+        self: "SyncClient[Answers[Query[Any], Never]]", question: Query[ValueT], *, timeout: float | None = None
     ) -> ValueT: ...
     @overload
     def query(

@@ -7,7 +7,7 @@ import dataclasses
 import functools
 import re
 from collections.abc import Collection, Iterable
-from typing import Any, ClassVar, get_origin
+from typing import Any, ClassVar, Final, get_origin
 
 import attrs
 
@@ -16,7 +16,7 @@ from trio_raft._replicated.methods import Method
 from trio_raft._values.annotations import annotations_of
 from trio_raft._values.classes import type_of
 
-_QUOTED_CLASS_VARIABLE = re.compile(r"\s*(\w+\.)?ClassVar\b")
+_QUOTED_CLASS_VARIABLE = re.compile(r"\s*(\w+\.)?(ClassVar|Final)\b")
 
 
 @attrs.frozen
@@ -42,6 +42,8 @@ def read_class(cls: type, *, base: type) -> ClassBody:
         for name, member in vars(owner).items():
             if isinstance(member, Method):
                 methods.setdefault(name, []).append((owner, member))
+            elif name in _NO_HOOKS:
+                raise TypeError(f"{owner.__name__}.{name} needs another name: trio_raft.Replicated uses this one")
             elif name not in annotated and name not in taken:
                 _check_other_member(f"{owner.__name__}.{name}", name, member)
     _check_names(cls, [*methods, *attributes], taken)
@@ -52,6 +54,9 @@ def read_class(cls: type, *, base: type) -> ClassBody:
     return ClassBody(methods, attributes)
 
 
+_NO_HOOKS = ("apply", "query", "snapshot", "restore", "applied_index", "notify", "entry")
+"""A method with such a name would break the replication."""
+
 _SETTINGS = ("state_version", "runs_in_thread")
 """Of ``StateMachine``.  They are no state, also with an annotation."""
 
@@ -59,7 +64,7 @@ _SETTINGS = ("state_version", "runs_in_thread")
 def _is_class_variable(annotation: Any) -> bool:
     if isinstance(annotation, str):
         return bool(_QUOTED_CLASS_VARIABLE.match(annotation))
-    return (get_origin(annotation) or annotation) is ClassVar
+    return (get_origin(annotation) or annotation) in (ClassVar, Final)
 
 
 def _check_names(cls: type, names: Iterable[str], taken: Collection[str]) -> None:
@@ -86,7 +91,8 @@ def _check_attribute(cls: type, name: str) -> None:
     if default is attrs.NOTHING:
         raise TypeError(f"{title} needs a default in the class statement: that is the state of a new cluster")
     if isinstance(default, (dataclasses.Field, type_of(attrs.field()))) or hasattr(type_of(default), "__get__"):
-        raise TypeError(f"{title} needs a plain default, such as 0 or {{}}. Each instance gets its own copy of it")
+        advice = "Each instance gets its own copy of it, so the class needs no decorator of attrs or dataclasses"
+        raise TypeError(f"{title} needs a plain default, such as 0 or {{}}. {advice}")
 
 
 def _check_other_member(title: str, name: str, member: Any) -> None:

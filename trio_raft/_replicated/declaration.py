@@ -32,6 +32,8 @@ class Declaration:
 
     def __init__(self, cls: type, body: ClassBody) -> None:
         self.name = cls.__name__
+        if hasattr(cls, "__attrs_attrs__") or getattr(getattr(cls, "__dataclass_params__", None), "frozen", False):
+            raise TypeError(f"{self.name} needs no decorator of attrs or dataclasses: its annotations are enough")
         self._bases = {base.origin: base for base in reversed(list(Hint(cls).bases()))}
         self.attributes = {name: self._attribute(cls, owner, name) for name, owner in body.attributes.items()}
         self.methods = {name: self._method(definitions) for name, definitions in body.methods.items()}

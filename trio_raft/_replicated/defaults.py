@@ -10,8 +10,9 @@ import msgpack
 from trio_raft._values import classes, records
 from trio_raft._values.defaults import constant_defaults
 from trio_raft._values.method_calls import MethodCalls, packed_default
-from trio_raft._values.plain import Shape, long_integer_in
+from trio_raft._values.plain import Shape
 from trio_raft._values.shapes import Shapes
+from trio_raft._values.state_leaves import long_integer_in
 
 
 @attrs.frozen
@@ -40,7 +41,7 @@ class GroupedShapes(Shapes):
 
     def __init__(self, kind: Any) -> None:
         self.groups: list[Group] = []
-        super().__init__(kind, exact=True, any_integers=True)
+        super().__init__(kind, exact=True, is_state=True)
 
     def _record_of(self, kind: Any, fields: list[classes.Field], parts: records.Parts) -> Shape:
         given = {field.name: parts[field.name] for field in fields if field.parameter}

@@ -72,6 +72,7 @@ def require_same_defaults(declaration: Declaration, earlier: bytes) -> None:
                 f"back, and set the new value in a command or in switch_version"
             )
     for group in _groups(declaration):
+        _require_no_renaming(group, outline.groups.get(group.name, {}))
         for name, default in group.packed_defaults().items():
             first = outline.groups.get(group.name, {}).get(name)
             if first is not None and first != default and not _means(first, group, name):
@@ -79,6 +80,16 @@ def require_same_defaults(declaration: Declaration, earlier: bytes) -> None:
                     f"{group.name} got {name} with the default {unpacked(first)!r:.200}, which is what older data "
                     f"means. Put it back, and pass the new value where you need it"
                 )
+
+
+def _require_no_renaming(group: Group, earlier: _Names) -> None:
+    """A stored argument that had its default would be passed over, and get the default of the new name."""
+    lost, gained = earlier.keys() - group.parts.keys(), group.parts.keys() - earlier.keys()
+    if lost and gained and group.name.endswith("()"):
+        raise ValueError(
+            f"{group.name} has lost the parameter {min(lost)} and gained {min(gained)}, which may change what logged "
+            f"calls mean. Keep the old parameter, or remove it in a release of its own"
+        )
 
 
 def _means(first: bytes, group: Group, name: str) -> bool:

@@ -23,7 +23,12 @@ MOST_LOGGED = 100
 
 
 def is_of_this_host(error: Exception) -> bool:
-    return any(isinstance(each, HOST_ERRORS) for each in leaves(error))
+    return any(isinstance(each, HOST_ERRORS) and not _is_refusal(each) for each in leaves(error))
+
+
+def _is_refusal(error: BaseException) -> bool:
+    """As in ``raise PermissionError("not the owner")``.  The system's own always has a number."""
+    return isinstance(error, PermissionError) and error.errno is None
 
 
 def rejection_for(error: Exception, method: Method, logged: set[str]) -> Rejected:

@@ -1,6 +1,7 @@
 """``Replicated``: the state machine that applies a call by calling its method."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from trio_raft._calls.machine_types import DeclaredByMethods
@@ -36,7 +37,7 @@ class _Declared:
         return self._read(_declaration_of(owner))
 
 
-class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
+class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
     """Replicate a class: its annotated attributes are the state, and its decorated methods can be called from outside.
 
     ::
@@ -62,6 +63,7 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
     """
 
     __slots__ = ("_raft_entry", "_raft_guard")
+    _raft_entry: Committed[Any] | None
     _raft_guard: QueryGuard
     # The simulator takes all data of a class for state, except under such names.
     __raft_body__: ClassVar[ClassBody] = ClassBody({}, {})
@@ -82,6 +84,7 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
         declaration = _declaration_of(cls)
         self = super().__new__(cls)
         vars(self).update({name: each.new_default() for name, each in declaration.attributes.items()})
+        _set_entry(self, None)
         _set_guard(self, QueryGuard(declaration.name, declaration.attributes))
         return self
 
@@ -89,13 +92,12 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
     def entry(self) -> Committed[Any]:
         """The log entry of the running command, with its ``time``, ``version`` and ``token``.
 
-        Raises RuntimeError outside a command.  On an instance that no node has, the time is 0, and the version is that
-        of the class; a unit test may assign another ``Committed``.
+        ``expire`` and ``switch_version`` have it too; elsewhere it raises RuntimeError.  On an instance that no node
+        has, the time is 0, and the version is that of the class; a unit test may assign another ``Committed``.
         """
-        entry: Committed[Any] | None = getattr(self, "_raft_entry", None)
-        if entry is not None:
-            return entry
-        if hasattr(self, "_raft_entry") or is_run_by_node(self):
+        if self._raft_entry is not None:
+            return self._raft_entry
+        if is_run_by_node(self):
             raise RuntimeError(f"{type(self).__name__}.entry is known only in a command: pass on what you need of it")
         return Committed(LogIndex(0), Term(0), None, 0.0, self.state_version)
 
@@ -178,7 +180,15 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
             if not each.is_default(state[name])
         )
 
-    # ------------------------------------------------------------------------------------ at the start of a node
+    # ------------------------------------------------------------------------------------ for the node
+
+    @contextmanager
+    def _raft_during(self, entry: Committed[None]) -> Iterator[None]:
+        _set_entry(self, entry)
+        try:
+            yield
+        finally:
+            _set_entry(self, None)
 
     def _raft_changed_attribute(self) -> str:
         attributes = _declaration_of(type(self)).attributes
@@ -192,8 +202,7 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
 
     def _raft_require_readable(self, pieces: Iterable[bytes]) -> None:
         declaration: Declaration = self.__raft_declaration__
-        if type(self).restore is Replicated.restore:
-            snapshots.read(declaration.name, declaration.attributes, pieces)
+        snapshots.read(declaration.name, declaration.attributes, pieces)
 
 
 _set_entry = vars(Replicated)["_raft_entry"].__set__

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 
 import attrs
 
-from trio_raft._runtime.topics import is_off_limits
+from trio_raft._calls.machine_types import DeclaredByMethods
+from trio_raft._runtime.topics import is_applying, is_off_limits
 from trio_raft._values.annotations import signature_of
 from trio_raft._values.method_calls import Command, Query
 
@@ -39,11 +40,17 @@ class Method:
         self.parameters = list(signature.parameters.values())[1:]
         self.result = signature.return_annotation
         self.call_class = self._make_call_class()
-        self._by_place = [each.name for each in self.parameters if each.kind is each.POSITIONAL_ONLY]
+        self._by_place = [each.name for each in self.parameters if each.kind is not each.KEYWORD_ONLY]
+        self._by_name = [each.name for each in self.parameters if each.kind is each.KEYWORD_ONLY]
         self.__doc__ = function.__doc__
 
     def _make_call_class(self) -> type[Any]:
-        body = {"__qualname__": self.title, "__module__": self.function.__module__, "__doc__": self.function.__doc__}
+        body: dict[str, Any] = {
+            "__qualname__": self.title,
+            "__module__": self.function.__module__,
+            "__doc__": self.function.__doc__,
+        }
+        body["__new__"] = self._new_call
         fields: dict[str, Any] = {
             each.name: attrs.field(
                 default=attrs.NOTHING if each.default is each.empty else each.default,
@@ -54,13 +61,20 @@ class Method:
         }
         return attrs.frozen(type(self.name, (self.kind,), body), these=fields, slots=False, auto_attribs=False)
 
+    def _new_call(self, call_class: type, /, *arguments: object, **_: object) -> object:
+        """In these two cases the program means to run the method, and would drop the call."""
+        if is_applying() or (arguments and isinstance(arguments[0], DeclaredByMethods)):
+            advice = f"To run the method, write self.{self.name}(...) or super().{self.name}(...)"
+            raise TypeError(f"{self.title}(...) only makes a call for a node. {advice}")
+        return object.__new__(call_class)
+
     def run(self, machine: object, call: object) -> Any:
         """Call the method with the arguments of a call."""
-        if not self._by_place:
-            return self.function(machine, **call.__dict__)
-        by_name = dict(call.__dict__)
-        by_place = [by_name.pop(name) for name in self._by_place]
-        return self.function(machine, *by_place, **by_name)
+        arguments = call.__dict__
+        by_place = map(arguments.__getitem__, self._by_place)
+        if not self._by_name:
+            return self.function(machine, *by_place)
+        return self.function(machine, *by_place, **{name: arguments[name] for name in self._by_name})
 
 
 class CommandMethod(Method, Generic[P, ResultT]):

@@ -22,6 +22,9 @@ from trio_raft._values.plain import Budget, Exhausted
 SMALL_STEPS = 20_000
 """Of a state that can be checked, as ``Budget`` counts them.  That takes some milliseconds."""
 
+FREE_STEPS = 120
+"""A state of so few steps is checked in every call."""
+
 FIRST_CREDIT, CREDIT_PER_CALL = 100_000, 4
 """Steps, for each query."""
 
@@ -72,7 +75,9 @@ class QueryGuard:
         except Exhausted:
             self._credits[title] -= SMALL_STEPS
             return None
-        self._credits[title] -= SMALL_STEPS - budget.steps + _STEPS_PER_ATTRIBUTE * len(encoded)
+        steps = SMALL_STEPS - budget.steps
+        if steps > FREE_STEPS:
+            self._credits[title] -= steps + _STEPS_PER_ATTRIBUTE * len(encoded)
         return None if None in encoded.values() else encoded
 
     def _encoded(self, state: Mapping[str, Any], budget: Budget) -> dict[str, bytes | None]:

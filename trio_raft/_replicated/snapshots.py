@@ -11,7 +11,7 @@ code in a rolling upgrade.
 House rule: nothing else is passed over.  A reader that would lose data raises.
 """
 
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
 from types import GenericAlias
@@ -43,7 +43,7 @@ class Attribute:
         self._hint = hint
         # In a tuple, a record is stored without the name of its class, which may change.
         self.kind = GenericAlias(tuple, (hint,))
-        self._codec = CommandCodec[Any](self.kind, any_integers=True)
+        self._codec = CommandCodec[Any](self.kind, is_state=True)
         shapes = GroupedShapes(self.kind)
         self._structure = shapes.root.structure
         self.field_defaults = {group.name: group.packed_defaults() for group in shapes.groups if group.defaults}
@@ -182,9 +182,8 @@ def _slices(values: Iterator[Any], count: int, marks: dict[Any, Any]) -> Iterato
 def _whole(slices: Iterator[Any]) -> Any:
     value = next(slices)
     kind = classes.type_of(value)
-    if issubclass(kind, Hashable):  # It cannot grow.
-        rest = list(slices)
-        return classes.type_of(value)(chain(value, *rest)) if rest else value
+    if kind in (tuple, frozenset):  # These cannot grow.
+        return classes.type_of(value)(chain(value, *slices))
     for each in slices:
         if kind is list:
             value.extend(each)

@@ -8,6 +8,7 @@
 * ``containers.py``, ``records.py``: collections and unions, and classes with fields.
 * ``method_calls.py``: calls of replicated methods.
 * ``results.py``: reads a result whose type has changed.
+* ``state_leaves.py``: numbers and times in the state of a replicated class.
 * ``library.py``: value classes of the standard library and of pydantic.
 * ``shapes.py``: puts these together for a declared type.
 * ``vocabulary.py``: the names that a declared type can decode, for other servers.

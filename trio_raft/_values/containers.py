@@ -123,6 +123,8 @@ def union_shape(members: list[Alternative]) -> Shape:
     encoders |= {kind: encoders[stored] for kind, stored in STORED_AS.items() if stored in encoders}
     tagged = {name: shape.structure for name, kind, shape in members if kind not in PRIMITIVES}
     plain = {kind: shape.structure for _, kind, shape in members if kind in PRIMITIVES}
+    if float in plain:
+        plain.setdefault(int, plain[float])  # Only a state has one, and the float of a command refuses it.
     # The values of all TypedDicts have one type, so they are tried in turn.
     dicts = [member for member in members if member.kind is dict][:-1]
 

@@ -59,7 +59,10 @@ def digest_of(value: object) -> Steps:
 
 
 class WithoutDefaults(dict[str, Any]):
-    """In this value, the fields of records that have their defaults do not count.  So a record can gain a field."""
+    """In this value, the fields of records that have their defaults do not count, and neither do their classes' names.
+
+    So members agree while a record gains a field, or is renamed.
+    """
 
 
 @attrs.frozen
@@ -278,7 +281,7 @@ def _record_layout(kind: Any, omits_defaults: bool) -> _Layout:
         return found
 
     if omits_defaults:
-        return _Layout(b"r" + _name_of(kind), _without_defaults(kind, sorted(keys), parts))
+        return _Layout(b"r", _without_defaults(kind, sorted(keys), parts))
     return _Layout(b"R" + _name_of(kind) + b"%d:" % len(fields) + b"".join(map(_text, sorted(keys))), parts)
 
 

@@ -13,10 +13,9 @@ import types
 import uuid
 from collections.abc import Callable, Collection
 from operator import attrgetter
-from typing import Any, cast
+from typing import Any
 
 import attrs
-import msgpack
 
 from trio_raft._errors import leaves
 from trio_raft._values.strict import Numbers, Structure, require, require_integer, strict_converter
@@ -179,23 +178,6 @@ def _primitive(kind: type, encode: Encode | None = None) -> Shape:
 
 PRIMITIVES: dict[Any, Shape] = {kind: _primitive(kind) for kind in (str, bytes, bool, types.NoneType)}
 PRIMITIVES.update({int: _primitive(int, _encode_integer), float: _primitive(float, _encode_real)})
-
-
-def _encode_any_integer(value: Any, _: Budget) -> Any:
-    if type(value) is not int:
-        require(value, int)
-    if _LOWEST <= value <= _HIGHEST:
-        return value
-    return cast("Any", msgpack).ExtType(0, value.to_bytes(value.bit_length() // 8 + 1, signed=True))
-
-
-def long_integer_in(_code: int, data: bytes) -> int:
-    """The ``ext_hook`` for ``ANY_INTEGER``."""
-    return int.from_bytes(data, signed=True)
-
-
-ANY_INTEGER = Shape(_encode_any_integer, PRIMITIVES[int].structure, is_key=True)
-"""For a state, in which sums may outgrow the 64 bits of msgpack."""
 
 
 def _scalar(kind: type, plain: type, to_plain: Callable[[Any], Any], from_plain: Callable[[Any], Any]) -> Shape:

@@ -17,7 +17,6 @@ from trio_raft._values.hints import Hint, Resolver, name_of
 from trio_raft._values.library import library_shape
 from trio_raft._values.method_calls import MethodCalls, are_method_calls, calls_shape
 from trio_raft._values.plain import (
-    ANY_INTEGER,
     JSON,
     PRIMITIVES,
     SCALARS,
@@ -27,6 +26,7 @@ from trio_raft._values.plain import (
     has_plain_values,
     literal_shape,
 )
+from trio_raft._values.state_leaves import STATE_LEAVES
 from trio_raft._values.untyped import attribute_shape
 
 _JSON_CLASSES = (Any, object, types.NoneType, str, int, float, bool, list, dict)
@@ -36,17 +36,17 @@ _JSON_CLASSES = (Any, object, types.NoneType, str, int, float, bool, list, dict)
 class Shapes(Resolver):
     """Makes the shapes of one type and of its parts.  Raises TypeError."""
 
-    def __init__(self, kind: Any, *, exact: bool, is_lenient: bool = False, any_integers: bool = False) -> None:
+    def __init__(self, kind: Any, *, exact: bool, is_lenient: bool = False, is_state: bool = False) -> None:
         """``exact``: decode without constructors.  ``is_lenient``: decode results.  Neither matters for encoding.
 
-        ``any_integers``: an ``int`` may have any size.
+        ``is_state``: see ``state_leaves.py``.
         """
         super().__init__()
         self.is_recursive = False
         self.has_classes = False
         self.has_flags = False
         self._exact = exact
-        self._primitives = PRIMITIVES | {int: ANY_INTEGER} if any_integers else PRIMITIVES
+        self._primitives = PRIMITIVES | STATE_LEAVES if is_state else PRIMITIVES
         self._is_lenient = is_lenient
         self._made: list[tuple[tuple[Hint, bool], list[Shape]]] = []
         """By hint and ``takes_loose``.  No dict, because annotations need not be hashable.  The inner list is empty

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import Any, Generic, Never, TypeVar, cast, overload
 
 from trio_raft._bridge.from_asyncio import Portal, in_own_thread
 from trio_raft._calls import session as on_trio
@@ -51,7 +51,7 @@ class Session(_Keys, Generic[CommandT, ResultT]):
 
     @overload
     async def propose(
-        self: "Session[Command[Any], Any]", command: Command[ValueT], *, key: CommandKey | None = None
+        self: "Session[Command[Any], object]", command: Command[ValueT], *, key: CommandKey | None = None
     ) -> ValueT: ...
     @overload
     async def propose(self, command: CommandT, *, key: CommandKey | None = None) -> ResultT: ...
@@ -66,7 +66,7 @@ class Client(_Keys, Generic[MachineT_co]):
 
     @overload
     async def propose(
-        self: "Client[StateMachine[Command[Any], Any]]",
+        self: "Client[StateMachine[Command[Any], object]]",
         command: Command[ValueT],
         *,
         key: CommandKey | None = None,
@@ -95,7 +95,7 @@ class Client(_Keys, Generic[MachineT_co]):
         return cast("ResultT", await self._portal.call(propose, self._take(command)))
 
     @overload
-    async def query(self: "Client[Answers[Query[Any], Any]]", question: Query[ValueT]) -> ValueT: ...
+    async def query(self: "Client[Answers[Query[Any], Never]]", question: Query[ValueT]) -> ValueT: ...
     @overload
     async def query(self: "Client[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, Literal, Self, TypeVar, overload
+from typing import Any, Generic, Literal, Never, Self, TypeVar, overload
 
 import trio
 
@@ -212,7 +212,7 @@ class Node(Generic[MachineT_co]):
     # ------------------------------------------------------------------------------------ writes
 
     @overload
-    async def propose(self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT]) -> ValueT: ...
+    async def propose(self: "Node[StateMachine[Command[Any], object]]", command: Command[ValueT]) -> ValueT: ...
     @overload
     async def propose(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> ResultT: ...
 
@@ -221,20 +221,20 @@ class Node(Generic[MachineT_co]):
         return await self._call(self._inner.propose, self._take(command))
 
     @overload
-    async def submit(self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT]) -> Ticket[ValueT]: ...
+    async def submit(self: "Node[StateMachine[Command[Any], object]]", command: Command[ValueT]) -> Ticket[ValueT]: ...
     @overload
     async def submit(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
-    async def submit(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]:
+    async def submit(self, command: Any) -> Ticket[Any]:
         """Append a command to the leader's log, and return a ticket.  Cancelled: it may be in the log."""
         return Ticket(self._portal, await self._call(self._inner.submit, self._take(command)))
 
     @overload
-    def submit_nowait(self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT]) -> Ticket[ValueT]: ...
+    def submit_nowait(self: "Node[StateMachine[Command[Any], object]]", command: Command[ValueT]) -> Ticket[ValueT]: ...
     @overload
     def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
-    def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]:
+    def submit_nowait(self, command: Any) -> Ticket[Any]:
         """``submit``, but raises ``trio.WouldBlock`` where that would wait."""
         return Ticket(self._portal, self._portal.call_now(partial(self._inner.submit_nowait, self._take(command))))
 
@@ -258,7 +258,7 @@ class Node(Generic[MachineT_co]):
         return await self._call(lambda: self._inner.read(function, consistency=consistency))
 
     @overload
-    async def query(self: "Node[Answers[Query[Any], Any]]", question: Query[ValueT]) -> ValueT: ...  # type: ignore[type-var]
+    async def query(self: "Node[Answers[Query[Any], Never]]", question: Query[ValueT]) -> ValueT: ...  # type: ignore[type-var]
     @overload
     async def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT) -> T: ...  # type: ignore[type-var]
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import tzinfo
 from functools import partial
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import Any, Generic, Never, TypeVar, cast, overload
 
 from trio_raft import store as on_trio
 from trio_raft._bridge.from_asyncio import Portal, current_task, in_own_thread
@@ -264,7 +264,7 @@ class Store(Generic[OwnT_co]):
 
     @overload
     async def propose(
-        self: "Store[StateMachine[Command[Any], Any]]", command: Command[ValueT], *, holding: Lease | None = None
+        self: "Store[StateMachine[Command[Any], object]]", command: Command[ValueT], *, holding: Lease | None = None
     ) -> ValueT: ...
     @overload
     async def propose(
@@ -278,7 +278,7 @@ class Store(Generic[OwnT_co]):
         return cast("ResultT", await self._call(self._own.proposal(command, held_id("holding", holding))))
 
     @overload
-    async def query(self: "Store[Answers[Query[Any], Any]]", question: Query[ValueT]) -> ValueT: ...
+    async def query(self: "Store[Answers[Query[Any], Never]]", question: Query[ValueT]) -> ValueT: ...
     @overload
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 

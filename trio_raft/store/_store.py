@@ -11,7 +11,7 @@ from datetime import tzinfo
 from functools import partial
 from itertools import islice
 from types import EllipsisType
-from typing import Any, Generic, cast, overload
+from typing import Any, Generic, Never, cast, overload
 
 import trio
 
@@ -538,7 +538,7 @@ class Store(Generic[OwnT_co]):
 
     @overload
     async def propose(
-        self: "Store[StateMachine[Command[Any], Any]]", command: Command[ValueT], *, holding: Lease | None = None
+        self: "Store[StateMachine[Command[Any], object]]", command: Command[ValueT], *, holding: Lease | None = None
     ) -> ValueT: ...
     @overload
     async def propose(
@@ -555,7 +555,7 @@ class Store(Generic[OwnT_co]):
         return cast("ResultT", await self._own.proposal(command, held_id("holding", holding))())
 
     @overload
-    async def query(self: "Store[Answers[Query[Any], Any]]", question: Query[ValueT]) -> ValueT: ...
+    async def query(self: "Store[Answers[Query[Any], Never]]", question: Query[ValueT]) -> ValueT: ...
     @overload
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 

@@ -7,7 +7,7 @@ import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, Literal, Self, TypeVar, overload
+from typing import Any, Generic, Literal, Never, Self, TypeVar, overload
 
 import trio
 
@@ -147,7 +147,7 @@ class Node(Generic[MachineT_co]):
 
     @overload
     def propose(
-        self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT], *, timeout: Duration | None = None
+        self: "Node[StateMachine[Command[Any], object]]", command: Command[ValueT], *, timeout: Duration | None = None
     ) -> ValueT: ...
     @overload
     def propose(
@@ -165,25 +165,23 @@ class Node(Generic[MachineT_co]):
 
     @overload
     def submit(
-        self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT], *, timeout: Duration | None = None
+        self: "Node[StateMachine[Command[Any], object]]", command: Command[ValueT], *, timeout: Duration | None = None
     ) -> Ticket[ValueT]: ...
     @overload
     def submit(
         self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
     ) -> Ticket[ResultT]: ...
 
-    def submit(
-        self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT, *, timeout: Duration | None = None
-    ) -> Ticket[ResultT]:
+    def submit(self, command: Any, *, timeout: Duration | None = None) -> Ticket[Any]:
         """Append a command to the leader's log, and return a ticket.  After a timeout, it is not in the log."""
         return Ticket(self._caller, self._caller.ask(timeout, partial(self._inner.submit, self._take(command))))
 
     @overload
-    def submit_nowait(self: "Node[StateMachine[Command[Any], Any]]", command: Command[ValueT]) -> Ticket[ValueT]: ...
+    def submit_nowait(self: "Node[StateMachine[Command[Any], object]]", command: Command[ValueT]) -> Ticket[ValueT]: ...
     @overload
     def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]: ...
 
-    def submit_nowait(self: "Node[StateMachine[CommandT, ResultT]]", command: CommandT) -> Ticket[ResultT]:
+    def submit_nowait(self, command: Any) -> Ticket[Any]:
         """``submit``, but raises ``trio.WouldBlock`` where that would wait."""
         return Ticket(self._caller, self._caller.now(partial(self._inner.submit_nowait, self._take(command))))
 
@@ -210,7 +208,7 @@ class Node(Generic[MachineT_co]):
 
     @overload
     def query(
-        self: "Node[Answers[Query[Any], Any]]",  # type: ignore[type-var]
+        self: "Node[Answers[Query[Any], Never]]",  # type: ignore[type-var]
         question: Query[ValueT],
         *,
         timeout: Duration | None = None,

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import tzinfo
 from functools import partial
-from typing import Any, Generic, Self, TypeVar, cast, overload
+from typing import Any, Generic, Never, Self, TypeVar, cast, overload
 
 import trio
 
@@ -340,7 +340,7 @@ class Store(Generic[OwnT_co]):
 
     @overload
     def propose(
-        self: "Store[StateMachine[Command[Any], Any]]",
+        self: "Store[StateMachine[Command[Any], object]]",
         command: Command[ValueT],
         *,
         holding: Lease | None = None,
@@ -368,7 +368,7 @@ class Store(Generic[OwnT_co]):
 
     @overload
     def query(
-        self: "Store[Answers[Query[Any], Any]]", question: Query[ValueT], *, timeout: Duration | None = None
+        self: "Store[Answers[Query[Any], Never]]", question: Query[ValueT], *, timeout: Duration | None = None
     ) -> ValueT: ...
     @overload
     def query(

@@ -79,7 +79,7 @@ class Session(Generic[CommandT, ResultT]):
 
     @overload
     def propose(
-        self: "Session[Command[Any], Any]",
+        self: "Session[Command[Any], object]",
         command: Command[ValueT],
         *,
         key: CommandKey | None = None,

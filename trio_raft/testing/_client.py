@@ -11,7 +11,7 @@ loses power before it answers has not answered.
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import Any, Generic, Never, TypeVar, cast, overload
 
 import attrs
 import trio
@@ -149,7 +149,7 @@ class Client(Generic[MachineT_co]):
 
     @overload
     async def propose(
-        self: "Client[StateMachine[Command[Any], Any]]",
+        self: "Client[StateMachine[Command[Any], object]]",
         command: Command[ValueT],
         *,
         key: Hashable = None,
@@ -247,7 +247,7 @@ class Client(Generic[MachineT_co]):
 
     @overload
     async def query(
-        self: "Client[Answers[Query[Any], Any]]",  # type: ignore[type-var]
+        self: "Client[Answers[Query[Any], Never]]",  # type: ignore[type-var]
         question: Query[ValueT],
         *,
         key: Hashable = None,

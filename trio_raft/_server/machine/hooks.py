@@ -16,10 +16,11 @@ from typing import Any
 
 import attrs
 
+from trio_raft._calls.machine_types import during
 from trio_raft._errors import ConfigurationError
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import evaluated_signature, signature_of
-from trio_raft.abc import StateMachine
+from trio_raft.abc import Committed, StateMachine
 
 
 @attrs.frozen
@@ -76,7 +77,8 @@ def expire_of(machine: StateMachine[Any, Any]) -> Callable[[float, LogIndex, Ter
 
     def expire(time: float, index: LogIndex, term: Term) -> None:
         values = {"index": index, "term": term}
-        machine.expire(time, *(values[name] for name in by_place), **{name: values[name] for name in by_name})
+        with during(machine, Committed(index, term, None, time, machine.state_version)):
+            machine.expire(time, *(values[name] for name in by_place), **{name: values[name] for name in by_name})
 
     return expire
 

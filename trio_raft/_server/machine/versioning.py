@@ -11,7 +11,7 @@ The simulator and ``check_machine`` use these functions, too, so that they treat
 import math
 from typing import Any, cast
 
-from trio_raft._calls.machine_types import Host, StoreHooks, latest_state_version
+from trio_raft._calls.machine_types import Host, StoreHooks, during, latest_state_version
 from trio_raft._calls.versions import FIRST_VERSION, Code
 from trio_raft._errors import ConfigurationError
 from trio_raft._server.machine.hooks import hooks_of
@@ -66,5 +66,6 @@ def switch_version(machine: StateMachine[Any, Any], entry: Committed[None]) -> N
     if isinstance(whole, Host):
         whole.switch_guest(entry)
     elif hooks_of(machine).switch_version:
-        machine.switch_version(entry)
+        with during(machine, entry):
+            machine.switch_version(entry)
         set_version(machine, entry.version)

@@ -115,7 +115,7 @@ def _attributes_for(own: StateMachine[Any, Any]) -> dict[str, Any]:
     # These change with either machine.  A snapshot has the store's format, from the instance.
     own_part = 1000 * (guest.latest_version + 1)
     attributes["state_version"] = own_part + StoreMachine.state_version
-    attributes["_digest_version"] = own_part + _DIGEST_VERSION
+    attributes["_digest_version"] = 1000 * (guest.compared_version + 1) + _DIGEST_VERSION
     if type(own).__eq__ is object.__eq__:
         attributes["__eq__"] = object.__eq__  # The simulator then compares the attributes of the own machine.
     return attributes
