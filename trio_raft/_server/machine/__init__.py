@@ -1,5 +1,5 @@
 """Committed entries reach the program.
 
-Reading order: ``apply``, ``expiry``, ``hooks``, ``lifetime``, ``stored_data``, ``versioning``, ``switches``,
-``machine_notes``, ``changes``, ``history``.
+Reading order: ``apply``, ``expiry``, ``hooks``, ``lifetime``, ``claims``, ``stored_data``, ``versioning``,
+``switches``, ``machine_notes``, ``changes``, ``history``.
 """

@@ -1,7 +1,6 @@
 """The user's state machine at the start and the end of a node: what it defines, and what it has stored."""
 
 import math
-import weakref
 from collections.abc import Callable
 from typing import Any
 
@@ -13,16 +12,12 @@ from trio_raft._errors import ConfigurationError, StateMachineError, error_text
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.stored_data import require_defaults
 from trio_raft._server.machine.versioning import code_of, set_version, switch_version
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import (
     Committed,
     StateMachine,
 )
-
-_claimed: "weakref.WeakValueDictionary[int, StateMachine[Any, Any]]" = weakref.WeakValueDictionary()
-"""By ``id()``: the machines that nodes have or had.  A machine may define ``__eq__``, so a set could not hold it."""
 
 
 @attrs.frozen
@@ -125,34 +120,6 @@ def problem_of(error: Exception, text: Callable[[Exception], str] = error_text) 
 def is_wrong_thread(error: Exception) -> bool:
     """Was a ``sqlite3`` connection used outside its thread?"""
     return "SQLite objects created in a thread" in error_text(error)
-
-
-def claim_machine(machine: StateMachine[Any, Any], info: MachineInfo) -> None:
-    """Reserve a machine for one node.  Raises ConfigurationError if a node has it, or had it before.
-
-    A node applies its whole log to an empty machine.  In a used one, every command would count twice.  Only a machine
-    that stores its state itself (``applied_index``) may be used again.
-    """
-    for each in with_guest(machine):
-        if id(each) in _claimed and info.applied_index is None:
-            name = type(each).__name__
-            raise ConfigurationError(
-                "",
-                f"this {name} was already passed to a node, and holds its state. Each node fills an empty state "
-                f"machine from its log: pass a new one to each open_node, for example {name}()",
-            )
-    require_defaults(machine)
-    _claimed.update({id(each): each for each in with_guest(machine)})
-
-
-def release_machine(machine: StateMachine[Any, Any]) -> None:
-    """The node did not start, so the machine is still empty."""
-    for each in with_guest(machine):
-        _claimed.pop(id(each), None)
-
-
-def with_guest(machine: StateMachine[Any, Any]) -> list[StateMachine[Any, Any]]:
-    return [machine.own, machine] if isinstance(machine, Host) else [machine]
 
 
 def defines_both(machine: StateMachine[Any, Any], *methods: str) -> bool:
