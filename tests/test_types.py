@@ -204,6 +204,21 @@ async def use_annotations_without_arguments(store: trio_raft.store.Store, job: J
 trio_raft.Timeouts(dial_timeout=timedelta(seconds=1), frame_timeout="5s")
 
 
+class Loose(trio_raft.StateMachine[Any, str]):
+    def apply(self, entry: trio_raft.Committed[Any]) -> str:
+        return ""
+
+    def query(self, question: Any) -> str:
+        return ""
+
+
+async def use_any(node: trio_raft.Node[Loose], anything: Any) -> None:
+    assert_type(await node.propose(anything), str)
+    assert_type(await node.query(anything), str)
+    async with node.session() as session:
+        assert_type(await session.propose(anything), str)
+
+
 class Stock(trio_raft.Replicated):
     counts: dict[str, int] = {}
 
@@ -249,6 +264,7 @@ async def use_methods(config: trio_raft.Config, cluster: trio_raft.testing.Clust
     async with trio_raft.store.open_store("data", machine=Stock()) as store:
         assert_type(await store.propose(call), int)
         assert_type(await store.query(Stock.names()), list[str])
+    trio_raft.testing.check_machine(Stock, [Stock.take("tea"), Stock.clear()])
     assert_type(await cluster.client().propose(call), int)
     assert_type(await cluster.client().query(Stock.names()), list[str])
 

@@ -2,7 +2,9 @@
 
 import dataclasses
 import random
+from datetime import UTC, datetime
 from typing import Any, Generic, NamedTuple, TypeVar
+from zoneinfo import ZoneInfo
 
 import attrs
 import pydantic
@@ -140,6 +142,20 @@ def test_a_sum_may_outgrow_64_bits(number):
     assert digest(restored(machine)) == digest(machine)
 
 
+def test_numbers_and_times_come_back_exactly():
+    class Exact(trio_raft.Replicated):
+        prices: list[float | None] = []
+        times: list[datetime] = []
+
+    machine, berlin = Exact(), ZoneInfo("Europe/Berlin")
+    machine.prices = [10, 10.0, None]
+    machine.times = [
+        datetime(2030, 10, 27, 2, 30, tzinfo=zone, fold=fold)
+        for zone, fold in [(berlin, 1), (berlin, 0), (UTC, 0), (None, 0)]
+    ]
+    assert repr(vars(restored(machine))) == repr(vars(machine))
+
+
 def test_a_restore_replaces_all_of_the_state():
     machine = Stock()
     machine.put("tea", 1)
@@ -259,3 +275,27 @@ async def test_bases_and_mixins_bring_their_state_and_methods(raft_cluster):
         assert await client.query(Orders.counted()) == 2
         with pytest.raises(TypeError, match=r"Stock\.put is no command of Orders"):
             await client.propose(Stock.put("tea", 1))
+
+
+@pytest.mark.parametrize(
+    "second", [{"name": "b", "size": 2}, {"name": "b", "size": 2, "note": "x"}, {"name": "b", "note": "x"}]
+)
+def test_snapshot_has_the_attributes_of_each_record(second):
+    """Also of one that has more than its fields, or another attribute in place of a field."""
+
+    @dataclasses.dataclass
+    class Box:
+        name: str
+        size: int = 1
+
+    class Shelf(trio_raft.Replicated):
+        boxes: list[Box] = []
+        first: Box | None = None
+
+    shelf = Shelf()
+    shelf.boxes = [Box("a") for _ in range(SLICE)]
+    shelf.boxes[1].__dict__ = dict(second)
+    shelf.first = shelf.boxes[0]
+    twin = restored(shelf)
+    assert twin.first is twin.boxes[0]
+    assert [vars(box) for box in twin.boxes[:2]] == [{"name": "a", "size": 1}, {"size": 1, **second}]

@@ -1,6 +1,7 @@
 """``Replicated``: the state machine that applies a call by calling its method."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from trio_raft._calls.machine_types import DeclaredByMethods
@@ -13,6 +14,7 @@ from trio_raft._replicated.failures import is_of_this_host, rejection_for
 from trio_raft._replicated.query_guard import QueryGuard
 from trio_raft._runtime.topics import is_off_limits, is_run_by_node
 from trio_raft._types.entry import LogIndex, Term
+from trio_raft._values.digest import WithoutDefaults
 from trio_raft._values.method_calls import Command, Query, wrong_call
 from trio_raft.abc import Committed, SavedState, StateMachine
 
@@ -35,7 +37,7 @@ class _Declared:
         return self._read(_declaration_of(owner))
 
 
-class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
+class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
     """Replicate a class: its annotated attributes are the state, and its decorated methods can be called from outside.
 
     ::
@@ -61,6 +63,7 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
     """
 
     __slots__ = ("_raft_entry", "_raft_guard")
+    _raft_entry: Committed[Any] | None
     _raft_guard: QueryGuard
     # The simulator takes all data of a class for state, except under such names.
     __raft_body__: ClassVar[ClassBody] = ClassBody({}, {})
@@ -81,6 +84,7 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
         declaration = _declaration_of(cls)
         self = super().__new__(cls)
         vars(self).update({name: each.new_default() for name, each in declaration.attributes.items()})
+        _set_entry(self, None)
         _set_guard(self, QueryGuard(declaration.name, declaration.attributes))
         return self
 
@@ -88,13 +92,12 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
     def entry(self) -> Committed[Any]:
         """The log entry of the running command, with its ``time``, ``version`` and ``token``.
 
-        Raises RuntimeError outside a command.  On an instance that no node has, the time is 0, and the version is that
-        of the class; a unit test may assign another ``Committed``.
+        ``expire`` and ``switch_version`` have it too; elsewhere it raises RuntimeError.  On an instance that no node
+        has, the time is 0, and the version is that of the class; a unit test may assign another ``Committed``.
         """
-        entry: Committed[Any] | None = getattr(self, "_raft_entry", None)
-        if entry is not None:
-            return entry
-        if hasattr(self, "_raft_entry") or is_run_by_node(self):
+        if self._raft_entry is not None:
+            return self._raft_entry
+        if is_run_by_node(self):
             raise RuntimeError(f"{type(self).__name__}.entry is known only in a command: pass on what you need of it")
         return Committed(LogIndex(0), Term(0), None, 0.0, self.state_version)
 
@@ -168,16 +171,24 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
         vars(self).update(snapshots.read(declaration.name, declaration.attributes, state))
 
     def state_digest(self) -> object:
-        """Copy the annotated attributes.  Those with their defaults are left out, because older code may lack them."""
+        """Copy the annotated attributes.  What has its default does not count, because older code may lack it."""
         declaration: Declaration = self.__raft_declaration__
         state, copier = vars(self), Copier()
-        return {
-            name: snapshots.captured(each, state[name], copier).whole()
+        return WithoutDefaults(
+            (name, snapshots.captured(each, state[name], copier).whole())
             for name, each in declaration.attributes.items()
             if not each.is_default(state[name])
-        }
+        )
 
-    # ------------------------------------------------------------------------------------ at the start of a node
+    # ------------------------------------------------------------------------------------ for the node
+
+    @contextmanager
+    def _raft_during(self, entry: Committed[None]) -> Iterator[None]:
+        _set_entry(self, entry)
+        try:
+            yield
+        finally:
+            _set_entry(self, None)
 
     def _raft_changed_attribute(self) -> str:
         attributes = _declaration_of(type(self)).attributes
@@ -191,8 +202,7 @@ class Replicated(StateMachine[Command[Any], Any], DeclaredByMethods):
 
     def _raft_require_readable(self, pieces: Iterable[bytes]) -> None:
         declaration: Declaration = self.__raft_declaration__
-        if type(self).restore is Replicated.restore:
-            snapshots.read(declaration.name, declaration.attributes, pieces)
+        snapshots.read(declaration.name, declaration.attributes, pieces)
 
 
 _set_entry = vars(Replicated)["_raft_entry"].__set__
@@ -201,8 +211,13 @@ _set_guard = vars(Replicated)["_raft_guard"].__set__
 
 def _require_known(cls: type, name: str) -> None:
     """A property may be set, and a test may replace a method."""
+    if name == "state_version":
+        raise AttributeError(
+            f"only a node sets the state_version of a {cls.__name__}. Put it into the class statement; in a unit test, "
+            f"assign an entry with another version"
+        )
     member = getattr(cls, name, None)
-    if not (callable(member) or isinstance(member, property) or name in ("state_version", "__orig_class__")):
+    if not (callable(member) or isinstance(member, property) or name == "__orig_class__"):
         raise AttributeError(
             f"{cls.__name__}.{name} is not annotated as state, so it would not be replicated. Add it to the class "
             f"statement, with its type and a default"
