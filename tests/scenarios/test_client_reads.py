@@ -123,6 +123,7 @@ async def test_a_lone_call_gets_what_the_task_would_reply(autojump_clock, seed):
                 nursery.start_soon(note, together, number)
         assert alone == together
 
+
 @pytest.mark.parametrize("size", [1, 3])
 async def test_other_tasks_run_between_slow_answers(autojump_clock, monkeypatch, size):
     """Also on the only voter, where no round of heartbeats lets them run (A3)."""

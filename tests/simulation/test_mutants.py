@@ -41,6 +41,7 @@ QUICK = (
     "replies-leave-together",
     "pending-bytes-outlive-leadership",
     "earlier-read-index",
+    "earlier-reply-confirms",
     "follower-answers-too-soon",
     "sessions-not-in-snapshot",
     "sessions-expire-by-own-clock",

@@ -13,6 +13,8 @@ Any number of reads share a round.  A round is closed to new reads when its firs
 the commit index when a read arrives (the dissertation's *readIndex*) and answers the read after its round is
 confirmed and the state machine has applied up to that index.
 
+The same rounds travel in the smaller ``Confirm``, which goes only to a majority (``_server/reads/confirming.py``).
+
 The leader must first have committed an entry of its own term: until then it may not know all committed entries (paper
 8).  The caller checks this before it calls ``join`` (Q3).
 

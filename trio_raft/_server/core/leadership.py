@@ -137,7 +137,7 @@ class Leadership:
     heartbeat_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where heartbeat tasks wait between two heartbeats.  ``begin_round`` wakes them."""
     read_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
-    """Where reads wait for a round of heartbeats, and until their index is applied."""
+    """Where reads wait for their round, and until their index is applied."""
     waiting: WaitingCommands = attrs.field(factory=WaitingCommands)
     """Commands that wait for room, for the log time, or until a refusal is confirmed."""
     queued_bytes: int = 0
