@@ -25,6 +25,7 @@ from trio_raft.store._client.values import Batch, Duration, as_seconds
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.commands_v1 import as_text
 from trio_raft.store._format.outcomes import JobOutcome
+from trio_raft.sync._direct import Prepare
 from trio_raft.testing._store import from_trio
 from trio_raft.testing._store.host import Guest, Host
 from trio_raft.testing._store.server import Server
@@ -192,6 +193,10 @@ class MemoryStore(sync.Store):
     def _call(self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:
         self._opened()
         return _outside_trio(partial(super()._call, timeout, function))
+
+    def _lone_call(self, timeout: Duration | None, prepare: Prepare[T]) -> T:
+        self._opened()
+        return _outside_trio(partial(super()._lone_call, timeout, prepare))
 
     def _blocks(self, *arguments: Any, **options: Any) -> Blocks[Any]:
         make = super()._blocks(*arguments, **options)._make
