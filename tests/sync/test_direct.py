@@ -24,6 +24,7 @@ from tests.support.relay import Relay
 from tests.support.tls import Authority
 from tests.sync.support import commands_of, in_thread
 from trio_raft import NoLeader, OutcomeUnknown, SyncClient, sync
+from trio_raft._bridge.blocking import call_now
 from trio_raft._client import direct as short_way
 from trio_raft._client import loan as loans
 from trio_raft._server.requests import beats
@@ -246,6 +247,14 @@ def test_a_loan_ends_by_itself(scene, monkeypatch):
     monkeypatch.setattr(short_way, "LOAN", 0.05)
     scene.lend()
     wait_until(lambda: scene.direct._loan is None)
+
+
+def test_move_to_another_connection_does_not_wait_for_the_loan(scene):
+    scene.lend()
+    link = scene.direct._loan.link
+    call_now(scene.direct._bridge, lambda: link.retire("its certificate was renewed"))
+    assert scene.client.propose("moved", timeout=PATIENCE) == 2
+    assert scene.direct._members.link is not link
 
 
 # ------------------------------------------------------------------------------------ faults

@@ -218,6 +218,8 @@ class Link:
         """Take no more calls, and end when those under way have their replies; or else ``at_once``."""
         self.problem = self.problem or reason
         self._drop_unsent(reason)
+        if self._recall is not None:
+            self._recall()
         self._tasks.stop() if at_once else self._stop_if_retired()
 
     # ------------------------------------------------------------------------------------ lending
