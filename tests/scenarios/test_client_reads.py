@@ -142,3 +142,14 @@ async def test_other_tasks_run_between_slow_answers(autojump_clock, monkeypatch,
                 nursery.start_soon(client.query, "first")
         trio.lowlevel.remove_instrument(steps)
     assert len(set(turns)) == 20
+
+
+async def test_only_voter_answers_after_a_round_that_it_never_sent(autojump_clock):
+    """The timer for rounds finds the round of ``verify_leader`` confirmed, though no heartbeat carried it."""
+    async with client_of_the_leader(1) as (_, leader, client):
+        with trio.fail_after(5):
+            for _ in range(3):
+                leader._server.leadership.confirmations.watch_lot.unpark_all()
+                await leader.verify_leader()
+                await trio.sleep(0.5)
+                assert await client.query("first")

@@ -78,6 +78,9 @@ def note_acknowledged(server: Server, leadership: Leadership, follower: ServerId
 def _look_at_rounds(server: Server, leadership: Leadership) -> None:
     state = leadership.confirmations
     state.confirmed = max(state.confirmed, leadership.reads.confirmed(server.state.configuration, server.node_id))
+    if state.confirmed >= leadership.reads.next_unsent:
+        # The only voter has confirmed it without sending it.  A later read that joined it would never be woken.
+        leadership.reads.sent()
     # First, so that the follower answers the next round while the reads of this one are answered.
     send_round(server, leadership)
     while state.waiting and state.waiting[0].round <= state.confirmed:
