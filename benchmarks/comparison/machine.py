@@ -1,10 +1,12 @@
-"""Facts about the machine: processor time, memory, ports, file system. Linux only: it reads ``/proc``."""
+"""Facts about the machine: processor time, memory, ports, the disk. Linux only: it reads ``/proc``."""
 
 import os
 import platform
 import resource
 import socket
+import statistics
 import sysconfig
+import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -14,6 +16,11 @@ import attrs
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 PROCESSORS = os.cpu_count() or 1
+
+BLOCK_BYTES = 4096
+MOST_SYNCS = 200
+MOST_SYNC_SECONDS = 0.1
+"""A slow disk gets fewer syncs."""
 
 
 @contextmanager
@@ -48,15 +55,34 @@ def file_system(directory: Path) -> str:
     return next((found[parent] for parent in [here, *here.parents] if parent in found), "file system unknown")
 
 
+def sync_seconds(directory: Path) -> float:
+    """The median time to overwrite a block and sync it. Ratios to systems that use less CPU time depend on this."""
+    times: list[float] = []
+    with tempfile.TemporaryFile(dir=directory) as file:
+        # The first sync also allocates the block, which a log does in advance.
+        _write_and_sync(file.fileno())
+        while len(times) < MOST_SYNCS and sum(times) < MOST_SYNC_SECONDS:
+            began = time.perf_counter()
+            _write_and_sync(file.fileno())
+            times.append(time.perf_counter() - began)
+    return statistics.median(times)
+
+
+def _write_and_sync(descriptor: int) -> None:
+    os.pwrite(descriptor, b"v" * BLOCK_BYTES, 0)
+    os.fdatasync(descriptor)
+
+
 def description(directory: Path) -> str:
-    """The machine in one line."""
+    """The machine in one line. It measures the directory's disk, which takes a moment."""
     models = [
         line.split(":", 1)[1].strip()
         for line in Path("/proc/cpuinfo").read_text().splitlines()
         if line.startswith("model name")
     ]
     model = models[0] if models else platform.machine()
-    return f"{PROCESSORS} × {model}, Linux {platform.release()}, {python_build()}, {file_system(directory)}"
+    disk = f"{file_system(directory)}, a sync takes {1e6 * sync_seconds(directory):,.0f} µs"
+    return f"{PROCESSORS} × {model}, Linux {platform.release()}, {python_build()}, {disk}"
 
 
 def python_build() -> str:

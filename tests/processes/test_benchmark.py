@@ -316,6 +316,7 @@ async def test_failure_of_a_system(measure, tmp_path):
     assert found["table"] == []
     assert found["failures"] == ["round 1, hashicorp other: n1 printed 'usage: bad', which is no JSON"]
     assert "PGO" in found["machine"]
+    assert "a sync takes" in found["machine"]
 
 
 async def test_given_programs_until_ctrl_c(tmp_path, monkeypatch):
