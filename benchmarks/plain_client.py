@@ -15,26 +15,24 @@ from node_program import KEY_BYTES, Answer, summary, tune_garbage_collector
 
 import trio_raft.sync
 
-KEY = "plain".ljust(KEY_BYTES, "-")
-
 Calls = dict[str, Callable[[], object]]
 
 
 @contextmanager
-def store_calls(address: str, value: bytes) -> Iterator[Calls]:
+def store_calls(address: str, key: str, value: bytes) -> Iterator[Calls]:
     """Connect to the store."""
     with trio_raft.sync.connect_store([address]) as store:
-        yield {"put": lambda: store.put(KEY, value), "get": lambda: store.get(KEY)}
+        yield {"put": lambda: store.put(key, value), "get": lambda: store.get(key)}
 
 
 @contextmanager
-def etcd_calls(address: str, value: bytes) -> Iterator[Calls]:
+def etcd_calls(address: str, key: str, value: bytes) -> Iterator[Calls]:
     """Connect to etcd. The requests are encoded once and the answers are not decoded, which favours etcd."""
-    key = _field(1, KEY.encode())
-    key_and_value = key + _field(2, value)
+    only_key = _field(1, key.encode())
+    key_and_value = only_key + _field(2, value)
     with importlib.import_module("grpc").insecure_channel(address, [("grpc.enable_http_proxy", 0)]) as channel:
         put, get = (channel.unary_unary(f"/etcdserverpb.KV/{method}") for method in ("Put", "Range"))
-        yield {"put": lambda: put(key_and_value), "get": lambda: get(key)}
+        yield {"put": lambda: put(key_and_value), "get": lambda: get(only_key)}
 
 
 def _field(number: int, data: bytes) -> bytes:
@@ -65,8 +63,11 @@ def main() -> None:
     parser.add_argument("system", choices=systems)
     parser.add_argument("address", metavar="HOST:PORT", help="a member")
     parser.add_argument("--command-bytes", type=int, default=100, metavar="B", help="of key and value (default: 100)")
+    parser.add_argument("--number", type=int, default=0, metavar="N", help="chooses the key (default: 0)")
     arguments = parser.parse_args()
-    with systems[arguments.system](arguments.address, bytes(arguments.command_bytes - KEY_BYTES)) as calls:
+    key = f"plain{arguments.number}".ljust(KEY_BYTES, "-")
+    value = bytes(arguments.command_bytes - KEY_BYTES)
+    with systems[arguments.system](arguments.address, key, value) as calls:
         calls["put"]()
         tune_garbage_collector()
         for request in map(json.loads, sys.stdin):

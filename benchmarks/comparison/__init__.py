@@ -3,12 +3,13 @@
 In reading order:
 
 * ``children``: one child process, with requests and answers.
-* ``machine``: processor time, memory, ports, the file system.
+* ``machine``: processor time, memory, ports, the disk.
 * ``systems``: the systems that are compared, and how a cluster of each starts.
 * ``queue_peers``: the same for arq and pgqueuer.
 * ``interleaving``: rounds, in which all systems take turns.
 * ``outside``: clients in their own processes.
 * ``writes``: embedded writes, and the figures of any load.
+* ``plain``: several clients in plain Python, measured as one.
 * ``clients``, ``store``, ``store_size``, ``store_steady``, ``fleet``, ``gateway``, ``gateway_watchers``,
   ``workers``, ``schedules``, ``replicated``, ``nodes``, ``failover``: one measurement each.
 * ``replicated_size``: the large states of ``replicated``.

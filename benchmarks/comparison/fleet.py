@@ -11,8 +11,7 @@
 """
 
 import statistics
-import sys
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
@@ -24,15 +23,18 @@ from .children import BenchmarkFailed, output_of, progress, run_child
 from .interleaving import Plan, Results, Turn, one_round
 from .machine import Meter, allow_open_files, resident_bytes
 from .outside import Outside, client_address, etcd_client, leader_address
-from .systems import BASELINE, BENCHMARKS, ETCD, EXTRA_SECONDS, PEERS, START_SECONDS, STORE, Etcd
+from .plain import GRPC, plain_clients
+from .systems import BASELINE, BENCHMARKS, ETCD, EXTRA_SECONDS, START_SECONDS, STORE, Etcd
 from .tables import Row, at_least, by_round, side_by_side, yes_or_no
 
 COLUMNS = {name: form for name, form in store.COLUMNS.items() if "cpu" not in name}
 
-LOADS = ("shared", "connections", "plain", "start", "mirrors", "idle")
+LOADS = ("shared", "connections", "plain", "processes", "start", "mirrors", "idle")
 """In the order of their measurement."""
 
-CONNECTIONS = (16, 64)
+CONNECTIONS = {16: {"put": 0.75, "get": 1.3}, 64: {"put": 0.85, "get": 1.1}}
+"""Numbers of connections, with the goal for each call."""
+PLAIN_PROCESSES = 16
 MIRRORS = 200
 FEW, MANY = 100, 1000
 """Numbers of idle clients."""
@@ -45,7 +47,6 @@ PROCESSES = 4
 """For the idle clients. The event loop of a single one would take so long for a turn that handshakes time out."""
 SPARE_FILES = 256
 
-GRPC = PEERS / f"grpc-{sys.implementation.cache_tag}"
 TIMED = "import sys, time; began = time.perf_counter()\n{}; print(time.perf_counter() - began)"
 IMPORT_TRIO = TIMED.format("import trio")
 FIRST_PUT = TIMED.format(
@@ -71,11 +72,11 @@ def _shared(call: str) -> Figure:
 
 
 def _connected(call: str, connections: int) -> Figure:
-    return Figure(f"{store.CALLS[call]}, {connections} connections", least=1)
+    return Figure(f"{store.CALLS[call]}, {connections} connections", least=CONNECTIONS[connections][call])
 
 
-def _plain(call: str) -> Figure:
-    return Figure(f"{store.CALLS[call]}, 1 plain-Python caller", least=0.9)
+def _plain(callers: str, **goals: float) -> dict[str, Figure]:
+    return {call: Figure(f"{store.CALLS[call]}, {callers}", least=least) for call, least in goals.items()}
 
 
 def _stale(cpu: Figure) -> Figure:
@@ -83,6 +84,8 @@ def _stale(cpu: Figure) -> Figure:
 
 
 CALLS = ("put", "get")
+ONE_PLAIN = _plain("1 plain-Python caller", put=0.8, get=1.8)
+MANY_PLAIN = _plain(f"{PLAIN_PROCESSES} plain-Python processes", put=1, get=2)
 TRIO_MS = Figure("import trio, ms")
 START_MS = Figure("import and first put, ms", TRIO_MS, most=2.5)
 MIRRORS_CPU = Figure(f"{MIRRORS} idle mirrors, % of a core", limit=5)
@@ -95,7 +98,8 @@ MANY_MIB, MANY_GROWTH = (Figure(f"{MANY:,} idle clients, {unit}") for unit in ("
 FIGURES = (
     *map(_shared, CALLS),
     *(_connected(call, connections) for connections in CONNECTIONS for call in CALLS),
-    *map(_plain, CALLS),
+    *ONE_PLAIN.values(),
+    *MANY_PLAIN.values(),
     *(START_MS, MIRRORS_CPU, _stale(MIRRORS_CPU), CHANGE_CPU, CHANGE_MS),
     *(FEW_CPU, _stale(FEW_CPU), MANY_CPU, _stale(MANY_CPU)),
     Figure(MANY_CPU.load, FEW_CPU, most=10),
@@ -122,10 +126,9 @@ async def _measure_turn(plan: Plan, turn: Turn) -> None:
         async with store.any_client(turn, plan) as client:
             await _measure_rates(plan, client)
     if "plain" in plan.loads:
-        if is_etcd and not (GRPC / "grpc").exists():
-            progress(f"skipped: grpcio is not installed ({GRPC} is missing): run benchmarks/peers/install.sh")
-        else:
-            await _measure_plain(plan, turn)
+        await _measure_plain(plan, turn, ONE_PLAIN, processes=1)
+    if "processes" in plan.loads:
+        await _measure_plain(plan, turn, MANY_PLAIN, processes=PLAIN_PROCESSES)
     if "start" in plan.loads and not is_etcd:
         await _measure_start(turn)
     if "mirrors" in plan.loads:
@@ -154,16 +157,14 @@ async def _measure_rates(plan: Plan, client: Outside) -> None:
             await _measure_rate(plan, client, _connected(call, connections), call, connections)
 
 
-async def _measure_plain(plan: Plan, turn: Turn) -> None:
-    is_etcd = isinstance(turn.system, Etcd)
-    python = ("env", f"PYTHONPATH={GRPC}:{BENCHMARKS.parent}", sys.executable) if is_etcd else turn.system.python
-    command = [*python, str(BENCHMARKS / "plain_client.py"), f"--command-bytes={plan.command_bytes}"]
-    command += ["etcd" if is_etcd else "store", await leader_address(turn)]
-    async with run_child("plain client", command, plan.directory / "plain-client.log") as child:
-        client = Outside(turn, child, plan.command_bytes)
-        await client.measure("put", callers=1, seconds=plan.warm_up_seconds / 2)
-        for call in CALLS:
-            await _measure_rate(plan, client, _plain(call), call, 1)
+async def _measure_plain(plan: Plan, turn: Turn, figure_of: Mapping[str, Figure], *, processes: int) -> None:
+    if isinstance(turn.system, Etcd) and not (GRPC / "grpc").exists():
+        progress(f"skipped: grpcio is not installed ({GRPC} is missing): run benchmarks/peers/install.sh")
+        return
+    async with plain_clients(plan, turn, processes) as clients:
+        for call, figure in figure_of.items():
+            figures = await clients.measure(call, seconds=plan.seconds)
+            record(turn, figure, float(figures["writes_per_second"] or 0), figures)
 
 
 async def _measure_start(turn: Turn) -> None:

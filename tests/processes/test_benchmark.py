@@ -27,6 +27,7 @@ from comparison import (
     gateway_watchers,
     interleaving,
     nodes,
+    plain,
     replicated,
     schedules,
     store,
@@ -58,7 +59,7 @@ def small_and_patient(monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(BENCHMARKS.parent))
     monkeypatch.setenv("PYTHONWARNINGS", "error")
     monkeypatch.setattr(clients, "WAITING", 100)
-    for name, value in {"MIRRORS": 3, "FEW": 2, "MANY": 4, "PROCESSES": 2, "STARTS": 1}.items():
+    for name, value in {"MIRRORS": 3, "FEW": 2, "MANY": 4, "PROCESSES": 2, "PLAIN_PROCESSES": 2, "STARTS": 1}.items():
         monkeypatch.setattr(fleet, name, value)
     monkeypatch.setattr(gateway, "KEYS", 128)
     monkeypatch.setattr(gateway_watchers, "LARGE_BYTES", 100_000)
@@ -369,10 +370,10 @@ async def test_overview_of_hashicorp(table):
 async def test_fleet_of_etcd(table):
     """etcd has every figure but those of the start, of the idle clients, and of stale mirrors."""
     need(ETCD)
-    if not fleet.GRPC.exists():
+    if not plain.GRPC.exists():
         pytest.skip("grpcio is not installed")
     rows = await table("fleet", "--systems=etcd", FOR_GO)
-    assert [row["load"] for row in rows[8:]] == [fleet.MIRRORS_CPU.load, fleet.CHANGE_CPU.load, fleet.CHANGE_MS.load]
+    assert [row["load"] for row in rows[10:]] == [fleet.MIRRORS_CPU.load, fleet.CHANGE_CPU.load, fleet.CHANGE_MS.load]
     assert all(row["its"] > 0 for row in rows)
 
 
