@@ -1,5 +1,7 @@
 """A read costs one small exchange with a majority, and falls back to heartbeats whenever that is not enough."""
 
+import random
+import statistics
 from collections import Counter
 from contextlib import asynccontextmanager
 
@@ -15,6 +17,7 @@ from trio_raft._server.reads.confirming import PATIENCE
 from trio_raft._transport.handshake import FEATURES
 from trio_raft._types.messages import Feature
 from trio_raft.events import ContactLost
+from trio_raft.testing import Latency
 
 INTERVAL = 0.1
 
@@ -133,3 +136,47 @@ async def test_reads_go_on_while_the_voters_change(autojump_clock):
             await trio.sleep(0.05)
         nursery.cancel_scope.cancel()
         assert max(durations) < 2 * PATIENCE * INTERVAL + 0.002
+
+
+async def test_a_read_after_overlapping_ones_takes_one_round_trip(autojump_clock):
+    """On a slow link, heartbeats may carry a later round than any read needs."""
+    draws = random.Random(1)
+    async with running_scenario(3, machine=Store, link=Latency(0.015, jitter=0.1), seed=1) as cluster:
+        leader = await cluster.elected()
+        await leader.propose(b"first")
+
+        async def read(pause):
+            await trio.sleep(pause)
+            began = trio.current_time()
+            await leader.query("first")
+            return trio.current_time() - began
+
+        await trio.sleep(1)
+        for _ in range(150):
+            async with trio.open_nursery() as nursery:
+                for _ in range(3):
+                    nursery.start_soon(read, draws.uniform(0, 0.05))
+            assert await read(draws.uniform(0.03, 0.08)) < 0.07
+
+
+async def test_a_read_on_a_follower_does_not_wait_for_its_next_write(autojump_clock):
+    draws = random.Random(1)
+    async with running_scenario(3, machine=Store, disk=Latency(0.02, jitter=0.1), seed=1) as cluster:
+        leader = await cluster.elected()
+        follower, durations = cluster.nodes[cluster.others(leader)[0]], []
+
+        async def write():
+            while True:
+                await leader.propose(b"more")
+                await trio.sleep(draws.uniform(0, 0.002))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write)
+            await trio.sleep(1)
+            for _ in range(100):
+                await trio.sleep(draws.uniform(0, 0.04))
+                began = trio.current_time()
+                await follower.barrier()
+                durations.append(trio.current_time() - began)
+            nursery.cancel_scope.cancel()
+        assert statistics.median(durations) < 0.002

@@ -180,6 +180,7 @@ async def test_a_call_that_takes_long_is_followed_by_one_probe(raft_cluster, mon
 
     async with raft_cluster(StoreMachine, SETTINGS, size=1) as cluster, client_store(cluster, "app") as store:
         await store.put("a", 1)
+        monkeypatch.setattr(client_queries, "begin_reads", lambda *_: None)  # So the query's task answers it.
         monkeypatch.setattr(client_queries, "wait_until_current", slowly)
         counts.clear()
         assert (await store.get("a")).value == 1

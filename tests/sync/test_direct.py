@@ -267,6 +267,18 @@ def test_command_whose_reply_is_lost_is_applied_once(scene):
     assert scene.commands() == ["once"]
 
 
+def test_query_whose_reply_is_lost_counts_its_time_from_the_call(scene, monkeypatch):
+    scene.lend()
+    members, starts = scene.direct._members, []
+    monkeypatch.setattr(
+        members, "give_up_if_late", lambda _asks, began, *_: starts.append((began, members.clock.now()))
+    )
+    scene.relay.cuts_next_reply = True
+    assert scene.client.query("first") == 1
+    assert len({began for began, _ in starts}) == 1
+    assert starts[0][0] < starts[0][1]
+
+
 def test_slow_reply_is_awaited_by_the_client_without_a_second_copy(scene):
     scene.lend(BRIEF)
     before, link = scene.node.statistics().commit_index, scene.direct._members.link

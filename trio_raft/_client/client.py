@@ -183,7 +183,7 @@ class Client(Generic[MachineT_co]):
         self: "Client[Answers[QuestionT_contra, AnswerT_co]]", question: QuestionT_contra
     ) -> AnswerT_co: ...
 
-    async def query(self: "Client[Answers[QuestionT_contra, AnswerT_co]]", question: QuestionT_contra) -> AnswerT_co:
+    async def query(self: "Client[Any]", question: Any) -> Any:
         """Return the answer of the state machine's ``query``.
 
         It includes every write that completed before this call (linearizable), and writes nothing to the log.
@@ -195,17 +195,19 @@ class Client(Generic[MachineT_co]):
         TypeError and ValueError if the query or the answer does not have the declared type, or if ``query`` fails; and
         ValueError if too many queries wait.  Cancelled: no effect.
         """
-        members = self._members
-        taken: object = question
-        data = taken.data if isinstance(taken, Encoded) else self._codecs.questions.encode(question)
-        began, link = members.clock.now(), members.link
+        data = question.data if isinstance(question, Encoded) else self._codecs.questions.encode(question)
         await trio.lowlevel.checkpoint_if_cancelled()
+        return await self._ask(data, self._members.clock.now())
+
+    async def _ask(self, data: bytes, began: float, link: Link | None = None, call: PendingCall | None = None) -> Any:
+        """Until the query is answered.  ``link`` and ``call``: if a plain thread has sent it (``direct.py``)."""
+        members = self._members
         while True:
-            call: PendingCall | None = None
             try:
-                call = members.submit_now(QUERY, False, data) or await members.submit(QUERY, False, data)
-                link = members.link
-                return cast("AnswerT_co", await call.wait())
+                if call is None:
+                    call = members.submit_now(QUERY, False, data) or await members.submit(QUERY, False, data)
+                    link = members.link
+                return await call.wait()
             except (NoLeader, OutcomeUnknown, ProposalDropped) as error:
                 # It does no harm to ask again.  The time in which it waited at a member is no outage.
                 began = members.clock.now() if call is not None and call.has_waited else began
@@ -213,6 +215,7 @@ class Client(Generic[MachineT_co]):
             finally:
                 if call is not None and not call.settled and link is not None:
                     link.cancel(call)
+            call = None
 
     @property
     def why_not_connected(self) -> str:
@@ -231,16 +234,6 @@ class Client(Generic[MachineT_co]):
         except SessionExpired as error:
             self._raise_if_restored(error)
             raise
-
-    async def _finish_query(self: "Client[Any]", link: Link, call: PendingCall) -> Any:
-        """The same for a query."""
-        try:
-            with suppress(NoLeader, OutcomeUnknown, ProposalDropped):
-                return await call.wait()
-        finally:
-            if not call.settled:
-                link.cancel(call)
-        return await self.query(Encoded(call.data))
 
     def _renews_early_by(self, due_in: float) -> float:
         """For the store's leases: see ``crowd.py``."""

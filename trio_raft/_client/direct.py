@@ -230,7 +230,7 @@ class Direct:
         number = loan.number_of(made)
         began = self._clock.now() - (self._clock.stopwatch() - made.began)
         if loan.numbers is None or number is None:
-            rest = partial(self._client._finish_query, loan.link, loan.ticket)
+            rest = partial(self._client._ask, made.data, began, loan.link, loan.ticket)
         else:
             finish = self._client._finish_command
             rest = partial(finish, loan.numbers.session, number, made.data, loan.ticket, began)

@@ -144,11 +144,11 @@ class SyncClient(Generic[MachineT_co]):
     ) -> AnswerT_co: ...
 
     def query(
-        self: "SyncClient[Answers[QuestionT_contra, AnswerT_co]]",
-        question: QuestionT_contra,
+        self: "SyncClient[Any]",
+        question: Any,
         *,
         timeout: float | None = None,
-    ) -> AnswerT_co:
+    ) -> Any:
         """Return the answer of the state machine's ``query``.  It includes every write that completed before this call.
 
         Raises the errors of ``Client.query``, and those of every call: see ``propose``.
@@ -159,8 +159,8 @@ class SyncClient(Generic[MachineT_co]):
             data = taken.data if isinstance(taken, Encoded) else client._codecs.questions.encode(taken)  # noqa: SLF001
             answer = direct.attempt(QUERY, data, timeout)
             if answer is not Way.USUAL:
-                return cast("AnswerT_co", answer)
-        return cast("AnswerT_co", direct.usual(timeout, lambda: client.query(taken)))
+                return answer
+        return direct.usual(timeout, lambda: client.query(taken))
 
     def close(self) -> None:
         """End the client's thread, within a second or two.  Calls of other threads end.  Closing twice does no harm."""

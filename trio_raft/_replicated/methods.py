@@ -61,7 +61,7 @@ class Method:
         }
         return attrs.frozen(type(self.name, (self.kind,), body), these=fields, slots=False, auto_attribs=False)
 
-    def _new_call(self, call_class: type, /, *arguments: object, **_: object) -> object:
+    def _new_call(self, call_class: type[object], /, *arguments: object, **_: object) -> object:
         """In these two cases the program means to run the method, and would drop the call."""
         if is_applying() or (arguments and isinstance(arguments[0], DeclaredByMethods)):
             advice = f"To run the method, write self.{self.name}(...) or super().{self.name}(...)"

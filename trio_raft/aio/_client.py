@@ -99,9 +99,9 @@ class Client(_Keys, Generic[MachineT_co]):
     @overload
     async def query(self: "Client[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
-    async def query(self: "Client[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT:
+    async def query(self: "Client[Any]", question: Any) -> Any:
         """See ``trio_raft.Client.query``."""
-        return cast("AnswerT", await self._portal.call(self._inner.query, take_question(self._inner, question)))
+        return await self._portal.call(self._inner.query, take_question(self._inner, question))
 
     @property
     def why_not_connected(self) -> str:

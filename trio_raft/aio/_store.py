@@ -282,9 +282,9 @@ class Store(Generic[OwnT_co]):
     @overload
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
-    async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT:
+    async def query(self: "Store[Any]", question: Any) -> Any:
         """Return the answer of your own machine's ``query``."""
-        return cast("AnswerT", await self._call(self._own.inquiry(question)))
+        return await self._call(self._own.inquiry(question))
 
     async def usage(self) -> Usage:
         """Return the store's counts and its size."""

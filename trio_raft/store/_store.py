@@ -559,9 +559,9 @@ class Store(Generic[OwnT_co]):
     @overload
     async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT: ...
 
-    async def query(self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT) -> AnswerT:
+    async def query(self: "Store[Any]", question: Any) -> Any:
         """Return the answer of that machine's ``query``, as ``Client.query`` does, or on a member ``Node.query``."""
-        return cast("AnswerT", await self._own.inquiry(question)())
+        return await self._own.inquiry(question)()
 
     # ------------------------------------------------------------------------------------ the quota
 

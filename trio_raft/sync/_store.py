@@ -379,11 +379,9 @@ class Store(Generic[OwnT_co]):
         self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT, *, timeout: Duration | None = None
     ) -> AnswerT: ...
 
-    def query(
-        self: "Store[Answers[QuestionT, AnswerT]]", question: QuestionT, *, timeout: Duration | None = None
-    ) -> AnswerT:
+    def query(self: "Store[Any]", question: Any, *, timeout: Duration | None = None) -> Any:
         """Return the answer of your own machine's ``query``."""
-        return cast("AnswerT", self._lone_call(timeout, lambda store: store._own.inquiry(question)))  # noqa: SLF001
+        return self._lone_call(timeout, lambda store: store._own.inquiry(question))  # noqa: SLF001
 
     def usage(self, *, timeout: Duration | None = None) -> Usage:
         """Return the store's counts and its size."""

@@ -265,13 +265,13 @@ class Client(Generic[MachineT_co]):
     ) -> AnswerT: ...
 
     async def query(
-        self: "Client[Answers[QuestionT, AnswerT]]",  # type: ignore[type-var]
-        question: QuestionT,
+        self: "Client[Any]",
+        question: Any,
         *,
         key: Hashable = None,
         action: Hashable = None,
         within: float = CALL_SECONDS,
-    ) -> AnswerT:
+    ) -> Any:
         """Return the answer of the state machine's ``query``.  Otherwise as ``read``."""
 
         def ask(machine: Any) -> Any:

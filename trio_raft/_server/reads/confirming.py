@@ -71,7 +71,8 @@ def note_acknowledged(server: Server, leadership: Leadership, follower: ServerId
     leadership.reads.acknowledge(follower, number)
     if leadership.read_lot:
         leadership.read_lot.unpark_all()
-    if leadership.confirmations.wanted > leadership.confirmations.confirmed:
+    state = leadership.confirmations
+    if max(state.wanted, state.asked) > state.confirmed:
         _look_at_rounds(server, leadership)
 
 

@@ -265,6 +265,8 @@ async def _is_applied(server: Server, link: LeaderLink, index: LogIndex) -> bool
     while (applied := server.state.last_applied) < index or server.snapshots.restore_due:
         if server.journal.full is not None:
             raise server.not_leader()
+        if server.is_behind:
+            server.apply_lot.unpark_all()  # Otherwise applying waits for the end of the write that is under way.
         with clock.move_on_after(timeout) as stalled:
             while server.state.last_applied == applied:
                 await server.change_lot.park()
