@@ -27,7 +27,7 @@ from trio_raft import NoLeader, OutcomeUnknown, SyncClient, sync
 from trio_raft._bridge.blocking import call_now
 from trio_raft._client import direct as short_way
 from trio_raft._client import loan as loans
-from trio_raft._server.requests import beats
+from trio_raft._server.requests import beats, client_service
 from trio_raft._types.rights import Rights
 from trio_raft.store import Add, Delete, Put
 
@@ -42,6 +42,7 @@ def long_loans(monkeypatch):
     monkeypatch.setattr(short_way, "PATIENCE", PATIENCE / 2)
     monkeypatch.setattr(short_way, "STUCK", PATIENCE * 5)
     monkeypatch.setattr(beats, "PROBE_INTERVAL", 1000)
+    monkeypatch.setattr(client_service, "FEW_CLIENTS", 0)  # As in a fleet, the member's shared reader gets the faults.
 
 
 @contextmanager
