@@ -5,6 +5,7 @@ import socket
 import sys
 import zlib
 from contextlib import suppress
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -20,6 +21,7 @@ from tests.tasks.parts import handshake_of, make_config
 from trio_raft._errors import ProtocolError
 from trio_raft._runtime.threads import client_environment
 from trio_raft._server.requests import client_service
+from trio_raft._server.requests.client_connection import Connection
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.frames import encode_frame
 from trio_raft._transport.shared_reader import SharedReader
@@ -28,7 +30,10 @@ from trio_raft._types.messages import ClientCalls, Purpose
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it needs epoll")
 
-STEADY = trio_raft.Timeouts(heartbeat_timeout=100, election_timeout=100, replication_stall_timeout=1000)
+RECORD_OVERHEAD = 22
+"""Bytes, in TLS 1.3."""
+
+STEADY = trio_raft.Timeouts(frame_timeout=1000)
 
 
 def connected():
@@ -147,6 +152,47 @@ async def test_the_end_of_one_channel_leaves_the_others_alone(reader, end):
             await other.drop()
         await channel.drop()
     assert (taken, len(errors)) == (([2, 3], 1) if end == "error" else ([3], 0))
+
+
+async def test_tls_gives_all_records_that_have_arrived(tmp_path):
+    """With one in each turn of a busy member, a client's urgent commands would wait behind its backlog."""
+    authority = Authority(tmp_path)
+    with held_ports(1) as [port]:
+        [listener] = await authority.transport("n1").listen(f"127.0.0.1:{port}")
+        async with listener, trio.open_nursery() as nursery:
+
+            async def send():
+                async with await authority.transport("n2").dial(f"127.0.0.1:{port}") as stream:
+                    await stream.send_all(b"first")
+                    await stream.receive_some()
+                    for number in range(3):
+                        stream.send_nowait(call(number + 1))
+                    is_sent.set()
+                    await trio.sleep_forever()
+
+            is_sent = trio.Event()
+            nursery.start_soon(send)
+            async with await listener.accept() as accepted:
+                await accepted.receive_some()
+                await accepted.send_all(b"go")
+                await is_sent.wait()
+                arrived = b""
+                while len(arrived) < 3 * (len(call(1)) + RECORD_OVERHEAD):
+                    await trio.lowlevel.wait_readable(accepted.descriptor_to_poll())
+                    arrived = socket.socket.recv(accepted.socket, 1 << 16, socket.MSG_PEEK)
+                assert accepted.receive_nowait() == call(1) + call(2) + call(3)
+            nursery.cancel_scope.cancel()
+
+
+async def test_a_reply_never_raises_for_a_client_that_is_over_its_limit():
+    """Its connection's task ends it.  The reply may leave before, in the task that applies entries."""
+    server = SimpleNamespace(environment=client_environment(), config=make_config("n1"))
+    channel = SimpleNamespace(peer="client", peer_rights=None, peer_features=0)
+    connection = Connection(server, channel, None, None)
+    connection.count(1, 1)
+    with pytest.raises(ProtocolError):
+        connection.count(1, 3 * connection.longest)
+    connection.count(-1, -1)
 
 
 @pytest.mark.parametrize("uses_tls", [False, True])

@@ -268,6 +268,7 @@ class Queries:
                 break
         return outcomes
 
+    @trio.lowlevel.disable_ki_protection
     def _ask_one(self, query: _Query, decode: Callable[[bytes], Any], machine: Any) -> Reply | _More:
         """Raises what the machine raises."""
         connection, answers = self._connection, self._answers
