@@ -57,13 +57,13 @@ def test_promises_hold_under_faults() -> None:
 
 def test_seed_keeps_the_promises_and_repeats_its_run() -> None:
     """Members and clients fail at random.  The random ids of leases decide nothing."""
-    notes, problems, faults = first = run(simulate, 3, seed=3)
+    notes, problems, faults = first = run(simulate, 6, seed=6)
     counts = check_promises(notes, problems)
     assert counts["applied without an answer"]
     assert counts["lease lost"]
     assert any(name.startswith("fault: client") for name in faults)
     assert any(name.removeprefix("fault: ") in FAULTS for name in faults)
-    assert run(simulate, 3, seed=3) == first
+    assert run(simulate, 6, seed=6) == first
 
 
 @pytest.mark.soak

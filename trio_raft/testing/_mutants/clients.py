@@ -25,14 +25,14 @@ def wake_only_with_errors(original: Any, self: Waiters, problem: Exception | Non
 def answer_without_read_index() -> list[Patch]:
     """a member answers the queries of clients without a read index"""
 
-    def wake_at_once(_server: Server, lot: trio.lowlevel.ParkingLot) -> None:
-        lot.unpark_all()
+    def join_no_round(*_: object) -> None:
+        pass
 
     async def never_wait(*_: object) -> None:
         pass
 
     return [
-        replaced(client_queries, "begin_reads", wake_at_once),
+        replaced(client_queries, "begin_reads", join_no_round),
         replaced(client_queries, "wait_until_current", never_wait),
     ]
 
