@@ -10,6 +10,7 @@ import trio_raft
 from tests.monitoring.support import Notes, client_of, web_of
 from tests.support.ports import held_ports
 from trio_raft import monitoring
+from trio_raft.testing import ClusterSettings, Latency
 
 MEMBERS = ("n1", "n2", "n3")
 
@@ -124,6 +125,18 @@ async def test_joiner_is_ready_once_it_votes(raft_cluster):
             nursery.start_soon(leader.add_member, new, f"{new}:1")
             await until_ready(web, new)
             assert leader.members[new].role == "voter"
+
+
+async def test_wiped_member_is_ready_once_it_votes_again(raft_cluster):
+    """Without a log it takes itself for a voter, and it catches up while the probe waits."""
+    async with raft_cluster(Notes, ClusterSettings(link=Latency(0.02))) as cluster:
+        web = await web_of(cluster)
+        leader, member = await leader_and_follower(cluster)
+        await cluster.kill(member)
+        await cluster.restart(member, disk="wiped")
+        await cluster.until(lambda: leader.members[member].role == "joining", "the leader takes it back")
+        await until_ready(web, member)
+        assert leader.members[member].role == "voter"
 
 
 async def test_leader_that_reports_nothing(raft_cluster, monkeypatch):

@@ -34,7 +34,7 @@ class Answers:
 
     configuration: Configuration
     members: Mapping[ServerId, Member]
-    """These two are from the beginning of the round."""
+    """These two are from the beginning of the round, unless only the members' roles have changed since."""
     reports: dict[ServerId, StatusReply] = attrs.field(factory=dict[ServerId, StatusReply])
     failures: dict[ServerId, ChannelBroken | ProtocolError] = attrs.field(
         factory=dict[ServerId, ChannelBroken | ProtocolError]
@@ -101,6 +101,10 @@ class Gatherer:
                         nursery.start_soon(self._ask_again, leader, answers, channels.get(leader))
                     for member in answers.behind():
                         nursery.start_soon(self._ask_until_current, member, answers, channels.get(member))
+        current = server.state.configuration
+        if current != answers.configuration and {*current.members} == {*answers.members}:
+            # A server that lost its disk may have caught up meanwhile, and learned that it is no voter yet.
+            answers.configuration, answers.members = current, members_of(server)
         return answers
 
     async def _ask_first(
