@@ -1,0 +1,49 @@
+"""What a node asks only of a machine whose state is a database with transactions: ``ReplicatedSQLite``."""
+
+from abc import abstractmethod
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class Owner(NamedTuple):
+    """The data directory to which a database belongs."""
+
+    cluster_id: str
+    node_id: str
+    incarnation: str
+
+
+class Read(Protocol):
+    """One read of the database, beside the commands."""
+
+    def run(self, function: Callable[[Any], T]) -> T:
+        """Call the function with a read-only machine.  Blocks, in any thread.  Raises what the function raises.
+
+        That machine has the state of the last batch that ended before this call, or of a later one.
+        """
+        ...
+
+    def interrupt(self) -> None:
+        """Let ``run`` fail soon, also if it has not begun.  Any thread may call this, at any time.  Never waits."""
+        ...
+
+
+class DatabaseHooks:
+    """Programs subclass ``ReplicatedSQLite``, so the names are private."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def _raft_claim(self, owner: Owner) -> None:
+        """The node is about to start.  Raises ConfigurationError if the database does not fit it, and StorageError."""
+
+    @abstractmethod
+    def _raft_batch(self) -> AbstractContextManager[None]:
+        """The entries that the block applies share a transaction.  Its end raises StorageError."""
+
+    @abstractmethod
+    def _raft_read(self, time: float) -> Read:
+        """``time``: the present log time, in seconds since 1970.  Never waits."""
