@@ -25,7 +25,7 @@ Ts = TypeVarTuple("Ts")
 
 
 class Worker(enum.Enum):
-    """A queue for blocking work.  Each runs one call at a time; different workers never wait for each other."""
+    """A queue for blocking work.  All but ``QUERY`` run one call at a time.  Workers never wait for each other."""
 
     JOURNAL = "journal"
     """Writes and syncs of the log."""
@@ -50,6 +50,13 @@ class Worker(enum.Enum):
 
     CERTIFICATES = "certificates"
     """Reading the files of ``Config.tls``, which may be on a network."""
+
+    QUERY = "query"
+    """Reads of a database beside its commands, up to ``QUERIES_AT_ONCE``."""
+
+
+QUERIES_AT_ONCE = 8
+"""Each takes a thread, and a connection with its cache.  A cancelled one counts until its thread returns."""
 
 
 def no_work() -> None:
@@ -107,7 +114,7 @@ class RunBlocking(Protocol):
     """Run a synchronous function outside the event loop and return its result."""
 
     async def __call__(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-        """Call ``function(*args)`` in a worker, after the calls that were made there before.
+        """Call ``function(*args)`` in a worker.  Its calls begin in the order in which they were made.
 
         Cancelled: the function may not have started, may still run, or may have finished.
         """

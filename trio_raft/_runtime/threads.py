@@ -2,7 +2,7 @@
 
 Each *worker* runs one call at a time, in order of arrival, independent of the other workers and of the application's
 threads.  Trio's shared thread limiter would not do: forty busy threads of the application delayed a log write by more
-than a second.
+than a second.  Only ``Worker.QUERY`` runs several calls at once.
 
 Every batch of every node passes here on its way to the disk, so this path is short: one thread for each worker waits at
 a queue, and wakes the event loop through a socket pair.  That takes about half the CPU time of
@@ -28,14 +28,21 @@ from typing import Any, TypeVar, TypeVarTuple, cast
 
 import trio
 
-from trio_raft._runtime.environment import Environment, TrioClock, Worker, no_work, seeded_by_the_system
+from trio_raft._runtime.environment import (
+    QUERIES_AT_ONCE,
+    Environment,
+    TrioClock,
+    Worker,
+    no_work,
+    seeded_by_the_system,
+)
 from trio_raft._runtime.forks import close_socket_in_children
 from trio_raft._runtime.platform import send_wakeup
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-USER_CODE = frozenset({Worker.SNAPSHOT, Worker.MACHINE, Worker.RESTORE})
+USER_CODE = frozenset({Worker.SNAPSHOT, Worker.MACHINE, Worker.RESTORE, Worker.QUERY})
 """Workers that run code of the state machine."""
 
 _FROM_THREAD: Any = getattr(sys.modules.get("trio._threads"), "PARENT_TASK_DATA", threading.local())
@@ -53,6 +60,7 @@ class WorkerThreads:
         """
         self._machine = machine
         self._limiters = {worker: trio.CapacityLimiter(1) for worker in USER_CODE}
+        self._limiters[Worker.QUERY].total_tokens = QUERIES_AT_ONCE
         self._threads: dict[Worker, _WorkerThread] = {}
         try:
             for worker in Worker:
