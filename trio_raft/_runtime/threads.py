@@ -21,7 +21,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeVar, TypeVarTuple, cast
@@ -75,6 +75,9 @@ class WorkerThreads:
         if function is no_work and self._is_idle(worker):
             await trio.lowlevel.checkpoint()
             return cast("T", None)
+        if function is no_work and worker is Worker.QUERY:
+            await _wait_for_all_tokens(self._limiters[worker])
+            return cast("T", None)
         if (thread := self._threads.get(worker)) is not None:
             return await thread.run(partial(function, *args))
         if worker is Worker.MACHINE and self._machine is not None:
@@ -93,6 +96,15 @@ class WorkerThreads:
         """End the threads; a busy one ends after its call.  Only the machine's takes further calls.  Idempotent."""
         for thread in self._threads.values():
             thread.close()
+
+
+async def _wait_for_all_tokens(limiter: trio.CapacityLimiter) -> None:
+    """Return once all earlier borrowers have returned their tokens."""
+    with ExitStack() as borrowed:
+        for _ in range(int(limiter.total_tokens)):
+            borrower = object()
+            await limiter.acquire_on_behalf_of(borrower)
+            borrowed.callback(limiter.release_on_behalf_of, borrower)
 
 
 class _PinnedThread:

@@ -228,6 +228,8 @@ class Services:
             # The work was cancelled, but its threads may still run and hold the directory's lock.  Wait for them.
             for worker in (Worker.PREPARE, Worker.READ, Worker.SNAPSHOT, Worker.TRANSFER, Worker.MACHINE):
                 await self._server.environment.run_blocking(worker, no_work)
+            if self._server.database_reads is not None:
+                await self._server.environment.run_blocking(Worker.QUERY, no_work)
 
     async def _run_roles(self) -> None:
         """Run the current role until a transition cancels its scope, and then the next one."""

@@ -45,6 +45,7 @@ from trio_raft._server.core.candidacy import Candidacy
 from trio_raft._server.core.change_lot import ChangeLot
 from trio_raft._server.core.command_check import CommandCheck
 from trio_raft._server.core.counts import Counts
+from trio_raft._server.core.database_reads import DatabaseReads
 from trio_raft._server.core.digests import Digests
 from trio_raft._server.core.election_timer import LATE_HEARTBEATS, ElectionTimer
 from trio_raft._server.core.features import MemberFeatures
@@ -102,6 +103,9 @@ class Server:
 
     only_loopback: OnlyLoopback | None = None
     """Set if members on other machines cannot connect to this server."""
+
+    database_reads: DatabaseReads | None = None
+    """Present if the state machine is a database, whose reads do not use ``machine_thread``."""
 
     closed = False
     crash: BaseException | None = None
@@ -822,4 +826,6 @@ class Server:
         self.waiters.close(self.not_leader())
         if self.machine_thread is not None:
             self.machine_thread.close()
+        if self.database_reads is not None:
+            self.database_reads.close()
         self.jobs.lot.unpark_all()

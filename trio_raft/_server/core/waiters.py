@@ -4,6 +4,7 @@ A waiter costs nothing until one of its topics is notified.  ``requests/waiting.
 there are waiters.
 
 House rule: a waiter is added in the step in which its query raised, so that no command is applied in between (Q6).
+A database applies commands while its queries run; ``database_reads.py`` makes up for that.
 """
 
 from collections import deque
@@ -36,6 +37,8 @@ class Waiters:
         self._by_topic: dict[Hashable, dict[Waiter, None]] = {}
         self._notified: deque[Hashable] = deque()
         """The only part that the machine's thread changes."""
+        self.keeps_every_topic = False
+        """Set if queries run beside commands: a waiter may then be added between ``notify`` and ``note_applied``."""
         self._due: deque[tuple[list[Waiter], Exception | None]] = deque()
         """Groups to be woken, each with its first waiter last."""
         self._due_lot = trio.lowlevel.ParkingLot()
@@ -75,6 +78,10 @@ class Waiters:
                     del self._by_topic[topic]
         return True
 
+    def is_quiet(self, waiter: Waiter, topics: Iterable[Hashable]) -> bool:
+        """Is it certain that no batch has notified one of these topics since this waiter was added?"""
+        return waiter in self._all and not self._due and set(waiter.topics).issuperset(topics)
+
     # Protected: otherwise a task may be registered here that does not wait, and waking it crashes Trio.
     @trio.lowlevel.enable_ki_protection
     async def wait(self, topics: tuple[Hashable, ...]) -> bool:
@@ -95,7 +102,7 @@ class Waiters:
 
     def notify(self, topic: Hashable) -> None:
         """``StateMachine.notify``.  Runs where the machine is called."""
-        if topic in self._by_topic:
+        if topic in self._by_topic or self.keeps_every_topic:
             self._notified.append(topic)
 
     def note_applied(self) -> None:

@@ -57,7 +57,9 @@ class NodeRead(Protocol):
 
 
 @attrs.define(eq=False)
-class _Query:
+class ClientQuery:
+    """One query, from its arrival to its last reply."""
+
     number: int
     data: bytes
     """Decoded each time it is asked, so that a waiting query takes no more memory than its client has sent."""
@@ -77,7 +79,7 @@ class _More:
     topics: tuple[Hashable, ...]
 
 
-_Outcome = Reply | _More | Exception
+Outcome = Reply | _More | Exception
 
 
 class SharedAnswers:
@@ -119,14 +121,14 @@ class Queries:
         self._machine = codecs.machine
         self._bounds, self._shared = bounds, shared
         self._quick_bytes = math.inf if self._codec.is_identity else QUICK_BYTES
-        self._new: list[_Query] = []
+        self._new: list[ClientQuery] = []
         self._new_lot = trio.lowlevel.ParkingLot()
         self._begun: BegunReads | None = None
         """The round of the first of ``_new``, if that began before the task woke."""
-        self._waiting: dict[int, _Query] = {}
+        self._waiting: dict[int, ClientQuery] = {}
         """By number, until they are answered or cancelled."""
         self._waiting_bytes = self._topics = 0
-        self._woken: dict[_Query, None] = {}
+        self._woken: dict[ClientQuery, None] = {}
         self._woken_lot = trio.lowlevel.ParkingLot()
 
     @property
@@ -138,7 +140,7 @@ class Queries:
         return len(self._waiting)
 
     def take(self, number: int, data: bytes, stays_open: bool = False) -> None:
-        self._new.append(_Query(number, data, stays_open))
+        self._new.append(ClientQuery(number, data, stays_open))
         if self._begun is None and self._new_lot:
             self._begun = begin_reads(self._server, self._go_on)
             if self._begun is None:
@@ -159,7 +161,7 @@ class Queries:
         else:
             self._new_lot.unpark_all()
 
-    def _answer_now(self, query: _Query) -> None:
+    def _answer_now(self, query: ClientQuery) -> None:
         server = self._server
         began = server.stalls.begin()
         [outcome] = self._ask_machine([query], self._codec.decode, self._machine)
@@ -210,14 +212,14 @@ class Queries:
             if self._woken:
                 await trio.lowlevel.checkpoint()
 
-    def _wake(self, query: _Query, problem: Exception | None) -> None:
+    def _wake(self, query: ClientQuery, problem: Exception | None) -> None:
         query.problem = problem
         self._woken[query] = None
         self._woken_lot.unpark_all()
 
-    async def _answer_some(self, queries: list[_Query]) -> int:
+    async def _answer_some(self, queries: list[ClientQuery]) -> int:
         """Answer the first of these queries, and return how many.  This may be no checkpoint (A3)."""
-        outcomes: Sequence[_Outcome]
+        outcomes: Sequence[Outcome]
         try:
             if queries[0].problem is not None:
                 outcomes = [queries[0].problem]
@@ -233,7 +235,7 @@ class Queries:
             await self._connection.send(replies)
         return len(outcomes)
 
-    async def _ask_large(self, query: _Query) -> Sequence[_Outcome]:
+    async def _ask_large(self, query: ClientQuery) -> Sequence[Outcome]:
         try:
             question = await self._bounds.decode_query(self._codec, query.data)
         except ValueError as error:
@@ -241,16 +243,16 @@ class Queries:
         await trio.lowlevel.checkpoint()
         return await self._read(partial(self._ask_machine, [query], lambda _: question))
 
-    def _ask_machine(self, queries: list[_Query], decode: Callable[[bytes], Any], machine: Any) -> list[_Outcome]:
+    def _ask_machine(self, queries: list[ClientQuery], decode: Callable[[bytes], Any], machine: Any) -> list[Outcome]:
         """The outcomes of the first queries, up to the next large one.  Runs where the machine is called."""
-        outcomes: list[_Outcome] = []
+        outcomes: list[Outcome] = []
         connection = self._connection
         stopwatch, room = self._server.environment.clock.stopwatch, CLIENT_BATCH_BYTES
         ends = stopwatch() + ANSWERING_SECONDS
         for query in queries:
             if outcomes and len(query.data) > self._quick_bytes:
                 break
-            outcome: _Outcome
+            outcome: Outcome
             try:
                 outcome = self._ask_one(query, decode, machine)
             except NotYet as wait:
@@ -259,8 +261,7 @@ class Queries:
                 # Encoded here, because only its bytes tell its size, and its fields may be a part of the state.
                 outcome = connection.failure(query.number, error)
             except Exception as error:
-                problem = f"{self._server.node_id} cannot answer the query: {error_text(error)}"
-                outcome = connection.failure(query.number, ValueError(problem))
+                outcome = connection.failure(query.number, self._cannot_answer(error))
             outcomes.append(outcome)
             if not isinstance(outcome, Exception):
                 room -= len(outcome.answer if isinstance(outcome, _More) else outcome[4])
@@ -268,8 +269,11 @@ class Queries:
                 break
         return outcomes
 
+    def _cannot_answer(self, error: Exception) -> ValueError:
+        return ValueError(f"{self._server.node_id} cannot answer the query: {error_text(error)}")
+
     @trio.lowlevel.disable_ki_protection
-    def _ask_one(self, query: _Query, decode: Callable[[bytes], Any], machine: Any) -> Reply | _More:
+    def _ask_one(self, query: ClientQuery, decode: Callable[[bytes], Any], machine: Any) -> Reply | _More:
         """Raises what the machine raises."""
         connection, answers = self._connection, self._answers
         stays_open = query.stays_open and connection.reads_exact and connection.reads_batches
@@ -295,7 +299,7 @@ class Queries:
                 return more
         return query.number, DONE, *NOWHERE, data
 
-    def _reply(self, query: _Query, outcome: _Outcome) -> Reply | None:
+    def _reply(self, query: ClientQuery, outcome: Outcome) -> Reply | None:
         """None if the query goes on waiting, or was cancelled."""
         connection, number, has_waited = self._connection, query.number, query.waiter is not None
         if not has_waited:
@@ -315,20 +319,27 @@ class Queries:
             outcome = problem
         return connection.failure(number, outcome) if isinstance(outcome, Exception) else outcome
 
-    def _begin_wait(self, query: _Query, topics: tuple[Hashable, ...]) -> Exception | None:
+    def _begin_wait(self, query: ClientQuery, topics: tuple[Hashable, ...]) -> Exception | None:
         """Let the query wait, or return why it cannot.  Raises ProtocolError."""
+        waiter = Waiter(topics, partial(self._wake, query))
+        problem = self._note_waiting(query, waiter)
+        if problem is None:
+            self._server.waiters.add(waiter)
+        return problem
+
+    def _note_waiting(self, query: ClientQuery, waiter: Waiter) -> Exception | None:
+        """Count the query among those that wait, or return why it cannot be.  Raises ProtocolError."""
         if not self._connection.reads_batches:
             return ValueError("this client's version of trio_raft does not support waiting queries. Upgrade it")
         if query.number in self._waiting:
             raise ProtocolError(self._connection.peer, f"it used the number {query.number} for two calls")
         count, size = len(self._waiting), self._waiting_bytes + len(query.data)
-        all_topics = self._topics + len(topics)
+        all_topics = self._topics + len(waiter.topics)
         if count >= MOST_WAITING_QUERIES or size > self._connection.longest or all_topics > MOST_TOPICS:
             return ValueError(
                 f"this client has {count} waiting queries, with {size} bytes and {all_topics} topics; the limits are "
                 f"{MOST_WAITING_QUERIES}, limits.max_frame_body and {MOST_TOPICS}. Cancel some, or open another client"
             )
-        query.waiter = Waiter(topics, partial(self._wake, query))
+        query.waiter = waiter
         self._waiting[query.number], self._waiting_bytes, self._topics = query, size, all_topics
-        self._server.waiters.add(query.waiter)
         return None

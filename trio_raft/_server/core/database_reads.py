@@ -1,0 +1,95 @@
+"""Reads of a database (``DatabaseHooks``).  They run in threads of their own, beside the commands and each other.
+
+A query may raise ``NotYet`` for a state that a command has changed since.  Its notification then found no waiter.  So
+if commands were applied meanwhile, the query runs once more, and this time a waiter listens for its topics (Q6).
+
+House rule: a read whose caller is gone is interrupted.  It counts for ``Worker.QUERY`` until its thread returns.
+"""
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import trio
+
+from trio_raft._calls.database_hooks import DatabaseHooks
+from trio_raft._errors import NotYet
+from trio_raft._rules.state import State
+from trio_raft._runtime.environment import Environment, Worker
+from trio_raft._server.core.log_time import LogClock
+from trio_raft._server.core.waiters import Waiter, Waiters
+from trio_raft._types.entry import seconds_of
+
+T = TypeVar("T")
+
+_CLOSED = "the node was closed before the database answered"
+
+
+class DatabaseReads:
+    """Of one server."""
+
+    def __init__(
+        self, database: DatabaseHooks, state: State, waiters: Waiters, log_clock: LogClock, environment: Environment
+    ) -> None:
+        self._database = database
+        self._state = state
+        self._waiters = waiters
+        self._log_clock = log_clock
+        self._environment = environment
+        self._is_closed = False
+        self._callers: dict[trio.CancelScope, None] = {}
+        waiters.keeps_every_topic = True
+
+    async def call(self, function: Callable[[Any], T]) -> T:
+        """Call the function with a read-only machine, which has at least the state of ``last_applied``.
+
+        Raises what the function raises.  After NotYet, a waiter that is added in the same step misses no notification.
+        Raises ``trio.ClosedResourceError`` when the node is closed, also if the function hangs.
+
+        Cancelled: the function is interrupted, but may still run.
+        """
+        state, waiters = self._state, self._waiters
+        listener = Waiter((), _ignore)
+        try:
+            while True:
+                applied = state.last_applied
+                try:
+                    return await self._call_once(function)
+                except NotYet as wait:
+                    if state.last_applied == applied or waiters.is_quiet(listener, wait.topics):
+                        raise
+                    waiters.remove(listener)
+                    listener = Waiter(wait.topics, _ignore)
+                    waiters.add(listener)
+        finally:
+            waiters.remove(listener)
+
+    async def _call_once(self, function: Callable[[Any], T]) -> T:
+        if self._is_closed:
+            raise trio.ClosedResourceError(_CLOSED)
+        read = self._database._raft_read(self._log_time())  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        scope = trio.CancelScope()
+        self._callers[scope] = None
+        with scope:
+            try:
+                return await self._environment.run_blocking(Worker.QUERY, read.run, function)
+            except (trio.Cancelled, KeyboardInterrupt):
+                read.interrupt()
+                raise
+            finally:
+                del self._callers[scope]
+        raise trio.ClosedResourceError(_CLOSED)
+
+    def _log_time(self) -> float:
+        """In seconds since 1970.  A follower's estimate may be behind the entries that it has applied."""
+        estimate = sum(self._log_clock.last_known()) or self._environment.clock.wall_time()
+        return max(estimate, seconds_of(self._log_clock.newest))
+
+    def close(self) -> None:
+        """The node is closed: end all reads."""
+        self._is_closed = True
+        for scope in self._callers:
+            scope.cancel()
+
+
+def _ignore(_problem: Exception | None) -> None:
+    """Nobody waits for a listener.  It is enough that it no longer is a waiter."""
