@@ -64,3 +64,20 @@ class VersionSwitch:
             return False
         contacts = [follower.progress.last_contact for follower in leadership.followers.values()]
         return leadership.awaits_versions or all(contact >= self._agreed_since for contact in contacts)
+
+
+async def wait_for_first_switch(server: Server) -> None:
+    """Hold a read of a new cluster back, like a command, because a database has no tables before that switch.
+
+    Takes at most two heartbeat timeouts: while a member is missing, no switch comes.  This may be no checkpoint.
+    """
+    if _may_precede_first_switch(server):
+        with server.environment.clock.move_on_after(2 * server.config.timeouts.heartbeat_timeout):
+            while _may_precede_first_switch(server) and not server.closed:
+                await server.change_lot.park()
+
+
+def _may_precede_first_switch(server: Server) -> bool:
+    state, versions = server.state, server.versions
+    is_new = state.last_applied <= state.current_term  # Before it, the log has one no-op for each term at most.
+    return is_new and versions.at(state.last_applied) == FIRST_VERSION < versions.code.announced

@@ -6,7 +6,7 @@ if commands were applied meanwhile, the query runs once more, and this time a wa
 House rule: a read whose caller is gone is interrupted.  It counts for ``Worker.QUERY`` until its thread returns.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 import trio
@@ -28,13 +28,20 @@ class DatabaseReads:
     """Of one server."""
 
     def __init__(
-        self, database: DatabaseHooks, state: State, waiters: Waiters, log_clock: LogClock, environment: Environment
+        self,
+        database: DatabaseHooks,
+        state: State,
+        waiters: Waiters,
+        log_clock: LogClock,
+        environment: Environment,
+        wait_for_tables: Callable[[], Awaitable[None]],
     ) -> None:
         self._database = database
         self._state = state
         self._waiters = waiters
         self._log_clock = log_clock
         self._environment = environment
+        self._wait_for_tables = wait_for_tables
         self._is_closed = False
         self._callers: dict[trio.CancelScope, None] = {}
         waiters.keeps_every_topic = True
@@ -47,6 +54,7 @@ class DatabaseReads:
 
         Cancelled: the function is interrupted, but may still run.
         """
+        await self._wait_for_tables()
         state, waiters = self._state, self._waiters
         listener = Waiter((), _ignore)
         try:
