@@ -7,9 +7,13 @@ import trio_raft
 from tests.support.scenario import running_scenario
 from trio_raft import LeadershipLost, Node, NotLeader
 from trio_raft._types.messages import AppendEntriesReply, Heartbeat, TimeoutNow
-from trio_raft.testing import Latency
+from trio_raft.testing import ClusterSettings, Latency
 
 HEARTBEAT_TIMEOUT = trio_raft.Timeouts().heartbeat_timeout
+
+
+class Stock(trio_raft.Replicated):
+    count: int = 0
 
 
 async def read(node: Node) -> list[bytes]:
@@ -36,6 +40,16 @@ async def test_lease_read_asks_nobody(autojump_clock: object) -> None:
         assert len(set(rounds)) == 1
         with pytest.raises(NotLeader):
             await read(cluster.nodes[cluster.others(leader)[0]])
+
+
+async def test_a_timeout_in_whole_seconds_gives_a_lease(raft_cluster) -> None:
+    settings = ClusterSettings(timeouts=trio_raft.Timeouts(heartbeat_timeout=1))
+    async with raft_cluster(Stock, settings) as cluster:
+        leader = await cluster.wait_leader()
+        term = leader.term
+        await leader.read(lambda stock: stock.count, consistency="lease")
+        await trio.sleep(3)
+        assert (leader.role, leader.term) == ("leader", term)
 
 
 async def test_no_lease_without_heartbeats(autojump_clock: object) -> None:

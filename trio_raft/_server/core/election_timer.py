@@ -79,7 +79,7 @@ class ElectionTimer:
         """The leader of this term was heard.  Returns the seconds for which this server promises to refuse votes."""
         if wanted:
             self._promised_in, self._promised_until = term, self._now() + self._timeouts.heartbeat_timeout
-            return self._timeouts.heartbeat_timeout
+            return float(self._timeouts.heartbeat_timeout)  # The leader refuses an integer.
         if term != self._promised_in:
             # This leader has never asked for a promise.  Those to earlier leaders ended before it was elected.
             self._promised_until = -math.inf
