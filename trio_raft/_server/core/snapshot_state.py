@@ -133,6 +133,8 @@ class ServerSnapshots:
         """Bytes of these entries."""
         self.seconds_since_newest = 0.0
         """How long they took to apply, and so about how long a start would replay them."""
+        self.is_machine_stored = False
+        """Does the state machine have its own storage?"""
         self.replay_seconds = math.inf
         """The threshold for that time.  Only a store has one."""
         self._sizes = LogSizes()
@@ -154,9 +156,22 @@ class ServerSnapshots:
         settings = self.settings
         if 0 < self._wanted <= self._state.last_applied and not self.covers(self._wanted):
             return True
-        return (0 < settings.threshold_entries <= self.entries_since_newest) or (
-            0 < settings.threshold_bytes <= self.bytes_since_newest
+        spacing = self._spacing
+        return (0 < settings.threshold_entries * spacing <= self.entries_since_newest) or (
+            0 < settings.threshold_bytes * spacing <= self.bytes_since_newest
         )
+
+    @property
+    def _spacing(self) -> float:
+        """Both thresholds grow by this factor.  Otherwise a growing state would be written a quadratic number of times.
+
+        For a state in memory, lower thresholds are also what keeps a restart short.  So there they hold up to the
+        default size.
+        """
+        size = self.settings.threshold_bytes or _DEFAULTS.threshold_bytes
+        if not self.is_machine_stored:
+            size = max(size, _DEFAULTS.threshold_bytes)
+        return 1.0 if self.newest is None or self.newest.size <= size else self.newest.size / size
 
     @property
     def replay_is_long(self) -> bool:
