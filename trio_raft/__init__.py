@@ -63,6 +63,7 @@ Plain Python uses ``trio_raft.sync`` for the store and for nodes, and ``SyncClie
 To learn more:
 
 * ``Replicated``, ``command`` and ``query``: your own class.
+* ``ReplicatedSQLite``: such a class whose state is an SQLite database.
 * ``StateMachine``: the level below, with your own ``apply``, ``snapshot`` and ``restore``.
 * ``Config`` with ``Timeouts``, ``Limits`` and ``Snapshots``: all settings.
 * ``trio_raft.events``: everything that a node reports.
@@ -124,6 +125,7 @@ if TYPE_CHECKING or not _startup.is_deferred:
     from trio_raft._runtime.environment import lease_clock
     from trio_raft._runtime.event_hub import EventReceiver
     from trio_raft._settings.config import TLS, Config, Limits, Snapshots, Timeouts
+    from trio_raft._sqlite.machine import ReplicatedSQLite
     from trio_raft._transport.identity import certificate_names
     from trio_raft._transport.tcp import TCPTransport
     from trio_raft._types.event import (
@@ -247,6 +249,7 @@ __all__ = [
     "Rejected",
     "Removed",
     "Replicated",
+    "ReplicatedSQLite",
     "ReplicationRestarted",
     "ReplicationResumed",
     "ReplicationStalled",

@@ -16,7 +16,7 @@ class Owner(NamedTuple):
     incarnation: str
 
 
-class Read(Protocol):
+class DatabaseRead(Protocol):
     """One read of the database, beside the commands."""
 
     def run(self, function: Callable[[Any], T]) -> T:
@@ -45,5 +45,9 @@ class DatabaseHooks:
         """The entries that the block applies share a transaction.  Its end raises StorageError."""
 
     @abstractmethod
-    def _raft_read(self, time: float) -> Read:
+    def _raft_read(self, time: float) -> DatabaseRead:
         """``time``: the present log time, in seconds since 1970.  Never waits."""
+
+    @abstractmethod
+    def _raft_as_transaction(self, command: Callable[..., Any]) -> Callable[..., Any]:
+        """What a program gets for a command that it calls on the instance, as in a unit test."""

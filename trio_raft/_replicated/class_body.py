@@ -6,7 +6,7 @@ This runs when the class is defined.  Annotations may name classes that do not e
 import dataclasses
 import functools
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Any, ClassVar, Final, get_origin
 
 import attrs
@@ -27,15 +27,17 @@ class ClassBody:
     """The state: each name with the class that annotates it."""
 
 
-def read_class(cls: type, *, base: type) -> ClassBody:
-    """``base``: ``Replicated``, whose names are taken.  Raises TypeError."""
+def read_class(cls: type) -> ClassBody:
+    """Raises TypeError."""
+    # ``Replicated`` or ``ReplicatedSQLite``, whose names are taken.
+    base: Any = next(each for each in cls.__mro__ if "__raft_settings__" in vars(each))
     own_classes = [each for each in cls.__mro__ if each not in base.__mro__]
     taken = set(dir(base))
     annotated = {name: owner for owner in reversed(own_classes) for name in annotations_of(owner)}
     attributes = {
         name: owner
         for name, owner in annotated.items()
-        if name not in _SETTINGS and not _is_class_variable(annotations_of(owner)[name])
+        if name not in base.__raft_settings__ and not _is_class_variable(annotations_of(owner)[name])
     }
     methods: dict[str, list[tuple[type, Method]]] = {}
     for owner in own_classes:
@@ -43,10 +45,10 @@ def read_class(cls: type, *, base: type) -> ClassBody:
             if isinstance(member, Method):
                 methods.setdefault(name, []).append((owner, member))
             elif name in _NO_HOOKS:
-                raise TypeError(f"{owner.__name__}.{name} needs another name: trio_raft.Replicated uses this one")
+                raise TypeError(f"{owner.__name__}.{name} needs another name: trio_raft.{base.__name__} uses this one")
             elif name not in annotated and name not in taken:
                 _check_other_member(f"{owner.__name__}.{name}", name, member)
-    _check_names(cls, [*methods, *attributes], taken)
+    _check_names(cls, [*methods, *attributes], base)
     for name, definitions in methods.items():
         _check_method(cls, name, definitions[0][1])
     for name in attributes:
@@ -57,9 +59,6 @@ def read_class(cls: type, *, base: type) -> ClassBody:
 _NO_HOOKS = ("apply", "query", "snapshot", "restore", "applied_index", "notify", "entry")
 """A method with such a name would break the replication."""
 
-_SETTINGS = ("state_version", "runs_in_thread")
-"""Of ``StateMachine``.  They are no state, also with an annotation."""
-
 
 def _is_class_variable(annotation: Any) -> bool:
     if isinstance(annotation, str):
@@ -67,10 +66,11 @@ def _is_class_variable(annotation: Any) -> bool:
     return (get_origin(annotation) or annotation) in (ClassVar, Final)
 
 
-def _check_names(cls: type, names: Iterable[str], taken: Collection[str]) -> None:
+def _check_names(cls: type, names: Iterable[str], base: type) -> None:
+    taken = dir(base)
     for name in names:
         if name in taken:
-            raise TypeError(f"{cls.__name__}.{name} needs another name: trio_raft.Replicated uses this one")
+            raise TypeError(f"{cls.__name__}.{name} needs another name: trio_raft.{base.__name__} uses this one")
 
 
 def _member(cls: type, name: str) -> Any:

@@ -68,6 +68,10 @@ class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
     # The simulator takes all data of a class for state, except under such names.
     __raft_body__: ClassVar[ClassBody] = ClassBody({}, {})
     __raft_declaration__: ClassVar[Any] = None
+    __raft_slots__: ClassVar[tuple[str, ...]] = ("_raft_entry",)
+    """Those that begin as None."""
+    __raft_settings__: ClassVar[tuple[str, ...]] = ("state_version", "runs_in_thread")
+    """They are no state, also with an annotation."""
 
     command_type = _Declared(lambda declaration: declaration.command_type)
     result_type = _Declared(lambda declaration: declaration.result_type)
@@ -75,7 +79,7 @@ class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        cls.__raft_body__ = read_class(cls, base=Replicated)
+        cls.__raft_body__ = read_class(cls)
         cls.__raft_declaration__ = None
 
     def __new__(cls, *arguments: Any, **named: Any) -> Self:
@@ -84,7 +88,8 @@ class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
         declaration = _declaration_of(cls)
         self = super().__new__(cls)
         vars(self).update({name: each.new_default() for name, each in declaration.attributes.items()})
-        _set_entry(self, None)
+        for name in cls.__raft_slots__:
+            object.__setattr__(self, name, None)
         _set_guard(self, QueryGuard(declaration.name, declaration.attributes))
         return self
 

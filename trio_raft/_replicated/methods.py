@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 
 import attrs
 
+from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.machine_types import DeclaredByMethods
 from trio_raft._runtime.topics import is_applying, is_off_limits
 from trio_raft._values.annotations import signature_of
@@ -88,7 +89,8 @@ class CommandMethod(Method, Generic[P, ResultT]):
             return self.call_class
         if is_off_limits(instance):
             return self._refuse
-        return self.function.__get__(instance, owner)
+        bound = self.function.__get__(instance, owner)
+        return instance._raft_as_transaction(bound) if isinstance(instance, DatabaseHooks) else bound  # noqa: SLF001
 
     def _refuse(self, *_: object, **__: object) -> None:
         raise RuntimeError(

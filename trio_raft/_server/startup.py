@@ -16,6 +16,7 @@ from typing import Any
 
 import attrs
 
+from trio_raft._calls.database_hooks import Owner
 from trio_raft._calls.versions import Switch, Versions
 from trio_raft._deprecated import open_log_store
 from trio_raft._errors import ConfigurationError, LogCorrupt, RaftError, Removed
@@ -112,7 +113,7 @@ async def recover(
     _check_restore(config, machine, found.newest)
     recovered, switches = await _open_log(config, stores, identity, found, environment)
     versions = _recovered_versions(machine, found.newest, switches)
-    await _check_applied(config, machine, stores, recovered, found.newest, environment)
+    await _check_own_storage(config, machine, stores, recovered, found.newest, environment)
     bootstrap = _recovered_bootstrap(config, recovered)
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
     configurations = _configurations(stores, bootstrap, found.newest, recovered)
@@ -226,6 +227,7 @@ async def recover_notes(
         await run_blocking(Worker.JOURNAL, history.load)
     if machine.applied_index is None:
         return history, None
+    server.snapshots.is_machine_stored = True
     if type(stores.log).write_notes is vars(LogStore)["write_notes"]:
         logging.getLogger("trio_raft").warning(
             "%s defines no write_notes: a restart loses the results of command keys, and expire must store its index",
@@ -357,7 +359,7 @@ def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapsho
         )
 
 
-async def _check_applied(
+async def _check_own_storage(
     config: Config,
     machine: MachineInfo,
     stores: Stores,
@@ -365,7 +367,10 @@ async def _check_applied(
     snapshot: StoredSnapshot | None,
     environment: Environment,
 ) -> None:
-    """Raise ConfigurationError if the state machine has applied entries that the log does not hold (S8)."""
+    """Raise ConfigurationError if it belongs to another node, or has entries that the log does not hold (S8)."""
+    if machine.claim_database is not None:
+        owner = Owner(config.cluster_id, config.node_id, recovered.incarnation)
+        await environment.run_blocking(Worker.MACHINE, machine.claim_database, owner)
     applied = machine.applied_index or LogIndex(0)
     last: int = recovered.last_index
     # A snapshot replaces an older state.  No other state ends at a placeholder, unless it has applied a lost entry.

@@ -8,6 +8,7 @@ A class is known by its name without its module, which is ``__main__`` on a memb
 House rule: members compare this hash, so any change to it needs a new ``RULES``.
 """
 
+import abc
 import dataclasses
 import datetime
 import enum
@@ -52,8 +53,18 @@ _ABSENT = enum.Enum("absent", "field").field  # type: ignore[attr-defined]
 """In place of a field that was never set."""
 
 
+class StateOnDisk(abc.ABC):
+    """A state that hashes itself.  Its steps block, so a node runs them in a thread."""
+
+    @abc.abstractmethod
+    def steps(self) -> Steps:
+        """Call this once."""
+
+
 def digest_of(value: object) -> Steps:
     """Raises TypeError for a value of an unknown type, and ValueError for one that contains itself."""
+    if isinstance(value, StateOnDisk):
+        return (yield from value.steps())
     hasher = _Hasher(omits_defaults=False)
     return blake2b((yield from hasher.of(value, 0)), digest_size=16).digest()
 

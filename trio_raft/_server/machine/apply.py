@@ -23,6 +23,7 @@ from typing import Any, Generic, NoReturn, TypeVar, cast
 import trio
 
 from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.machine_types import latest_state_version, result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec, is_result
 from trio_raft._calls.session_table import Sessions, take_sessions
@@ -351,8 +352,14 @@ class Applier(Generic[CommandT, ResultT]):
         self._begin_batch(records, term)
         async with thread.turn:
             self._time_in_thread = sum(self._server.log_clock.last_known())
-            outcomes = await thread.run("apply", self._call_machine, records, applied, term)
+            outcomes = await thread.run("apply", self._call_in_batch, records, applied, term)
             self._settle_batch(records, outcomes, applied, term)
+
+    def _call_in_batch(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
+        """A database commits after the outcomes are noted.  So no crash comes between a commit and its note."""
+        machine: object = self._machine
+        with machine._raft_batch() if isinstance(machine, DatabaseHooks) else nullcontext():  # noqa: SLF001
+            return self._call_machine(records, applied, term)
 
     def _call_machine(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
         """Apply the records after ``applied`` to the machine and the sessions.  Ends early at an error, and in time.
@@ -586,7 +593,7 @@ class Applier(Generic[CommandT, ResultT]):
             for link in self._server.links.open:
                 link.note_applied(index, term, None, outcome)
             return
-        if isinstance(error, StorageError) and self._notes is not None and self._notes.has_failed:
+        if isinstance(error, StorageError) and self._is_disk_to_blame():
             raise error
         if isinstance(error, StateMachineError):
             failure = error
@@ -600,6 +607,10 @@ class Applier(Generic[CommandT, ResultT]):
             ticket.fail(failure)
             del leadership.tickets[index]
         raise failure
+
+    def _is_disk_to_blame(self) -> bool:
+        """For a StorageError.  Otherwise the program's own code has raised it."""
+        return isinstance(self._machine, DatabaseHooks) or (self._notes is not None and self._notes.has_failed)
 
 
 def _wrong_ticket(ticket: Ticket[Any], term: Term) -> RaftInternalError:

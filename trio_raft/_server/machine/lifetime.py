@@ -6,6 +6,7 @@ from typing import Any
 
 import attrs
 
+from trio_raft._calls.database_hooks import DatabaseHooks, Owner
 from trio_raft._calls.machine_types import Host
 from trio_raft._calls.versions import Code
 from trio_raft._errors import ConfigurationError, StateMachineError, error_text
@@ -31,6 +32,8 @@ class MachineInfo:
     restores_only: bool = False
     """Does it take no snapshots, but restore those that exist?"""
     code: Code = attrs.field(factory=Code)
+    claim_database: Callable[[Owner], None] | None = None
+    """Of a ``ReplicatedSQLite``.  Runs where the machine is called."""
 
     @property
     def restores(self) -> bool:
@@ -41,7 +44,8 @@ async def ask_machine(machine: StateMachine[Any, Any], environment: Environment)
     """What recovery must know about the machine.  Raises what the machine raises."""
     code = code_of(machine)
     applied = await _ask_applied_index(machine, environment)
-    return MachineInfo(defines_snapshots(machine), applied, _restores_only(machine), code)
+    claim = machine._raft_claim if isinstance(machine, DatabaseHooks) else None  # noqa: SLF001
+    return MachineInfo(defines_snapshots(machine), applied, _restores_only(machine), code, claim)
 
 
 async def _ask_applied_index(machine: StateMachine[Any, Any], environment: Environment) -> LogIndex | None:

@@ -15,6 +15,7 @@ import trio
 from trio_raft._calls.leader_calls import MarkForDigest
 from trio_raft._errors import RaftError
 from trio_raft._log_text import foreign_log_text
+from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.digests import indexes_in, report_key
 from trio_raft._server.requests.forwarding import ask_leader
 from trio_raft._server.status.gathering import Answers, Gatherer
@@ -22,7 +23,7 @@ from trio_raft._server.status.judging import differing_members, digests_at, verd
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 from trio_raft._types.status import Verification
-from trio_raft._values.digest import digest_of
+from trio_raft._values.digest import StateOnDisk, Steps, digest_of
 from trio_raft.events import DigestFailed, ReplicaDiverged
 
 LONGEST_SECONDS = 600.0
@@ -54,21 +55,18 @@ class Verifier:
                 await self._hash(*digests.captured.pop())
 
     async def _hash(self, index: LogIndex, state: object) -> None:
-        """In short steps on the event loop.  A thread would delay each of the loop's system calls by milliseconds."""
-        digests, stopwatch = self._server.digests, self._clock.stopwatch
+        """In short steps, if possible on the event loop.  A thread delays each of its system calls by milliseconds."""
+        digests = self._server.digests
         digests.note(index, "")
         self._hashing_seconds = 0.0
         outcome: bytes | Exception | None = state if isinstance(state, Exception) else None
         steps = digest_of(state)
         while outcome is None:
-            began = stopwatch()
-            try:
-                next(steps)
-            except StopIteration as done:
-                outcome = cast("bytes", done.value)
-            except Exception as error:
-                outcome = error
-            self._hashing_seconds += (took := stopwatch() - began)
+            if isinstance(state, StateOnDisk):
+                outcome, took = await self._server.environment.run_blocking(Worker.QUERY, self._step, steps)
+            else:
+                outcome, took = self._step(steps)
+            self._hashing_seconds += took
             if outcome is None:
                 await self._clock.sleep(took * (1 / HASHING_SHARE - 1))
         if isinstance(outcome, bytes):
@@ -78,6 +76,18 @@ class Verifier:
             digests.failure = foreign_log_text(outcome)
             del digests.by_index[index]
             self._server.events.publish_problem(DigestFailed(digests.failure), host=self._server.node_id)
+
+    def _step(self, steps: Steps) -> tuple[bytes | Exception | None, float]:
+        """The outcome, if this step was the last, and the seconds that it took."""
+        began = self._clock.stopwatch()
+        outcome: bytes | Exception | None = None
+        try:
+            next(steps)
+        except StopIteration as done:
+            outcome = cast("bytes", done.value)
+        except Exception as error:
+            outcome = error
+        return outcome, self._clock.stopwatch() - began
 
     async def verify(self) -> Verification:
         """See ``Node.verify``."""

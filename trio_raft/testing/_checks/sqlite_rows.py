@@ -70,7 +70,8 @@ def _tables(cursor: "sqlite3.Cursor") -> Iterator[str]:
         owners = [owner for owner in virtual if table.startswith(f"{owner}_")]
         if page and not _SHADOW_TABLE.search(table):
             owners = [owner for owner in owners if not _OWN_MODULE.search(virtual[owner])]
-        if not owners and not table.startswith("sqlite_stat"):
+        # The second says whose file it is, in a ``ReplicatedSQLite``.
+        if not owners and not table.startswith("sqlite_stat") and table != "_trio_raft":
             yield table
 
 

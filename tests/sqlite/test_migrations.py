@@ -1,0 +1,146 @@
+"""Migrations are appended to a list, and each runs at one entry."""
+
+import pytest
+import trio
+
+import trio_raft
+from tests.sqlite.machines import Sql, plain_rows, with_migrations
+from trio_raft._sqlite import writer
+
+FIRST = "create table t (n)"
+SECOND = "alter table t add column note default 'none'"
+COLUMNS = Sql.rows("select name from pragma_table_info('t')")
+
+
+async def refusal_of(one_node, machine):
+    with pytest.raises(trio_raft.ConfigurationError) as caught:
+        async with one_node(machine):
+            pass
+    return str(caught.value)
+
+
+@pytest.fixture
+async def stored(one_node, path):
+    """A database with the first migration, and two equal rows."""
+    async with one_node(with_migrations(FIRST)(path)) as node:
+        await node.propose(Sql.run("insert into t values (1), (1)"))
+
+
+async def test_a_new_migration_runs_once_all_members_have_it(raft_cluster):
+    async with raft_cluster(with_migrations(FIRST)) as cluster:
+        await (await cluster.wait_leader()).propose(Sql.run("insert into t values (1)"))
+        for name in cluster.nodes:
+            assert await cluster.nodes[name].query(COLUMNS) == [("n",)]
+            await cluster.deploy(with_migrations(FIRST, SECOND), name)
+            await trio.sleep(5)
+        for name in cluster.nodes:
+            assert await cluster.nodes[name].query(Sql.rows("select * from t")) == [(1, "none")]
+            assert await cluster.nodes[name].read(lambda machine: machine.state_version) == 3
+
+
+async def test_the_first_query_of_a_new_cluster_finds_the_tables(raft_cluster):
+    async with raft_cluster(with_migrations(FIRST, SECOND)) as cluster:
+        for name in cluster.nodes:
+            assert await cluster.nodes[name].query(COLUMNS) == [("n",), ("note",)]
+
+
+async def test_an_edited_migration_is_refused(one_node, path, stored):
+    refusal = await refusal_of(one_node, with_migrations("create table t (n, m)", SECOND)(path))
+    assert "migration 1 of Sql was edited after it had run. Put it back" in refusal
+    assert FIRST in refusal
+    async with one_node(with_migrations(FIRST)(path)) as node:
+        assert await node.query(Sql.rows("select * from t")) == [(1,), (1,)]
+
+
+async def test_a_class_with_an_edited_migration_restores_no_snapshot(one_node, path, stored):
+    async with one_node(with_migrations(FIRST)(path)) as node:
+        await node.snapshot()
+    path.unlink()
+    with pytest.raises(trio_raft.StateMachineError, match="migration 1 of Sql was edited"):
+        async with one_node(with_migrations("create table t (n, m)")(path)):
+            await trio.sleep_forever()
+
+
+async def test_a_class_without_a_migration_that_has_run_is_too_old(one_node, path, stored):
+    with pytest.raises(trio_raft.IncompatibleVersion):
+        async with one_node(Sql(path)):
+            pass
+
+
+@pytest.mark.parametrize(
+    ("migration", "text"),
+    [
+        ("create tabel u (n)", "syntax error"),
+        ("create table u (n); create unique index once on t (n)", "UNIQUE constraint failed"),
+        ("begin; create table u (n); commit", "one transaction already"),
+        (
+            "pragma foreign_keys = on; create table v (m unique, k references v (m)); insert into v values (1, 2)",
+            "violates a foreign key",
+        ),
+    ],
+)
+async def test_a_failing_migration_ends_the_deploy_at_its_first_member(one_node, path, stored, migration, text):
+    before = plain_rows(path, "select * from sqlite_master")
+    refusal = await refusal_of(one_node, with_migrations(FIRST, migration)(path))
+    assert "migration 2" in refusal
+    assert text in refusal
+    assert plain_rows(path, "select * from sqlite_master") == before
+    async with one_node(with_migrations(FIRST)(path)) as node:
+        await node.propose(Sql.run("insert into t values (1)"))
+
+
+async def test_the_trial_of_a_long_migration_is_cut_short(one_node, path, stored, monkeypatch):
+    monkeypatch.setattr(writer, "TRIAL_STEPS", 1000)
+    long = "with recursive c (n) as (select 1 union all select n + 1 from c limit 1000) insert into t select n from c"
+    async with one_node(with_migrations(FIRST, long)(path)) as node:
+        await node.read(lambda machine: machine.state_version == 3 or not_yet())
+        assert await node.query(Sql.rows("select count(*) from t")) == [(1002,)]
+
+
+def not_yet():
+    raise trio_raft.NotYet("a switch wakes all queries")
+
+
+async def test_a_migration_that_failed_at_its_entry_can_be_corrected(one_node, path):
+    with pytest.raises(trio_raft.StateMachineError, match=r"migration 2 failed: .*syntax error"):
+        async with one_node(with_migrations(FIRST, "alter tabel t")(path)):
+            await trio.sleep_forever()
+    async with one_node(with_migrations(FIRST, SECOND)(path)) as node:
+        assert await node.query(COLUMNS) == [("n",), ("note",)]
+
+
+async def test_switch_version_runs_after_the_migrations(one_node, path, stored):
+    class Converted(with_migrations(FIRST, SECOND)):
+        def switch_version(self, entry):
+            self.db.execute("update t set note = ?", (f"from {self.state_version} to {entry.version}",))
+
+    async with one_node(Converted(path)) as node:
+        await node.read(lambda machine: machine.state_version == 3 or not_yet())
+        assert await node.query(Sql.rows("select distinct note from t")) == [("from 2 to 3",)]
+
+
+async def test_foreign_keys_last_through_a_rebuilt_table_a_restart_and_a_restore(one_node, path):
+    first = """
+        pragma foreign_keys = on;
+        create table parents (id integer primary key);
+        create table children (parent references parents on delete cascade);
+    """
+    rebuild = """
+        create table new_parents (id integer primary key, name);
+        insert into new_parents (id) select id from parents;
+        drop table parents;
+        alter table new_parents rename to parents;
+    """
+    async with one_node(with_migrations(first)(path)) as node:
+        await node.propose(Sql.script("insert into parents values (1), (2); insert into children values (1), (2)"))
+    async with one_node(with_migrations(first, rebuild)(path)) as node:
+        await node.read(lambda machine: machine.state_version == 3 or not_yet())
+        await node.propose(Sql.run("delete from parents where id = 1"))
+        await node.snapshot()
+    for is_restored in (False, True):
+        if is_restored:
+            path.unlink()
+        async with one_node(with_migrations(first, rebuild)(path)) as node:
+            with pytest.raises(trio_raft.MethodFailed, match="FOREIGN KEY"):
+                await node.propose(Sql.run("insert into children values (1)"))
+            assert await node.query(Sql.rows("select parent from children")) == [(2,)]

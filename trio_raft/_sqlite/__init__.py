@@ -1,0 +1,19 @@
+"""``ReplicatedSQLite``: replicated methods whose state is an SQLite database.  Each member runs each command's SQL.
+
+* ``machine.py``: the class, and its hooks for the node.  Only it can be imported in a Python without ``sqlite3``.
+* ``database.py``: opens and closes one member's file.
+* ``own_tables.py``: what that file says about itself, and whether a node may use it.
+* ``writer.py``: commands as savepoints in a shared transaction.
+* ``migrations.py``: runs the new ones, and refuses edited ones.
+* ``readers.py``: queries beside the commands.
+* ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.
+
+What a method gets as ``self.db``:
+
+* ``connection.py``: tells a caller's mistake from a fault of this host.
+* ``write_connection.py``: keeps a command's SQL deterministic.
+* ``permissions.py``: the statements that are refused.
+* ``functions.py``: the clock and the random numbers of SQL.
+* ``schema.py``: the tables that need care.
+* ``scripts.py``: splits a script into statements.
+"""

@@ -1,0 +1,112 @@
+"""The clock and the random numbers of SQL.
+
+SQLite asks the operating system for both, and Python cannot change that.  But a connection may replace the functions.
+Then statements, triggers, views and the defaults of columns all call the replacements.
+
+House rule: a call that does not ask for the present time has the result of SQLite's own function.  So an index on a
+date is also right in the ``sqlite3`` shell.
+"""
+
+import functools
+import hashlib
+import sqlite3
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from typing import Any
+
+TIME_ARGUMENTS = {"date": 0, "time": 0, "datetime": 0, "julianday": 0, "unixepoch": 0, "strftime": 1, "timediff": 0}
+"""The place of each function's first time value.  If it is missing, the function uses the present time."""
+
+KEYWORDS = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
+
+LONGEST_BLOB = 1_000_000_000
+"""Bytes, as in SQLite."""
+
+_LONGEST_WORD = len("subsecond")
+
+DateCall = Callable[..., Any]
+"""Gets the name of a function, and its arguments."""
+
+
+class Builtins:
+    """Calls SQLite's own functions, on a connection that has no replacements."""
+
+    def __init__(self) -> None:
+        self._connection = sqlite3.Connection(":memory:", check_same_thread=False)
+
+    def call(self, name: str, arguments: Sequence[Any]) -> Any:
+        return self.value(f"{name}({', '.join('?' * len(arguments))})", arguments)
+
+    def value(self, expression: str, arguments: Sequence[Any]) -> Any:
+        return self._connection.execute(f"select {expression}", arguments).fetchone()[0]
+
+    def moment(self, seconds: float) -> str:
+        """Seconds since 1970, as a time value in UTC."""
+        return str(self.value("strftime('%Y-%m-%d %H:%M:%fZ', ?, 'unixepoch')", [seconds]))
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+def replace_clock(connection: sqlite3.Connection, call: DateCall) -> None:
+    for name in _date_functions():
+        # Indexes and generated columns accept only deterministic functions.
+        sqlite3.Connection.create_function(connection, name, -1, functools.partial(call, name), deterministic=True)
+
+
+@functools.cache
+def _date_functions() -> list[str]:
+    """Those that this version of SQLite has."""
+    with closing(sqlite3.Connection(":memory:")) as connection:
+        known = {name for name, *_ in connection.execute("pragma function_list")}
+    return [name for name in TIME_ARGUMENTS if name in known]
+
+
+def asks_for_present(name: str, arguments: Sequence[Any]) -> bool:
+    return list(arguments) != with_present(name, arguments, "")
+
+
+def with_present(name: str, arguments: Sequence[Any], present: str) -> list[Any]:
+    """The arguments of a date function, with this time wherever they mean the present one."""
+    place = TIME_ARGUMENTS[name]
+    before = arguments[:place]
+    times = list(arguments[place:])
+    if len(arguments) == place or (times and _word(times[0]) in ("subsec", "subsecond")):
+        times.insert(0, "now")
+    return [*before, *(present if _word(each) == "now" else each for each in times)]
+
+
+def asks_for_time_zone(name: str, arguments: Sequence[Any]) -> bool:
+    modifiers = arguments[TIME_ARGUMENTS[name] + 1 :]
+    return any(_word(each) in ("localtime", "utc") for each in modifiers)
+
+
+def _word(value: object) -> str:
+    """The beginning of the text as which SQLite reads an argument."""
+    if isinstance(value, bytes):
+        value = value[: _LONGEST_WORD + 1].decode("latin-1")
+    if not isinstance(value, str):
+        return ""
+    return value[: _LONGEST_WORD + 1].partition("\0")[0].lower()
+
+
+class Draws:
+    """The random numbers of one entry.  Stored data relies on them, so they must never change."""
+
+    def __init__(self, index: int, time: float, purpose: str) -> None:
+        """``purpose`` tells apart the calls for one entry: a command, an expiry and a migration."""
+        self._index = index
+        self._time = time
+        self._purpose = purpose
+        self._count = 0
+
+    def blob(self, size: int) -> bytes:
+        if size > LONGEST_BLOB:
+            raise OverflowError  # Python tells SQLite that it is too big.
+        self._count += 1
+        seed = f"{self._purpose} {self._index} {float(self._time).hex()} {self._count}"
+        return hashlib.shake_256(seed.encode()).digest(max(size, 1))
+
+    def integer(self) -> int:
+        """As in SQLite, never the lowest integer, on which ``abs`` fails."""
+        return max(int.from_bytes(self.blob(8), signed=True), 1 - 2**63)

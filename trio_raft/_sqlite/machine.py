@@ -1,0 +1,240 @@
+"""``ReplicatedSQLite``: the class.  It imports ``sqlite3`` at its first use, because Python may be built without it."""
+
+import inspect
+import os
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from functools import wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
+
+from trio_raft._calls.database_hooks import DatabaseHooks, DatabaseRead, Owner
+from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._replicated.machine import Replicated
+from trio_raft._runtime.topics import is_run_by_node
+from trio_raft._types.entry import LogIndex
+from trio_raft._values.method_calls import Command, Query
+from trio_raft.abc import Committed, SavedState
+
+if TYPE_CHECKING:
+    import sqlite3
+
+    from trio_raft._sqlite.database import Database
+    from trio_raft._sqlite.readers import Pin
+
+
+class ReplicatedSQLite(Replicated, DatabaseHooks):
+    """Replicate an SQLite database: commands change it through ``self.db``, and queries read it.
+
+    ::
+
+        class Notes(trio_raft.ReplicatedSQLite):
+            migrations = ["create table notes (text, added default current_timestamp)"]
+
+            @trio_raft.command
+            def add(self, text: str) -> None:
+                self.db.execute("insert into notes (text) values (?)", (text,))
+
+    ``path`` is this member's file, which is created if it is missing.  ``open_node`` raises ConfigurationError for the
+    file of another member, cluster or program, and for a migration that was edited after it had run.
+
+    Each command is one transaction.  An exception rolls it back, and reaches the caller as in ``Replicated``: an error
+    of SQL as ``MethodFailed``.  A full disk or a damaged file stops this node with StorageError instead.
+
+    The time of SQL is log time, and a command's random numbers are the same on all members, so they are no secret.  SQL
+    that would differ between members raises ``sqlite3.NotSupportedError``.
+
+    Queries and the functions of ``Node.read`` run in threads, beside the commands.  Each sees one committed state.
+    Cancelled: their SQL is interrupted.
+
+    The class statement raises TypeError for annotated attributes, because all state is in the database.
+    """
+
+    __slots__ = ("_raft_database", "_raft_path", "_raft_pin")
+    if TYPE_CHECKING:
+        _raft_path: Path | None
+        _raft_database: Database | None
+        _raft_pin: Pin | None
+        """Set in the read-only copy of the machine that a query gets."""
+    __raft_slots__ = (*Replicated.__raft_slots__, *__slots__)
+    __raft_settings__ = (*Replicated.__raft_settings__, "migrations")
+
+    runs_in_thread = True
+
+    migrations: ClassVar[Sequence[str]] = ()
+    """SQL scripts that make and change the schema.  Only append to them.
+
+    New ones run at one entry, once all members have them.  ``state_version`` is their number plus one, so in a command
+    ``self.entry.version > 2`` says that the second has run.  To enforce foreign keys, put ``pragma foreign_keys = on``
+    into one."""
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        _check_class(cls)
+        super().__init_subclass__(**options)
+        for name in cls.__raft_body__.attributes:
+            raise TypeError(f"{cls.__name__}.{name} would not be stored. Keep it in a table, or annotate it ClassVar")
+        cls.state_version = FIRST_VERSION + len(cls.migrations)
+        _wait_for_tables(cls, "next_expiry", meanwhile=None)
+        _wait_for_tables(cls, "status_figures", meanwhile=())
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        is_file = os.fspath(path) != ":memory:"
+        object.__setattr__(self, "_raft_path", Path(path).absolute() if is_file else Path(path))
+
+    @property
+    def db(self) -> "sqlite3.Connection":
+        """The connection of the running command, or a read-only one in a query.  Do not keep it, or its cursors.
+
+        On an instance that no node has, as in a unit test, the first use runs all migrations; the path may then be
+        ``":memory:"``.  On a running node's object, other threads get a RuntimeError: use ``Node.read``.
+        """
+        if self._raft_pin is not None:
+            return self._raft_pin.db
+        database = self._raft_database or self._raft_open_without_node()
+        if database.is_without_node:
+            database.connection.time = self.entry.time
+        elif is_run_by_node(self) and database.thread != threading.get_ident():
+            raise RuntimeError(f"a node runs this {type(self).__name__}. Read it with node.query or node.read")
+        return database.connection
+
+    def connection_opened(self, db: "sqlite3.Connection") -> None:
+        """Set up a new connection: its ``row_factory``, functions, collations, or a pragma like ``cache_size``.
+
+        Optional.  Called for the connection of the commands and for each of the queries, in any thread.  It must not
+        write, and must do the same on all members.  ``db.create_function`` may replace any function of SQLite.
+        """
+
+    @Replicated.entry.getter  # type: ignore[attr-defined, untyped-decorator]
+    def entry(self) -> Committed[Any]:
+        """See ``Replicated.entry``."""
+        if self._raft_pin is not None:
+            raise RuntimeError(f"{type(self).__name__}.entry is known only in a command: pass on what you need of it")
+        return super().entry
+
+    # ------------------------------------------------------------------------------------ as a state machine
+
+    def applied_index(self) -> LogIndex:
+        """Open the database.  Only a node should call this and the next methods."""
+        return self._raft_open().applied_index()
+
+    def apply(self, entry: Committed[Command[Any]]) -> Any:
+        """Call the command's method as a transaction."""
+        return self._raft_open().apply(entry, super().apply)
+
+    def query(self, question: Query[Any], /) -> Any:
+        """Call the query's method on a read-only connection."""
+        if self._raft_pin is not None:
+            return super().query(question)
+        time = self._raft_open().connection.time
+        return self._raft_read(time).run(lambda view: view.query(question))
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Pin the present state.  The iterator copies it."""
+        return self._raft_open().snapshot()
+
+    def restore(self, state: SavedState) -> None:
+        """Replace the database in one transaction."""
+        self._raft_open().restore(state)
+
+    def state_digest(self) -> object:
+        """Pin the present state.  The node hashes its rows in a thread."""
+        return self._raft_open().digest()
+
+    def node_closed(self) -> None:
+        """Close the database.  If you override this, call it."""
+        database = self._raft_database
+        object.__setattr__(self, "_raft_database", None)
+        if database is not None:
+            database.close()
+
+    # ------------------------------------------------------------------------------------ for the node
+
+    def _raft_claim(self, owner: Owner) -> None:
+        self._raft_open().claim(owner)
+
+    def _raft_batch(self) -> AbstractContextManager[None]:
+        return self._raft_open().batch()
+
+    def _raft_read(self, time: float) -> DatabaseRead:
+        return (self._raft_database or self._raft_open()).read(time, self._raft_view)
+
+    def _raft_view(self, pin: "Pin") -> Self:
+        view = self.__new__(type(self))
+        vars(view).update(vars(self), state_version=pin.version)
+        object.__setattr__(view, "_raft_pin", pin)
+        return view
+
+    @contextmanager
+    def _raft_during(self, entry: Committed[None]) -> Iterator[None]:
+        with super()._raft_during(entry), self._raft_open().hook(entry):
+            yield
+
+    def _raft_require_readable(self, pieces: Iterable[bytes]) -> None:
+        from trio_raft._sqlite.database import file_in  # noqa: PLC0415
+
+        file_in(pieces, type(self).__name__, self.migrations)
+
+    def _raft_as_transaction(self, command: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(command)
+        def call(*arguments: Any, **named: Any) -> Any:
+            database = None if self._raft_pin else self._raft_database or self._raft_open_without_node()
+            if database is None or database.writer.is_in_method:
+                return command(*arguments, **named)
+            return database.call_without_node(self.entry, lambda: command(*arguments, **named))
+
+        return call
+
+    # ------------------------------------------------------------------------------------ opening
+
+    def _raft_open(self) -> "Database":
+        if self._raft_database is not None and self._raft_database.is_without_node:
+            ReplicatedSQLite.node_closed(self)
+        return self._raft_database or self._raft_connect()
+
+    def _raft_open_without_node(self) -> "Database":
+        database = self._raft_connect()
+        try:
+            database.use_without_node(self.entry)
+        except BaseException:
+            ReplicatedSQLite.node_closed(self)
+            raise
+        return database
+
+    def _raft_connect(self) -> "Database":
+        from trio_raft._sqlite.database import Database, Definition  # noqa: PLC0415
+
+        name = type(self).__name__
+        if self._raft_path is None:
+            raise TypeError(f"{name}.__init__ must call super().__init__(path)")
+        database = Database(Definition(name, self._raft_path, tuple(self.migrations), self.connection_opened))
+        object.__setattr__(self, "_raft_database", database)
+        return database
+
+
+def _wait_for_tables(cls: type[ReplicatedSQLite], hook: str, *, meanwhile: object) -> None:
+    """A node calls these hooks from its start on, but a new database gets its tables at an entry."""
+    method = getattr(cls, hook)
+    if method is getattr(ReplicatedSQLite, hook) or not inspect.isfunction(method):
+        return
+
+    @wraps(method)
+    def call(self: ReplicatedSQLite, *arguments: Any, **named: Any) -> Any:
+        database = self._raft_database
+        return method(self, *arguments, **named) if database is None or database.has_tables() else meanwhile
+
+    setattr(cls, hook, call)
+
+
+def _check_class(cls: type[ReplicatedSQLite]) -> None:
+    """Raises TypeError."""
+    name = cls.__name__
+    migrations = cast("object", cls.migrations)
+    if not isinstance(migrations, list | tuple) or not all(isinstance(each, str) for each in cast("Any", migrations)):
+        raise TypeError(f"{name}.migrations must be a list of SQL scripts, each a str")
+    if "state_version" in vars(cls):
+        raise TypeError(f"{name}.state_version follows from the migrations. To raise it, append one; it may be empty")
+    if not cls.runs_in_thread:
+        raise TypeError(f"{name}.runs_in_thread must stay True, because SQLite waits for the disk")
+    if cast("object", cls.db) is not vars(ReplicatedSQLite)["db"]:
+        raise TypeError(f"{name}.db needs another name: trio_raft.ReplicatedSQLite uses this one")

@@ -1,0 +1,111 @@
+"""What a database says about itself (``docs/stored-layouts.md``), and whether a node may use it.
+
+``_trio_raft`` has one row, which differs between members.  ``_trio_raft_migrations`` is replicated like any table.
+
+House rule: a file that is refused is left as it is.
+"""
+
+import sqlite3
+from typing import NamedTuple
+
+from trio_raft._calls.database_hooks import Owner
+from trio_raft._errors import ConfigurationError, IncompatibleVersion
+from trio_raft._sqlite.connection import Connection, code_of
+
+FORMAT = 1
+
+PAGE_BYTES = 4096
+"""The same on all members, because a restore cannot change it."""
+
+NO_NODE = Owner("", "", "")
+"""Has written the file by calling methods on an instance."""
+
+_COLUMNS = "format, applied, cluster_id, node_id, incarnation, tried_migrations"
+
+_TABLES = (
+    f"create table _trio_raft (id integer primary key, {_COLUMNS})",
+    "create table _trio_raft_migrations (number integer primary key, script text, foreign_keys integer)",
+    f"insert into _trio_raft (id, format, applied) values (0, {FORMAT}, 0)",
+)
+
+STORE_INDEX = "replace into _trio_raft values (0, ?, ?, ?, ?, ?, ?)"
+"""No update: this also resets ``last_insert_rowid()``, which would otherwise tell whether the member has restarted."""
+
+
+class Label(NamedTuple):
+    """The row of ``_trio_raft``."""
+
+    format: int
+    applied: int
+    cluster_id: str | None
+    """None until somebody uses the file."""
+    node_id: str | None
+    incarnation: str | None
+    tried_migrations: str | None
+    """The hash of the list with which a node has last started."""
+
+    @property
+    def owner(self) -> Owner | None:
+        return None if self.cluster_id is None else Owner(self.cluster_id, self.node_id or "", self.incarnation or "")
+
+    def owned_by(self, owner: Owner) -> "Label":
+        return self._replace(cluster_id=owner.cluster_id, node_id=owner.node_id, incarnation=owner.incarnation)
+
+
+def read_label(db: Connection) -> Label | None:
+    """None if the database is empty.  Raises ConfigurationError, IncompatibleVersion and sqlite3.Error."""
+    try:
+        names = [name for (name,) in db.run("select name from sqlite_master")]
+    except sqlite3.DatabaseError as error:
+        if code_of(error) != sqlite3.SQLITE_NOTADB:
+            raise
+        problem = f"{db.path} is no SQLite database, or its header is damaged"
+        raise ConfigurationError("", f"{problem}. It was left as it is. {_USE_ANOTHER}") from None
+    if not names:
+        return None
+    if "_trio_raft" not in names:
+        raise ConfigurationError(
+            "",
+            f"{db.path} is the database of another program, and was left as it is. Pass the path of a new file, and "
+            f"load the data by commands, so that all members get it",
+        )
+    [(found,)] = db.run("select format from _trio_raft")
+    if found > FORMAT:
+        raise IncompatibleVersion(f"the database {db.path}", found=found, supported=FORMAT)
+    return Label(*db.run(f"select {_COLUMNS} from _trio_raft")[0])
+
+
+def create_tables(db: Connection) -> None:
+    """In an empty database.  Raises sqlite3.Error."""
+    db.run("pragma auto_vacuum = none")
+    db.run(f"pragma page_size = {PAGE_BYTES}")
+    db.run("pragma journal_mode = wal")
+    db.run("begin immediate")
+    if read_label(db) is None:  # Another process may have been faster.
+        for statement in _TABLES:
+            db.run(statement)
+    db.run("commit")
+
+
+def require_owner(db: Connection, label: Label, owner: Owner) -> None:
+    """Raises ConfigurationError unless this node may use the database."""
+    found = label.owner
+    if found is None or found == owner:
+        return
+    if found == NO_NODE:
+        problem = "was written without a node, so the other members lack its data"
+    elif found.cluster_id != owner.cluster_id:
+        problem = f"belongs to the cluster {found.cluster_id!r}, not to {owner.cluster_id!r}"
+    elif found.node_id != owner.node_id:
+        problem = f"belongs to the member {found.node_id!r}, and {owner.node_id!r} needs a file of its own"
+    elif label.applied:
+        problem = "belongs to another data directory of this name, which was emptied or replaced"
+    else:
+        return
+    raise ConfigurationError("", f"{db.path} {problem}. It was left as it is. {_USE_ANOTHER}")
+
+
+_USE_ANOTHER = (
+    "Pass another path, or move the file away together with its -wal and -shm: the node builds a new database from "
+    "what the cluster has"
+)

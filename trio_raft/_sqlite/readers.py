@@ -1,0 +1,134 @@
+"""Read-only connections.  In WAL mode, each sees one committed state while the commands go on.
+
+A ``Pin`` holds that state by a statement that it leaves unfinished.  That also makes an interrupt reliable: SQLite
+forgets one only when the connection has no running statement.
+
+House rule: a connection is idle here, or belongs to one ``Pin``.  Only its owner closes it.
+"""
+
+import sqlite3
+import threading
+from collections.abc import Callable
+from typing import Any, NoReturn, Self, TypeVar
+
+from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._sqlite.connection import Connection, code_of, host_error
+from trio_raft._sqlite.permissions import NO_WRITES, refusal_in_query
+
+T = TypeVar("T")
+
+_PIN = "select count(*) from _trio_raft_migrations union all select 0"
+
+
+class ReadConnection(Connection):
+    def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
+        if code_of(error) == sqlite3.SQLITE_READONLY:
+            raise sqlite3.NotSupportedError(NO_WRITES) from None
+        super().fail(error)
+
+    def _judge(self, action: int, first: str, second: str) -> str:
+        return refusal_in_query(action, first, second)
+
+
+class Readers:
+    """Any thread may use it.  The node's workers bound the number of connections."""
+
+    def __init__(self, connect: Callable[[], ReadConnection]) -> None:
+        self._connect = connect
+        self._lock = threading.RLock()  # The garbage collector may release a pin while this thread has the lock.
+        self._idle: list[ReadConnection] = []
+        self._busy: set[ReadConnection] = set()
+        self._is_closed = False
+
+    def take(self) -> ReadConnection:
+        """Raises OSError, and what ``connection_opened`` raises."""
+        with self._lock:
+            db = self._idle.pop() if self._idle else None
+        db = db or self._connect()
+        with self._lock:
+            self._busy.add(db)
+        return db
+
+    def give_back(self, db: ReadConnection) -> None:
+        with self._lock:
+            self._busy.discard(db)
+            if not self._is_closed:
+                self._idle.append(db)
+                return
+        db.shut()
+
+    def close(self) -> None:
+        """Busy connections are interrupted, and closed when they come back."""
+        with self._lock:
+            self._is_closed = True
+            for db in list(self._busy):
+                sqlite3.Connection.interrupt(db)
+            while self._idle:
+                self._idle.pop().shut()
+
+
+class Pin:
+    """The last committed state, until it is released or becomes garbage.  Meanwhile, the write-ahead log grows."""
+
+    _cursor: sqlite3.Cursor | None = None
+
+    def __init__(self, readers: Readers) -> None:
+        """Raises OSError, and what ``connection_opened`` raises."""
+        self._readers = readers
+        self.db = readers.take()
+        self._cursor = sqlite3.Cursor(self.db)
+        try:
+            [migrations] = self._cursor.execute(_PIN).fetchone()
+        except sqlite3.Error as error:
+            self.release()
+            raise host_error(error, self.db.path) from error
+        self.version: int = FIRST_VERSION + migrations
+
+    def release(self) -> None:
+        """Idempotent."""
+        if self._cursor is not None:
+            self._cursor.close()
+            self._cursor = None
+            self._readers.give_back(self.db)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def __del__(self) -> None:
+        self.release()
+
+
+class QueryRun:
+    """The ``DatabaseRead`` of ``_calls/database_hooks.py``."""
+
+    def __init__(self, readers: Readers, time: float, view: Callable[[Pin], object]) -> None:
+        """``view`` makes the read-only machine."""
+        self._readers = readers
+        self._time = time
+        self._view = view
+        self._lock = threading.Lock()
+        self._running: ReadConnection | None = None
+        self._is_interrupted = False
+
+    def run(self, function: Callable[[Any], T]) -> T:
+        with Pin(self._readers) as pin:
+            pin.db.time = self._time
+            with self._lock:
+                if self._is_interrupted:
+                    raise InterruptedError("the query was cancelled")
+                self._running = pin.db
+            try:
+                return function(self._view(pin))
+            finally:
+                with self._lock:
+                    self._running = None
+                pin.db.finish_method()
+
+    def interrupt(self) -> None:
+        with self._lock:
+            self._is_interrupted = True
+            if self._running is not None:
+                sqlite3.Connection.interrupt(self._running)

@@ -1,0 +1,138 @@
+"""A snapshot is one line of JSON, with ``HEADER`` and the migrations that have run, and then a copy of the file.
+
+Both directions go through a temporary file beside the database, and SQLite's backup.  So they take little memory, and
+queries go on.  The database itself must not be read as a plain file: closing that would release SQLite's locks.
+
+House rule: a damaged database gives no snapshot.  It would replace the log, and reach other members.
+"""
+
+import errno
+import json
+import shutil
+import sqlite3
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from itertools import chain
+from pathlib import Path
+from typing import NamedTuple
+
+from trio_raft._log_text import with_log_text
+from trio_raft._sqlite.connection import Connection, host_error
+from trio_raft._sqlite.migrations import scripts_in
+from trio_raft._sqlite.own_tables import PAGE_BYTES, STORE_INDEX, Label
+from trio_raft._sqlite.readers import Pin
+
+HEADER = ["trio_raft.ReplicatedSQLite", 1]
+
+CHUNK_BYTES = 1 << 20
+
+_PURPOSES = ("snapshot", "restore")
+
+
+class Contents(NamedTuple):
+    migrations: list[str]
+    file: Iterable[bytes]
+
+
+def chunks_of(pin: Pin) -> Iterator[bytes]:
+    """Releases the pin as early as it can.  Raises OSError."""
+    path = pin.db.path
+    with _temporary(path, "snapshot") as copy:
+        try:
+            with pin:
+                migrations = scripts_in(pin.db)
+                _require_room(pin.db)
+                _require_intact(pin.db)
+                with closing(_without_journal(copy)) as target:
+                    _copy(pin.db, target)
+        except sqlite3.Error as error:
+            raise with_log_text(host_error(error, path)) from error
+        file = copy.open("rb")
+    with file:
+        yield json.dumps([HEADER, migrations]).encode() + b"\n"
+        while chunk := file.read(CHUNK_BYTES):
+            yield chunk
+
+
+def _require_room(db: Connection) -> None:
+    """On a full disk, the next command would stop the node."""
+    [(pages,)] = db.run("pragma page_count")
+    needed = 2 * pages * PAGE_BYTES
+    if shutil.disk_usage(db.path).free < needed:
+        problem = f"a snapshot needs {needed} free bytes, twice the size of the database"
+        raise with_log_text(OSError(errno.ENOSPC, problem, str(db.path)))
+
+
+def _require_intact(db: Connection) -> None:
+    if db.run("pragma quick_check(1)") != [("ok",)]:
+        problem = "the database is damaged. Stop this node, and move the file away together with its -wal and -shm"
+        raise with_log_text(OSError(errno.EIO, problem, str(db.path)))
+
+
+def contents_of(chunks: Iterable[bytes]) -> Contents:
+    """Reads only the first line.  Raises ValueError."""
+    remaining = iter(chunks)
+    beginning = json.dumps([HEADER]).encode()[:-1]
+    data = b""
+    for chunk in remaining:
+        data += chunk
+        if not beginning.startswith(data[: len(beginning)]):
+            break
+        line, end, rest = data.partition(b"\n")
+        if end:
+            return Contents(json.loads(line)[1], chain([rest], remaining))
+    raise with_log_text(ValueError("the snapshot was not written by this version of trio_raft.ReplicatedSQLite"))
+
+
+def restore(db: Connection, file: Iterable[bytes], label: Label) -> None:
+    """Replace the database in one transaction.  Raises OSError and sqlite3.Error."""
+    with _temporary(db.path, "restore") as copy:
+        with copy.open("wb") as output:
+            output.writelines(file)
+        with closing(_without_journal(copy)) as source:
+            source.execute(STORE_INDEX, label)
+            _copy(source, db)
+
+
+def remove_leftovers(path: Path) -> None:
+    """Of a crash."""
+    for purpose in _PURPOSES:
+        _remove(Path(f"{path}-{purpose}"))
+
+
+def _without_journal(copy: Path) -> sqlite3.Connection:
+    connection = sqlite3.Connection(copy, isolation_level=None)
+    try:
+        connection.execute("pragma synchronous = off")
+        connection.execute("pragma journal_mode = off")
+    except sqlite3.Error:
+        connection.close()
+        raise
+    return connection
+
+
+def _copy(source: sqlite3.Connection, target: sqlite3.Connection) -> None:
+    def give_up_if_locked(status: int, _remaining: int, _total: int) -> None:
+        """Python would try again for ever."""
+        if status in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+            raise sqlite3.OperationalError("database is locked")
+
+    sqlite3.Connection.backup(source, target, progress=give_up_if_locked)
+
+
+@contextmanager
+def _temporary(path: Path, purpose: str) -> Iterator[Path]:
+    """An empty file that nobody may read who may not read the database."""
+    copy = Path(f"{path}-{purpose}")
+    _remove(copy)
+    try:
+        copy.touch(mode=0o600)
+        yield copy
+    finally:
+        _remove(copy)
+
+
+def _remove(copy: Path) -> None:
+    for suffix in ("", "-wal", "-shm", "-journal"):
+        with suppress(FileNotFoundError):
+            Path(f"{copy}{suffix}").unlink()
