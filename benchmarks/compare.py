@@ -9,9 +9,9 @@ Columns:
                              run in a separate client process
   others_percent             the part of the machine that other programs used meanwhile
   figure, lowest, highest    for clients: per_second divided by its_per_second within one round, or KiB; the median
-                             and the extremes. For store, fleet, schedules, workers, replicated and gateway-watchers:
-                             the column ours divided by the column its. For gateway: trio_raft's per_second divided by
-                             etcd's, or in a baseline's row by the baseline's
+                             and the extremes. For store, fleet, schedules, workers, replicated, sqlite and
+                             gateway-watchers: the column ours divided by the column its. For gateway: trio_raft's
+                             per_second divided by etcd's, or in a baseline's row by the baseline's
   member_cpu_us              processor time per request of the member that the callers are connected to
 
 Compare only figures of one run on a quiet machine.
@@ -53,10 +53,11 @@ from comparison.program import (
 )
 from comparison.queue_peers import ARQ, PGQUEUER
 from comparison.replicated import PYSYNCOBJ
+from comparison.sqlite import DQLITE
 from comparison.systems import ETCD, HASHICORP, SKELETON, SUBJECT, System, baseline, etcd_at, hashicorp_at
 from comparison.tables import Row
 
-SYSTEMS = {system.name: system for system in (SUBJECT, SKELETON, HASHICORP, ETCD, ARQ, PGQUEUER, PYSYNCOBJ)}
+SYSTEMS = {system.name: system for system in (SUBJECT, SKELETON, HASHICORP, ETCD, ARQ, PGQUEUER, PYSYNCOBJ, DQLITE)}
 
 QUIET_PERCENT = 5.0
 """If other programs use more of the machine than this, the figures are no reference."""
@@ -105,6 +106,7 @@ async def run(arguments: argparse.Namespace) -> int:
             stalled=arguments.stalled,
             jobs=arguments.jobs,
             processes=arguments.processes,
+            mebibytes=arguments.mebibytes,
         )
         await measure.measure(plan, results)
 
@@ -209,20 +211,21 @@ def read_arguments() -> argparse.Namespace:
         type=counts,
         metavar="C,C,...",
         help="numbers of callers (default: 64 for the store and nodes, 16 for gateway and gateway-watchers, "
-        "1,16,64,256,1024 for the embedded writes of overview); for workers the concurrency (default: 1,8,64)",
+        "1,64 for sqlite, 1,16,64,256,1024 for the embedded writes of overview); for workers the concurrency "
+        "(default: 1,8,64)",
     )
     parser.add_argument(
         "--rounds",
         type=count,
         metavar="N",
-        help="number of rounds (default: 4, overview, fleet, schedules, workers and replicated 3, clients and crowd 5, "
-        "failover 10, certificates 21, store-size and store-jobs 1)",
+        help="number of rounds (default: 4, overview, fleet, schedules, workers, replicated and sqlite 3, "
+        "clients and crowd 5, failover 10, certificates 21, store-size and store-jobs 1)",
     )
     parser.add_argument(
         "--seconds",
         type=positive,
         metavar="S",
-        help="time of each measurement (default: 2, clients, crowd, fleet, schedules, workers, replicated, "
+        help="time of each measurement (default: 2, clients, crowd, fleet, schedules, workers, replicated, sqlite, "
         "store-size and store-jobs 1, certificates 0.4)",
     )
     parser.add_argument("--minutes", type=positive, default=60.0, metavar="M", help="store-steady only (default: 60)")
@@ -251,6 +254,13 @@ def read_arguments() -> argparse.Namespace:
     )
     parser.add_argument(
         "--processes", type=count, default=20, metavar="N", help="schedules: those of the load limit (default: 20)"
+    )
+    parser.add_argument(
+        "--mebibytes",
+        type=counts,
+        default=(200, 2048),
+        metavar="M,M,...",
+        help="sqlite: the databases of the load size (default and goals: 200,2048)",
     )
     parser.add_argument(
         "--baseline",

@@ -37,6 +37,7 @@ class Plan:
     stalled: int = 100
     jobs: int = 100_000
     processes: int = 20
+    mebibytes: Sequence[int] = (200, 2048)
 
     @property
     def warm_up_seconds(self) -> float:

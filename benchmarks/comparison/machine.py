@@ -133,6 +133,11 @@ def reset_peak_resident_bytes(process: int) -> None:
     Path(f"/proc/{process}/clear_refs").write_text("5")
 
 
+def written_bytes(process: int) -> int:
+    """The bytes that a process has written for a disk so far, also to files that were deleted since. 0 on a tmpfs."""
+    return int(Path(f"/proc/{process}/io").read_text().split("\nwrite_bytes:")[1].split()[0])
+
+
 def _busy_seconds() -> float:
     """The time that all processors together have worked so far, without waiting for disks."""
     user, nice, system, _idle, _waiting, interrupt, soft_interrupt, stolen = (

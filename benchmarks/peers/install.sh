@@ -1,7 +1,7 @@
 #!/bin/sh
-# Installs hashicorp/raft with boltdb, etcd, Redis and PostgreSQL from Debian's packages (apt-get, as root or through
-# sudo), and builds the programs with which benchmarks/compare.py drives them. It installs arq, pgqueuer, grpcio and
-# PySyncObj with pip, for the Python that will run compare.py: $PYTHON, or that of the checkout's .venv, or python3.
+# Installs hashicorp/raft with boltdb, etcd, dqlite, Redis and PostgreSQL from Debian's packages (apt-get, as root or
+# through sudo), and builds the programs with which benchmarks/compare.py drives them. It installs arq, pgqueuer, grpcio
+# and PySyncObj with pip, for the Python that will run compare.py: $PYTHON, or that of the checkout's .venv, or python3.
 #
 # The programs go to ${XDG_CACHE_HOME:-~/.cache}/trio_raft-benchmarks; remove that directory to uninstall them. If one
 # system fails, the script reports it, installs the others and ends with status 1.
@@ -10,7 +10,7 @@ cd "$(dirname "$0")" || exit 1
 
 PEERS="${XDG_CACHE_HOME:-$HOME/.cache}/trio_raft-benchmarks"
 PACKAGES='golang-go golang-github-hashicorp-raft-dev golang-github-hashicorp-raft-boltdb-dev etcd-server
-    golang-etcd-server-dev redis-server postgresql'
+    golang-etcd-server-dev redis-server postgresql go-dqlite libdqlite-dev golang-github-canonical-go-dqlite-dev gcc'
 QUEUES='arq==0.28.0 async-timeout pgqueuer[asyncpg]==1.6.0' # arq needs async-timeout on Python before 3.11.3.
 [ -n "${PYTHON:-}" ] || PYTHON=$(command -v ../../.venv/bin/python || echo python3)
 
@@ -56,6 +56,8 @@ as_root env DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-re
     failed 'packages are missing'
 go_program hashicorp hashicorp
 go_program etcd-client etcd
+export CGO_LDFLAGS_ALLOW=-Wl,-z,now # go-dqlite links with this flag.
+go_program dqlite dqlite
 # shellcheck disable=SC2086  # a list of packages
 python_packages queues $QUEUES || failed 'arq and pgqueuer are missing'
 python_packages grpc grpcio==1.86.1 || failed 'grpcio is missing'
@@ -63,6 +65,7 @@ python_packages pysyncobj pysyncobj==0.3.17 || failed 'PySyncObj is missing'
 {
     echo "hashicorp $(package_version golang-github-hashicorp-raft-dev)"
     echo "etcd $(package_version etcd-server)"
+    echo "dqlite $(package_version libdqlite-dev), with go-dqlite $(package_version go-dqlite)"
 } > "$PEERS/versions"
 echo "Installed in $PEERS:"
 cat "$PEERS/versions"

@@ -30,6 +30,7 @@ from comparison import (
     plain,
     replicated,
     schedules,
+    sqlite,
     store,
     store_size,
     store_steady,
@@ -125,7 +126,7 @@ def test_every_measurement_has_a_run():
     assert set(MEASURES) == {
         *("clients", "nodes", "failover-silent", "store-size", "store-jobs", "store-steady", "store"),
         *("overview", "failover", "gateway", "gateway-watchers", "workers", "fleet", "certificates", "crowd"),
-        *("schedules", "replicated"),
+        *("schedules", "replicated", "sqlite"),
     }
 
 
@@ -160,6 +161,34 @@ async def test_replicated_size(table, state):
     rows = await table("replicated", f"--loads={state}", "--keys=3000")
     assert all(row["figure"] > 0 for row in rows if "goal" not in row)
     assert (rows[-1]["what"], rows[-1]["goal"]) == (f"{state}, in all: elections", "0")
+
+
+@pytest.mark.usefixtures("warm_starts")
+async def test_sqlite(table):
+    """Without dqlite, only the slowest insert has a verdict."""
+    rows = await table("sqlite", "--loads=inserts,reads,long-query", "--callers=4")
+    rates = ["inserts/s, 4 callers", "reads/s, 4 callers, linearizable", "reads/s, 4 callers, lease"]
+    assert [row["what"] for row in rows[:3]] == rates
+    assert all(row["ours"] > 0 for row in rows)
+    assert [row["what"] for row in rows if row.get("met")] == [sqlite.SLOWEST]
+
+
+@pytest.mark.usefixtures("warm_starts")
+async def test_sqlite_size(table):
+    rows = await table("sqlite", "--loads=size", "--mebibytes=1")
+    peaks = [row for row in rows if row["what"].endswith("peak MB")]
+    assert [row["ours"] > 10 for row in peaks] == [True] * 3
+    assert rows[-1]["what"] == "1 MiB, in all: elections"
+
+
+@pytest.mark.soak
+async def test_sqlite_of_dqlite(measure):
+    need(sqlite.DQLITE)
+    options = ("--systems=dqlite", "--loads=inserts,reads,long-query", "--callers=2")
+    found = await measure(compare, "sqlite", *options, *TINY, FOR_GO)
+    assert found["versions"]["dqlite"]
+    assert {"inserts/s, 2 callers", "reads/s, 2 callers", sqlite.SLOWEST} <= {row["what"] for row in found["table"]}
+    assert all(row["its"] > 0 for row in found["table"])
 
 
 @pytest.mark.soak

@@ -10,7 +10,7 @@ import gateway_client
 import pytest
 import throughput
 import trio
-from comparison import clients, gateway, gateway_watchers, overview, store, store_steady
+from comparison import clients, gateway, gateway_watchers, overview, sqlite, sqlite_size, store, store_steady
 from comparison.children import BenchmarkFailed, deadline, run_child
 from comparison.machine import held_ports
 from comparison.systems import BASELINE, ETCD, SKELETON, SUBJECT, baseline
@@ -99,6 +99,44 @@ def test_overview_compares_with_the_fastest_build(capsys: pytest.CaptureFixture[
         "| embedded writes/s, 1 caller | 100 | skeleton | 400 | 0.25 (0.25–0.25) |",
         "| embedded writes/s, 64 callers | 1,000 |  |  |  |",
     ]
+
+
+def test_sqlite_compares_with_the_best_pool() -> None:
+    """The best one has the highest median. Only pools with busy failures have a row for them."""
+    turns = {
+        (SUBJECT.name, 1, 0): (700, 700, 700),
+        (sqlite.DQLITE.name, 1, 0): (100, 100, 50),
+        (sqlite.DQLITE.name, 2, 30): (70, 70, 700),
+    }
+    rows: list[Row] = [
+        {"system": system, "do": "insert", "callers": 64, "connections": connections, "round": number}
+        | {"writes_per_second": rate, "busy_per_second": busy}
+        for (system, connections, busy), rates in turns.items()
+        for number, rate in enumerate(rates)
+    ]
+    rate, failures = sqlite.summarise(rows)
+    assert (rate["beside"], rate["figure"], rate["highest"], rate["met"]) == ("dqlite, 1 connection", 7, 14, "NO")
+    assert (failures["beside"], failures["its"]) == ("dqlite, 2 connections", 30)
+
+
+def test_sqlite_slowest_insert_counts_in_each_round() -> None:
+    rows: list[Row] = [
+        {"system": SUBJECT.name, "what": sqlite.SLOWEST, "round": number, "value": value}
+        for number, value in enumerate((10, 10, 101))
+    ]
+    [row] = sqlite.summarise(rows)
+    assert (row["ours"], row["met"]) == (10, "NO")
+
+
+def test_sqlite_sizes_are_beside_the_smallest() -> None:
+    figures = {f"load: {sqlite_size.WRITTEN}": (4, 6), f"verify: {sqlite_size.PEAK}": (50, 80), "elections": (0, 0)}
+    rows: list[Row] = [
+        {"system": SUBJECT.name, "what": what, "mebibytes": size, "round": 1, "value": value}
+        for what, values in figures.items()
+        for size, value in zip((200, 2048), values, strict=True)
+    ]
+    table = [(row["its"], row["figure"], row.get("met")) for row in sqlite.summarise(rows)]
+    assert table == [(4, 1.5, "yes"), (50, 1.6, "NO"), (0, None, None)]
 
 
 def test_store_steady_begins_with_a_full_history(capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,4 +1,4 @@
-// Package driven is shared by both Go programs: requests as JSON lines on standard input, answers on standard output,
+// Package driven is shared by the Go programs: requests as JSON lines on standard input, answers on standard output,
 // one request at a time; and callers that write in a closed loop.
 package driven
 

@@ -1,0 +1,215 @@
+"""``ReplicatedSQLite`` beside dqlite: inserts, point reads, and inserts during a long query.
+
+``sqlite_node.py`` and ``peers/dqlite/main.go`` answer ``leader``, ``usage``, and these requests::
+
+    {"do": "fill", "count": 4096,       {}, when the table has so many more rows
+     "command_bytes": 100}
+    {"do": "insert", "callers": 64,     as for ``propose``. dqlite's callers share so many connections, and it adds
+     "seconds": 1.0, "connections": 1,  ``busy``: how often an insert failed as busy, and was repeated
+     "command_bytes": 100}
+    {"do": "read", …,                   the same for reads of the first 4,096 rows. dqlite ignores the consistency
+     "consistency": "lease"}
+    {"do": "long query", "count": 9999, as for ``propose``: one caller inserts while a query reads so many rows.
+     "command_bytes": 100}              ``seconds`` is the time of the query
+"""
+
+import statistics
+import sys
+from collections.abc import Sequence
+from functools import partial
+
+import attrs
+
+from . import sqlite_size
+from .children import Answer
+from .interleaving import Plan, Results, Turn, one_round
+from .store import callers_in_words
+from .systems import BENCHMARKS, EXTRA_SECONDS, PEERS, SUBJECT, System
+from .tables import Row, at_least, by_round, side_by_side, yes_or_no
+from .writes import measure_request
+
+LOADS = ("inserts", "reads", "long-query", "size")
+
+COLUMNS = {
+    "what": "{}",
+    "ours": "{:,.1f}",
+    "beside": "{}",
+    "its": "{:,.1f}",
+    "figure": "{:,.2f}",
+    "lowest": "{:,.2f}",
+    "highest": "{:,.2f}",
+    "goal": "{}",
+    "met": "{}",
+}
+
+ROWS = 4096
+CONNECTIONS = (1, 2, 4, 16, 64)
+"""Sizes of dqlite's pool. The table compares with the best one."""
+CONSISTENCIES = ("linearizable", "lease")
+INSERT_GOALS = {1: 1, 64: 8}
+"""By the number of callers."""
+
+QUERY_TURNS = 5
+"""The long query lasts about so many turns."""
+TRIAL_STEPS_PER_SECOND = 1_000_000
+"""A shorter query finds the speed of the machine. It has so many steps for each second of a turn."""
+SLOWEST = "long query: slowest insert, ms"
+SLOWEST_GOAL_MS = 100
+
+ITEMS = System(SUBJECT.name, (sys.executable, str(BENCHMARKS / "sqlite_node.py")))
+
+DQLITE = System(
+    "dqlite",
+    (str(PEERS / "dqlite"),),
+    remark="a snapshot every 100,000 entries; its reads ask no other member, so they are not linearizable",
+    package="dqlite",
+    needs=PEERS / "dqlite",
+)
+
+
+def with_database(system: System) -> System:
+    """The subject runs another program here."""
+    return ITEMS if system == SUBJECT else system
+
+
+async def measure(plan: Plan, results: Results) -> None:
+    """Make one row for each round, system and figure."""
+    loads = plan.loads or LOADS
+    for number in range(plan.rounds):
+        if "inserts" in loads or "reads" in loads:
+            await one_round(plan, number, results, partial(_measure_rates, plan, loads))
+        if "long-query" in loads:
+            await one_round(plan, number, results, partial(_measure_long_query, plan))
+        if "size" in loads and ITEMS in plan.systems:
+            alone = attrs.evolve(plan, systems=[ITEMS])
+            for mebibytes in plan.mebibytes:
+                await one_round(alone, number, results, partial(sqlite_size.measure_turn, plan, mebibytes))
+
+
+async def _ask(plan: Plan, turn: Turn, do: str, **request: object) -> Answer:
+    timeout = EXTRA_SECONDS + 2 * QUERY_TURNS * plan.seconds
+    return await turn.cluster.servers[turn.leader].ask(
+        do=do, command_bytes=plan.command_bytes, within=timeout, **request
+    )
+
+
+async def _prepare(plan: Plan, turn: Turn) -> None:
+    await _ask(plan, turn, "fill", count=ROWS)
+    for do in ("insert", "read"):
+        await _ask(plan, turn, do, callers=4, connections=1, consistency="linearizable", seconds=plan.warm_up_seconds)
+
+
+async def _measure_rates(plan: Plan, loads: Sequence[str], turn: Turn) -> None:
+    await _prepare(plan, turn)
+    for callers in plan.callers:
+        pools = [size for size in CONNECTIONS if size <= callers] if turn.system == DQLITE else [1]
+        for connections in pools:
+            measure_rate = partial(_measure_rate, plan, turn, callers=callers, connections=connections)
+            if "inserts" in loads:
+                await measure_rate("insert")
+            if "reads" in loads and turn.system == DQLITE:
+                await measure_rate("read")
+            elif "reads" in loads:
+                for consistency in CONSISTENCIES:
+                    await measure_rate("read", consistency=consistency)
+
+
+async def _measure_rate(plan: Plan, turn: Turn, do: str, *, callers: int, connections: int, **labels: str) -> None:
+    answer: Answer = {}
+
+    async def load() -> Answer:
+        request = {"callers": callers, "connections": connections, "seconds": plan.seconds, **labels}
+        answer.update(await _ask(plan, turn, do, **request))
+        return answer
+
+    figures = await measure_request(turn.cluster, turn.leader, load, callers=callers, command_bytes=plan.command_bytes)
+    figures["busy_per_second"] = answer.get("busy", 0) / answer["seconds"]
+    turn.record(figures, do=do, callers=callers, connections=connections, **labels)
+    variant = _connections_in_words(connections) if turn.system == DQLITE else labels.get("consistency")
+    turn.report(f"{_rate_in_words(do, callers, variant)}: {figures['writes_per_second']:,.0f}")
+
+
+async def _measure_long_query(plan: Plan, turn: Turn) -> None:
+    await _prepare(plan, turn)
+    trial_steps = round(TRIAL_STEPS_PER_SECOND * plan.seconds)
+    trial = await _ask(plan, turn, "long query", count=trial_steps)
+    seconds = QUERY_TURNS * plan.seconds
+    without = await _ask(plan, turn, "insert", callers=1, connections=1, seconds=seconds)
+    during = await _ask(plan, turn, "long query", count=round(trial_steps * seconds / trial["seconds"]))
+    figures = {
+        "long query: seconds": during["seconds"],
+        "long query: inserts/s": during["writes"] / during["seconds"],
+        SLOWEST: during["max_ms"],
+        "no query: slowest insert, ms": without["max_ms"],
+    }
+    for what, value in figures.items():
+        turn.record({"value": value}, what=what)
+        turn.report(f"{what}: {value:,.1f}")
+
+
+def summarise(rows: list[Row]) -> list[Row]:
+    """Make one row for each rate and each figure, with its goal."""
+    return [
+        *_rates([row for row in rows if row.get("do") == "insert"]),
+        *_rates([row for row in rows if row.get("do") == "read"]),
+        *_long_query([row for row in rows if "what" in row and "mebibytes" not in row]),
+        *sqlite_size.summarise([row for row in rows if "mebibytes" in row]),
+    ]
+
+
+def _rates(rows: Sequence[Row]) -> list[Row]:
+    """Of one kind of call."""
+    table = []
+    for do, callers in dict.fromkeys((str(row["do"]), int(row["callers"] or 0)) for row in rows):
+        ours = [row for row in rows if row["callers"] == callers and row["system"] == ITEMS.name]
+        theirs = [row for row in rows if row["callers"] == callers and row["system"] == DQLITE.name]
+        beside, best = _best_pool(theirs)
+        for consistency in dict.fromkeys(row.get("consistency") for row in ours) or [None]:
+            rates = by_round([row for row in ours if row.get("consistency") == consistency], "writes_per_second")
+            row: Row = {"what": _rate_in_words(do, callers, consistency), "beside": beside, **side_by_side(rates, best)}
+            has_goal = do == "insert" and callers in INSERT_GOALS
+            table.append(at_least(INSERT_GOALS[callers], row) if has_goal else row)
+        table += _busy_failures(theirs, callers)
+    return table
+
+
+def _pools(rows: Sequence[Row], figure: str) -> dict[str, dict[object, float]]:
+    """A figure by round, for each of dqlite's pools."""
+    sizes = dict.fromkeys(int(row["connections"] or 0) for row in rows)
+    return {f"{DQLITE.name}, {_connections_in_words(size)}": by_round(rows, figure, connections=size) for size in sizes}
+
+
+def _best_pool(rows: Sequence[Row]) -> tuple[str | None, dict[object, float]]:
+    """The name and the rates of the one with the highest median."""
+    pools = _pools(rows, "writes_per_second")
+    return max(pools.items(), key=lambda pool: statistics.median(pool[1].values()), default=(None, {}))
+
+
+def _busy_failures(rows: Sequence[Row], callers: int) -> list[Row]:
+    what = f"busy failures/s, {callers_in_words(callers)}"
+    pools = _pools(rows, "busy_per_second")
+    return [
+        {"what": what, "beside": name, **side_by_side({}, busy)} for name, busy in pools.items() if any(busy.values())
+    ]
+
+
+def _long_query(rows: Sequence[Row]) -> list[Row]:
+    table = []
+    for what in dict.fromkeys(row["what"] for row in rows):
+        ours = by_round(rows, "value", what=what, system=ITEMS.name)
+        theirs = by_round(rows, "value", what=what, system=DQLITE.name)
+        row: Row = {"what": what, "beside": DQLITE.name if theirs else None, **side_by_side(ours, theirs)}
+        if what == SLOWEST and ours:
+            is_met = max(ours.values()) < SLOWEST_GOAL_MS
+            row |= {"goal": f"ours < {SLOWEST_GOAL_MS} in each round", "met": yes_or_no(is_met)}
+        table.append(row)
+    return table
+
+
+def _rate_in_words(do: str, callers: int, variant: object) -> str:
+    words = f"{do}s/s, {callers_in_words(callers)}"
+    return words if variant is None else f"{words}, {variant}"
+
+
+def _connections_in_words(connections: int) -> str:
+    return "1 connection" if connections == 1 else f"{connections} connections"
