@@ -129,6 +129,8 @@ class StorageError(RaftError):
     A failed sync is never repeated, because it is unknown what the disk then holds.  Next step: repair the disk, then
     start the node; recovery finds what is durable.  If the disk is not the cause, for example if too many files are
     open, ``advice`` says what to do instead.  The operating system's error is the ``__cause__``.
+
+    A ``ReplicatedSQLite`` also stops its node with it, if its file is damaged or cannot be written.
     """
 
     def __init__(self, path: Path, operation: str, problem: str, *, advice: str = "") -> None:
@@ -300,6 +302,9 @@ class MethodFailed(Rejected):
 
     ``method`` is its name, and ``exception`` that of the exception's class.  What a command had changed before it
     stays, on every server.  Next step: correct the method in a new ``state_version``.
+
+    In a ``ReplicatedSQLite``, the command is rolled back.  There this also reports errors of SQL, such as a violated
+    constraint, for which ``exception`` is ``"IntegrityError"``.
     """
 
     def __init__(self, method: str, exception: str, text: str) -> None:
