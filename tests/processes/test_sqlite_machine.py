@@ -5,14 +5,14 @@ import re
 import signal
 import sqlite3
 from contextlib import closing
-from unittest.mock import ANY
 
 import pytest
 import trio
-from sqlite_machine import CLUSTER_ID, NODES, BoxOffice, Buy, Hold
+from sqlite_machine import CLUSTER_ID, NODES, BoxOffice
 
 import trio_raft
 from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS, run_program, start_program
+from tests.support import box_office
 from tests.support.extent import extent
 from tests.support.ports import held_ports
 
@@ -69,7 +69,6 @@ class Servers:
 class Customers:
     def __init__(self):
         self.tickets = {}
-        self.lost_answers = 0
         self.going_on = True
 
     async def buy_seats(self, members, name):
@@ -83,20 +82,14 @@ class Customers:
                     return await client.propose(command, key=used)
                 except trio_raft.Rejected as rejection:
                     return str(rejection)
-                except trio_raft.SessionExpired as error:
-                    # A kill between the machine's commit and the node's note loses the answer, not the command.
-                    if "certainly applied" not in str(error):
-                        raise
-                    self.lost_answers += 1
-                    return ANY
 
             for number in itertools.takewhile(lambda _: self.going_on, itertools.count()):
                 seat = f"{name}-{number}"
                 # A command that was applied twice would be rejected.
-                assert await send(Hold(seat, name, 3600)) == f"{seat} is held for 3600 s"
-                assert await send(Hold(f"{seat}b", name, 0.05)) == f"{seat}b is held for 0.05 s"
-                assert await send(Hold(seat, "latecomer", 3600)) == f"{seat} is taken"
-                self.tickets[seat] = (await send(Buy(seat, name)), name)
+                assert await send(BoxOffice.hold(seat, name, 3600)) == f"{seat} is held for 3600 s"
+                assert await send(BoxOffice.hold(f"{seat}b", name, 0.05)) == f"{seat}b is held for 0.05 s"
+                assert await send(BoxOffice.hold(seat, "latecomer", 3600)) == f"{seat} is taken"
+                self.tickets[seat] = (await send(BoxOffice.buy(seat, name)), name)
                 await trio.sleep(0.02)
 
     async def wait_for_sales(self, count):
@@ -131,15 +124,14 @@ async def test_kills_under_writes(servers):
         await customers.wait_for_sales(3)
         customers.going_on = False
     await until(lambda: servers.rows("holds") == [[]] * 3)
-    # A restore may have stored the index of an entry without a command.  One more command makes the indexes equal.
+    # One more command shows that each database has all the sales.
     async with trio_raft.open_client(servers.members, CLUSTER_ID, BoxOffice) as client:
-        await client.propose(Hold("last", "dan", 3600))
+        await client.propose(BoxOffice.hold("last", "dan", 3600))
     await until(lambda: all([seat for seat, *_ in rows] == ["last"] for rows in servers.rows("holds")))
     await servers.kill(NODES)
     assert {seat: (f"ticket {number}", name) for number, seat, name in servers.rows("tickets")[0]} == customers.tickets
-    assert customers.lost_answers <= ROUNDS
     assert "restored the state machine" in servers.output
-    for table in ("tickets", "holds", "raft"):
+    for table in ("tickets", "holds"):
         first, second, third = servers.rows(table)
         assert first == second == third
 
@@ -159,3 +151,32 @@ async def test_key_outlives_all_servers(servers):
     refused = await customer("buy", "A7", "alice")
     assert (refused.status, refused.errors) == (1, "alice does not hold A7\n")
     assert await servers.programs["n1"].end_with(signal.SIGTERM) == 0
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_data_of_a_hand_written_machine_is_refused(tmp_path, has_snapshot):
+    """With its database, and without.  That machine still finds its data afterwards (C8)."""
+    database = tmp_path / "n1.sqlite"
+    with held_ports(1) as [port]:
+        members = {"n1": f"127.0.0.1:{port}"}
+        config = trio_raft.Config(node_id="n1", cluster_id=CLUSTER_ID, members=members, data_directory=tmp_path / "n1")
+        async with trio_raft.open_node(config, box_office.BoxOffice(database)) as node:
+            await node.wait_leader()
+            await node.propose(box_office.Hold("A7", "alice", 3600))
+            if has_snapshot:
+                await node.snapshot()
+        before = database.read_bytes()
+
+        with pytest.raises(trio_raft.ConfigurationError, match="is the database of another program"):
+            async with trio_raft.open_node(config, BoxOffice(database)):
+                pass
+        assert database.read_bytes() == before
+
+        moved = database.rename(tmp_path / "moved.sqlite")
+        with pytest.raises(trio_raft.ConfigurationError, match="does not fit the stored data"):
+            async with trio_raft.open_node(config, BoxOffice(database)):
+                pass
+
+        async with trio_raft.open_node(config, box_office.BoxOffice(moved)) as node:
+            await node.wait_leader()
+            assert await node.query("A7") == "alice"

@@ -11,8 +11,8 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from sqlite_machine import BoxOffice, Hold
 
+from tests.support.box_office import BoxOffice, Hold
 from trio_raft import StateMachine
 from trio_raft.testing import InvariantViolation, MachineCheckFailed, OwnStorage, check_machine
 
@@ -180,7 +180,7 @@ async def test_dataclass_with_a_path_and_a_connection_for_each_call(raft_cluster
             await write(cluster, 1)
 
 
-async def test_example_survives_faults(raft_cluster):
+async def test_own_database_survives_faults(raft_cluster):
     """A member's files outlast its crash, but not its disk (S8)."""
     async with raft_cluster(BoxOffice) as cluster:
         client = cluster.client(session_lifetime=60)

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from sqlite_machine import BoxOffice, Buy, Hold
 
+from tests.support.box_office import BoxOffice, Buy, Hold
 from trio_raft import Rejected, StateMachine
 from trio_raft.testing import MachineCheckFailed, check_machine
 
@@ -229,8 +229,8 @@ def test_correct_machine_passes(machine):
     check_machine(machine, [("expires at once", -1.0), *LOCKS])
 
 
-def test_example_passes():
-    """The SQLite example passes, with rejections and expiry (S8)."""
+def test_box_office_passes():
+    """A whole machine on SQLite passes, with rejections and expiry (S8)."""
     commands = [Buy("a", "ann"), Hold("a", "ann", 1.5), Hold("a", "bob"), Buy("a", "ann"), Hold("a", "bob")]
     check_machine(BoxOffice, [*commands, Buy("a", "bob"), Hold("b", "cy", math.nan), Hold("a", "cy")])
 
