@@ -113,6 +113,30 @@ async def test_a_full_disk_stops_the_node_and_loses_no_command(one_node, path, s
         assert await node.query(COUNT) == [(2,)]
 
 
+@pytest.mark.parametrize("place", ["expire", "migration"])
+async def test_a_full_disk_is_no_failure_of_a_hook(one_node, path, place):
+    fill = "insert into t (data) values (zeroblob(500000))"
+
+    class Filling(Sql):
+        migrations = [*Blobs.migrations, fill if place == "migration" else ""]
+
+        def next_expiry(self):
+            return None if self.db.execute("select 1 from t").fetchone() else 0.0
+
+        def expire(self, time):
+            self.db.execute(fill)
+
+    class Full(Filling):
+        def connection_opened(self, db):
+            db.execute("pragma max_page_count = 30")
+
+    with pytest.raises(trio_raft.StorageError, match="database or disk is full"):
+        async with one_node(Full(path)):
+            await trio.sleep_forever()
+    async with one_node(Filling(path)) as node:
+        assert await node.propose(Sql.run("select count(*) from t")) == [(1,)]
+
+
 def damage(path):
     [(page,)] = plain_rows(path, "select rootpage from sqlite_master where name = 't'")
     with path.open("r+b") as file:

@@ -14,7 +14,7 @@ from trio_raft._calls.versions import switch_in
 from trio_raft._errors import Rejected, StateMachineError, StorageError, StorageFull
 from trio_raft._server.machine.history import ExpiryPlace, MachineHistory
 from trio_raft._server.machine.hooks import expire_of
-from trio_raft._server.machine.lifetime import machine_failure
+from trio_raft._server.machine.lifetime import is_fault_of_database, machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._types.entry import LOG_START, LogIndex, LogPosition, Term, commands_in, is_in_session
 from trio_raft.abc import Committed, StateMachine
@@ -95,6 +95,8 @@ class Expiry:
         try:
             self._expire(time, covered.index, covered.term)
         except Exception as error:
+            if is_fault_of_database(self._machine, error):
+                raise
             raise _failure(place[0], term, error) from error
 
     def _is_due(self, index: LogIndex, term: Term, time: float) -> bool:

@@ -9,7 +9,7 @@ import attrs
 from trio_raft._calls.database_hooks import DatabaseHooks, Owner
 from trio_raft._calls.machine_types import Host
 from trio_raft._calls.versions import Code
-from trio_raft._errors import ConfigurationError, StateMachineError, error_text
+from trio_raft._errors import ConfigurationError, StateMachineError, StorageError, error_text
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.machine.hooks import hooks_of
@@ -106,11 +106,21 @@ def machine_failure(error: Exception, index: int, term: int, doing: str = "entry
     return with_log_text(failure, str(logged))
 
 
+def is_fault_of_database(machine: object, error: Exception) -> bool:
+    """Such as a full disk.  The program's code is not to blame for it."""
+    return isinstance(error, StorageError) and isinstance(machine, DatabaseHooks)
+
+
 def migrate(machine: StateMachine[Any, Any], before: int, entry: Committed[None]) -> None:
-    """Switch a machine from the version ``before`` to the entry's.  Raises StateMachineError, also for ``Rejected``."""
+    """Switch a machine from the version ``before`` to the entry's.  Raises StateMachineError, also for ``Rejected``.
+
+    A database raises StorageError, too.
+    """
     try:
         switch_version(machine, entry)
     except Exception as error:
+        if is_fault_of_database(machine, error):
+            raise
         doing = f"the switch from version {before} to {entry.version} at entry"
         raise machine_failure(error, entry.index, entry.term, doing) from error
 
