@@ -144,3 +144,37 @@ async def test_foreign_keys_last_through_a_rebuilt_table_a_restart_and_a_restore
             with pytest.raises(trio_raft.MethodFailed, match="FOREIGN KEY"):
                 await node.propose(Sql.run("insert into children values (1)"))
             assert await node.query(Sql.rows("select parent from children")) == [(2,)]
+
+
+async def without_a_founder(cluster):
+    """Kill a follower before it has told the first leader its version."""
+    await cluster.until(lambda: all(server.standing.ready for server in cluster.servers()), "the cluster is founded")
+    await cluster.kill("n3")
+    return await cluster.wait_leader()
+
+
+@pytest.mark.parametrize("end", ["it returns", "it is removed", "it returns under the next leader"])
+async def test_commands_of_a_new_cluster_wait_for_a_missing_member(raft_cluster, caplog, end):
+    """They would find no tables."""
+    async with raft_cluster(with_migrations(FIRST)) as cluster:
+        leader = await without_a_founder(cluster)
+        if end == "it returns under the next leader":
+            await trio.sleep(2)
+            await leader.snapshot()
+            await cluster.restart("n1", "n2")
+            leader = await cluster.wait_leader()
+        ticket = leader.submit_nowait(Sql.run("insert into t values (1) returning n"))
+        await trio.sleep(10)
+        assert not ticket.settled
+        assert "the first migration needs all members. Start or remove n3" in caplog.text
+        await (leader.remove_member("n3") if end == "it is removed" else cluster.start("n3"))
+        assert await ticket.wait() == [(1,)]
+
+
+async def test_a_missing_member_holds_no_command_of_a_database_in_use(raft_cluster):
+    """Commands have made its tables, and now it gets its first migration."""
+    async with raft_cluster(Sql) as cluster:
+        await (await cluster.wait_leader()).propose(Sql.run("create table old (n)"))
+        await cluster.kill("n3")
+        await cluster.deploy(with_migrations(FIRST))
+        await (await cluster.wait_leader()).propose(Sql.run("insert into old values (1)"))

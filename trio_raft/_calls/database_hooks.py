@@ -49,5 +49,9 @@ class DatabaseHooks:
         """``time``: the present log time, in seconds since 1970.  Never waits."""
 
     @abstractmethod
+    def _raft_is_blank(self) -> bool:
+        """Has it had no table of the program since the node started?  Any thread may ask.  Never waits."""
+
+    @abstractmethod
     def _raft_as_transaction(self, command: Callable[..., Any]) -> Callable[..., Any]:
         """What a program gets for a command that it calls on the instance, as in a unit test."""

@@ -7,6 +7,7 @@ answer now.  A member of an earlier release announces the first version.
     finds that all announce a higher version    waits until each has answered once more
     has these answers                           appends the switch
     knows of no committed entry                 holds commands back until all have answered, or for heartbeat_timeout
+    has a database without tables               holds commands back until all have answered, however long that takes
 
 So a new cluster applies its first command in the version of its code.
 
@@ -14,6 +15,7 @@ A switch to the version in force has no effect.  Each leader appends one all the
 release in between has passed over the first.
 """
 
+import logging
 import math
 
 from trio_raft._calls.versions import FIRST_VERSION, switch_to
@@ -33,6 +35,7 @@ class VersionSwitch:
         self._agreed_since = -math.inf
         self._is_appended = False
         """The switch to ``_agreed``."""
+        self._has_warned = False
 
     def look(self) -> None:
         """Call this once per heartbeat interval."""
@@ -45,9 +48,25 @@ class VersionSwitch:
             server.append_no_op(leadership, switch_to(self._agreed))
             self._is_appended = True
         is_late = self._clock.now() >= self._began + server.config.timeouts.heartbeat_timeout
-        if leadership.awaits_versions and (self._is_appended or self._agreed == FIRST_VERSION or is_late):
+        is_decided = self._is_appended or self._agreed == FIRST_VERSION
+        if leadership.awaits_versions and (is_decided or is_late):
             leadership.awaits_versions = False
             server.proposals.admit_waiting(leadership)
+        if leadership.awaits_tables and (is_decided or not server.lacks_tables()):
+            leadership.awaits_tables = False
+            server.proposals.admit_waiting(leadership)
+        if leadership.awaits_tables and is_late:
+            self._warn_of_silence()
+
+    def _warn_of_silence(self) -> None:
+        silent = [follower.id for follower in self._leadership.followers.values() if not follower.state_version]
+        if silent and not self._has_warned:
+            self._has_warned = True
+            logging.getLogger("trio_raft").warning(
+                "%s holds commands back, because the first migration needs all members. Start or remove %s",
+                self._server.node_id,
+                ", ".join(silent),
+            )
 
     def _note_agreed(self, version: int) -> None:
         """0 while a follower does not answer."""

@@ -54,6 +54,8 @@ class Database:
         """What the program gets outside a query."""
         self.is_without_node = False
         self._calls_without_node = 0
+        self.is_blank = True
+        """It had no table at the start, or after any command or restore.  Any thread may read this."""
 
     def close(self) -> None:
         self.readers.close()
@@ -113,6 +115,7 @@ class Database:
         with reporting_faults(path):
             writer.store(writer.label._replace(tried_migrations=tried))
             snapshots.remove_leftovers(path)
+        self._note_tables()
 
     def _try_migrations(self, label: own_tables.Label, numbers: range) -> None:
         """So a deploy ends at its first member.  At the switch, a failure would stop all members."""
@@ -131,9 +134,11 @@ class Database:
     def apply(self, entry: Committed[Any], call: Callable[[Committed[Any]], Any]) -> Any:
         """Raises what ``call`` raises, and MethodFailed."""
         try:
-            return self.writer.command(entry, partial(call, entry), partial(call, _kept(entry)))
+            result = self.writer.command(entry, partial(call, entry), partial(call, _kept(entry)))
         except sqlite3.Error as error:
             raise MethodFailed(type(entry.command).__name__, type(error).__name__, str(error)) from error
+        self._note_tables()
+        return result
 
     @contextmanager
     def hook(self, entry: Committed[None]) -> Iterator[None]:
@@ -151,6 +156,10 @@ class Database:
     def has_tables(self) -> bool:
         with reporting_faults(self._definition.path):
             return not self.writer.db.current_schema().is_empty
+
+    def _note_tables(self) -> None:
+        if self.is_blank:
+            self.is_blank = not self.has_tables()
 
     def batch(self) -> AbstractContextManager[None]:
         return self.writer.batch()
@@ -178,6 +187,7 @@ class Database:
             writer.db.forget_schema()
             migrations.enforce_stored_setting(writer.db)
         writer.shorten_wal()
+        self._note_tables()
 
     # ------------------------------------------------------------------------------------ without a node
 

@@ -159,6 +159,10 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
     def _raft_read(self, time: float) -> DatabaseRead:
         return (self._raft_database or self._raft_open()).read(time, self._raft_view)
 
+    def _raft_is_blank(self) -> bool:
+        database = self._raft_database
+        return database is not None and database.is_blank
+
     def _raft_view(self, pin: "Pin") -> Self:
         view = self.__new__(type(self))
         vars(view).update(vars(self), state_version=pin.version)

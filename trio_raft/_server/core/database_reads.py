@@ -87,6 +87,10 @@ class DatabaseReads:
                 del self._callers[scope]
         raise trio.ClosedResourceError(_CLOSED)
 
+    def is_blank(self) -> bool:
+        """Has the database never had a table of the program?"""
+        return self._database._raft_is_blank()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+
     def _log_time(self) -> float:
         """In seconds since 1970.  A follower's estimate may be behind the entries that it has applied."""
         estimate = sum(self._log_clock.last_known()) or self._environment.clock.wall_time()

@@ -285,6 +285,7 @@ class Server:
         pace = Pace(self.environment.clock, self.config, PERIOD_OF_LOG)
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
         leadership.awaits_versions = not self.state.commit_index and self.versions.code.announced > FIRST_VERSION
+        leadership.awaits_tables = self.lacks_tables()
         self.logs_agree = {}
         self.counts.leader_changes += 1
         self.knows_log_time(leadership)
@@ -294,6 +295,11 @@ class Server:
         self.election_timer.elected()
         # In the same step, so that the no-op comes before every command and every read (paper section 8).
         leadership.no_op_index = self.append_no_op(leadership)
+
+    def lacks_tables(self) -> bool:
+        """Is the machine a database that has no tables before its first migration?"""
+        is_before_switch = self.versions.newest == FIRST_VERSION < self.versions.code.announced
+        return is_before_switch and self.database_reads is not None and self.database_reads.is_blank()
 
     def knows_log_time(self, leadership: Leadership) -> bool:
         """Bring ``leadership.time`` up to date.  False if that needs new dates of the voters, as after a pause (C2)."""
