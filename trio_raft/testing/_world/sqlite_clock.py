@@ -1,10 +1,4 @@
-"""Gives SQLite connections another clock.
-
-SQLite asks the operating system for the time, and Python cannot change that.  But a connection may replace SQLite's
-date and time functions.  Then statements, triggers, views and the defaults of columns all call the replacements.
-
-House rule: a call that does not ask for the present time has the result of SQLite's own function.
-"""
+"""Gives the SQLite connections of a program another clock, as ``_sqlite/functions.py`` does for our own."""
 
 import sqlite3
 from collections.abc import Callable
@@ -12,13 +6,10 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
+from trio_raft._sqlite.functions import KEYWORDS, TIME_ARGUMENTS, with_present
+
 Now = Callable[[], float | None]
 """Seconds since 1970; None for the real time."""
-
-_TIME_ARGUMENTS = {"date": 0, "time": 0, "datetime": 0, "julianday": 0, "unixepoch": 0, "strftime": 1, "timediff": 0}
-"""The place of each function's first time value.  If it is missing, the function uses the present time."""
-
-_KEYWORDS = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
 
 _connect = sqlite3.connect
 
@@ -31,12 +22,12 @@ def replace_clock(connection: sqlite3.Connection, now: Now) -> None:
             listed = cursor.execute("pragma function_list").fetchall()
         builtin = {name for name, is_builtin, *_ in listed if is_builtin}
         replaceable = builtin - {name for name, is_builtin, *_ in listed if not is_builtin}
-        for name in replaceable.intersection(_TIME_ARGUMENTS):
+        for name in replaceable.intersection(TIME_ARGUMENTS):
             # Indexes and generated columns accept only deterministic functions.
             connection.create_function(name, -1, partial(_call, name, now), deterministic=True)
-        for keyword in replaceable.intersection(_KEYWORDS):
-            connection.create_function(keyword, 0, partial(_call, _KEYWORDS[keyword], now))
-        if replaceable.intersection(_KEYWORDS):
+        for keyword in replaceable.intersection(KEYWORDS):
+            connection.create_function(keyword, 0, partial(_call, KEYWORDS[keyword], now))
+        if replaceable.intersection(KEYWORDS):
             connection.execute("pragma trusted_schema = on").close()
 
 
@@ -64,13 +55,5 @@ def _call(name: str, now: Now, *arguments: Any) -> Any:
         values = list(arguments)
         if (seconds := now()) is not None:
             [present] = plain.execute("select datetime(?, 'unixepoch')", (seconds,)).fetchone()
-            values = _with_present(values, _TIME_ARGUMENTS[name], present)
+            values = with_present(name, values, present)
         return plain.execute(f"select {name}({', '.join('?' * len(values))})", values).fetchone()[0]
-
-
-def _with_present(arguments: list[Any], place: int, present: str) -> list[Any]:
-    """The arguments, with this time wherever they mean the present one."""
-    before, times = arguments[:place], arguments[place:]
-    if not times or str(times[0]).lower() in ("subsec", "subsecond"):
-        times.insert(0, "now")
-    return [*before, *(present if str(each).lower() == "now" else each for each in times)]
