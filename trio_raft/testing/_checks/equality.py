@@ -18,7 +18,7 @@ from trio_raft._server.machine.lifetime import defines_snapshots
 from trio_raft._server.machine.versioning import code_of, set_version, switch_version
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed, SavedState, StateMachine
-from trio_raft.testing._checks.sqlite_rows import connections_of, rows_of
+from trio_raft.testing._checks.sqlite_rows import connections_of, database_of, rows_of
 from trio_raft.testing._checks.value_comparison import Parts, compare, fields, parts, values_in
 from trio_raft.testing._world.machine_files import path_in
 from trio_raft.testing._world.own_storage import MakeMachine, Storage
@@ -55,7 +55,7 @@ class Compared:
     @property
     def has_storage(self) -> bool:
         """Whether a part of its state may be outside of its attributes."""
-        return self.storage.is_kept or bool(self._paths) or bool(connections_of(self.machine))
+        return self.storage.is_kept or bool(self._paths) or _has_database(self.machine)
 
     def attributes(self) -> dict[str, Any]:
         """By their names."""
@@ -119,6 +119,10 @@ class Equality:
 
     def _relevant(self, found: Parts) -> Parts:
         return {place: text for place, text in found.items() if place not in self.ignored}
+
+
+def _has_database(machine: AnyMachine) -> bool:
+    return bool(connections_of(machine)) or database_of(machine) is not None
 
 
 def _have_equal_attributes(one: Compared, other: Compared) -> bool:
@@ -206,6 +210,8 @@ def close_machine(machine: AnyMachine) -> None:
 
 def close_connections(machine: AnyMachine) -> None:
     """As the end of its process would."""
+    if database := database_of(machine):
+        database.close()
     for connection in connections_of(machine):
         with suppress(Exception):  # It may belong to another thread.
             connection.close()

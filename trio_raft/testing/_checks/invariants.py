@@ -53,6 +53,7 @@ from trio_raft.testing._checks.observed_server import ObservedLife, ObservedServ
 from trio_raft.testing._checks.restart_checks import check_recovered
 from trio_raft.testing._checks.result_comparison import ResultType
 from trio_raft.testing._checks.snapshot_checks import HashedPieces, SnapshotChecks
+from trio_raft.testing._checks.sqlite_rows import lacks_tables
 from trio_raft.testing._checks.violations import Violation, ViolationRecorder
 from trio_raft.testing._world.own_storage import MakeMachine
 from trio_raft.testing._world.trace import Trace, describe
@@ -299,7 +300,8 @@ class Invariants:
     def add(self, invariant: UserInvariant) -> None:
         """Call ``invariant`` with the state machines of all running members after each applied command.
 
-        It fails by raising an exception, such as AssertionError, or by returning False.
+        It fails by raising an exception, such as AssertionError, or by returning False.  A ``ReplicatedSQLite`` is left
+        out until it has its tables.
         """
         self._user_invariants.append(invariant)
 
@@ -307,8 +309,9 @@ class Invariants:
         if self._machines.get(node_id) is not machine:
             return
         for invariant in self._user_invariants:
+            machines = {name: each for name, each in self._machines.items() if not lacks_tables(each)}
             try:
-                answer = invariant(dict(self._machines))
+                answer = invariant(machines)
                 held, problem = answer is not False, "it returned False"
                 if inspect.iscoroutine(answer):
                     # Without this check an async function would always pass, because it never runs.

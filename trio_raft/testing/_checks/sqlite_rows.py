@@ -10,11 +10,14 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.testing._checks.value_comparison import Parts, fields, objects_in
 from trio_raft.testing._world.machine_files import sqlite_files
 
 if TYPE_CHECKING:
     import sqlite3
+
+    from trio_raft._sqlite.database import Database
 
 _OWN_MODULE = re.compile(r"\busing\s+(fts[345]|rtree)", re.IGNORECASE)
 
@@ -28,6 +31,9 @@ def rows_of(machine: object, paths: Iterable[Path]) -> Parts:
     found: dict[str, str] = {}
     if module is None:
         return found
+    if database := database_of(machine):
+        with database.writer.db.trusted():
+            return _rows(database.writer.db, with_rowids=True)
     for connection in connections_of(machine):
         with suppress(module.Error):  # It may be closed, or belong to another thread.
             found.update(_rows(connection))
@@ -38,6 +44,21 @@ def rows_of(machine: object, paths: Iterable[Path]) -> Parts:
     return found
 
 
+def database_of(machine: object) -> "Database | None":
+    """That of a ``ReplicatedSQLite``, while it is open."""
+    if not isinstance(machine, ReplicatedSQLite):
+        return None
+    return machine._raft_database  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+
+
+def lacks_tables(machine: object) -> bool:
+    """Whether it is a ``ReplicatedSQLite`` that is not open yet, or waits for its first migration."""
+    if not isinstance(machine, ReplicatedSQLite):
+        return False
+    database = database_of(machine)
+    return database is None or (bool(machine.migrations) and not database.has_tables())
+
+
 def connections_of(machine: object) -> "list[sqlite3.Connection]":
     """The SQLite connections in the machine's attributes."""
     module = sys.modules.get("sqlite3")  # Python may be built without it.
@@ -46,8 +67,11 @@ def connections_of(machine: object) -> "list[sqlite3.Connection]":
     return [each for each in objects_in(fields(machine)) if issubclass(type(each), module.Connection)]
 
 
-def _rows(connection: "sqlite3.Connection") -> Parts:
-    """Each value by its place, as SQLite has stored it."""
+def _rows(connection: "sqlite3.Connection", *, with_rowids: bool = False) -> Parts:
+    """Each value by its place, as SQLite has stored it.
+
+    ``with_rowids``: the order in which rows were inserted counts, as in the digest of a ``ReplicatedSQLite``.
+    """
     text_factory = connection.text_factory
     connection.text_factory = _decode
     try:
@@ -56,7 +80,7 @@ def _rows(connection: "sqlite3.Connection") -> Parts:
             found: dict[str, str] = {}
             for table in _tables(cursor):
                 with suppress(connection.Error):  # It may need a module or a function that this connection lacks.
-                    found.update(_values(cursor, table))
+                    found.update(_values(cursor, table, with_rowids=with_rowids))
             return found
     finally:
         connection.text_factory = text_factory
@@ -75,12 +99,14 @@ def _tables(cursor: "sqlite3.Cursor") -> Iterator[str]:
             yield table
 
 
-def _values(cursor: "sqlite3.Cursor", table: str) -> Iterator[tuple[str, str]]:
+def _values(cursor: "sqlite3.Cursor", table: str, *, with_rowids: bool) -> Iterator[tuple[str, str]]:
     """Places are like ``seats['a1'].owner``.  Rows without a primary key are sorted and counted."""
     # Not the function pragma_table_info(): with it, SQLite 3.40 can crash after ``deserialize``.
     described = cursor.execute(f"pragma table_info({_quoted(table)})").fetchall()
     columns = [name for _, name, *_ in described]
     keys = [name for _, name, *_, is_key in described if is_key]
+    if with_rowids and _has_hidden_rowid(cursor, table):
+        columns.append("_rowid_")
     # The plus sign changes no value, but keeps the program's converters away.
     selected = ", ".join(f"+{_quoted(name)} as value" for name in columns)
     rows = sorted(cursor.execute(f"select {selected} from {_quoted(table)}"), key=repr)
@@ -92,6 +118,15 @@ def _values(cursor: "sqlite3.Cursor", table: str) -> Iterator[tuple[str, str]]:
         if not values:
             yield place, "present"
         yield from ((f"{place}.{column}", repr(value)) for column, value in values.items())
+
+
+def _has_hidden_rowid(cursor: "sqlite3.Cursor", table: str) -> bool:
+    """Whether it has a rowid that no column stands for."""
+    try:
+        cursor.execute(f"select _rowid_ from {_quoted(table)} limit 0")
+    except cursor.connection.OperationalError:
+        return False
+    return cursor.description[0][0] == "rowid"
 
 
 def _quoted(name: str) -> str:

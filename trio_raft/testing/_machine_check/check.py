@@ -19,25 +19,26 @@ names the mistake that probably causes the difference.
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any, TypeVar, overload
 
 from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
-from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._errors import Rejected, error_text
 from trio_raft._replicated.machine import Replicated
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import defines_snapshots
 from trio_raft._server.machine.versioning import code_of
+from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.equality import DEFINE_EQUALITY
 from trio_raft.testing._checks.result_comparison import readable
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts, reorder_sets
 from trio_raft.testing._linearizability.history import shortened
 from trio_raft.testing._machine_check.other_processes import Assignment, NotRepeatable, Report, is_repeating, repeat
-from trio_raft.testing._machine_check.replica import SHOWN, ApplyOutcome, Pieces, Replica, Replicas
+from trio_raft.testing._machine_check.replica import SHOWN, ApplyOutcome, Pieces, Replica, Replicas, try_out
 from trio_raft.testing._machine_check.restarts import IN_MEMORY, RestartMistake, Restarts, check_threads
 from trio_raft.testing._machine_check.round_trips import command_change, outcome_change, results_travel
 from trio_raft.testing._machine_check.timelines import Step, Timeline, timelines
@@ -78,8 +79,8 @@ STOPS_CLUSTER = (
     "state, and raise trio_raft.Rejected if it is wrong."
 )
 SWITCH_STOPS_CLUSTER = (
-    "Every member runs the same migration, so the whole cluster would stop. It must accept every state of version 1, "
-    "also an empty one."
+    "Every member runs the same migration, so the whole cluster would stop. It must accept every state of the earlier "
+    "version, also an empty one."
 )
 PROCESS = (
     "Probably apply() uses the order of a set, or hash(), which differ between processes. Use sorted(...), or a dict "
@@ -139,6 +140,7 @@ def check_machine(machine: MakeMachine, commands: Iterable[object]) -> None:
 
     A class whose ``state_version`` is above 1 switches to it before the first command, as in a new cluster.  Further
     runs stay in version 1 for half of the commands, and for all.  They leave out those that raise an exception there.
+    For a ``ReplicatedSQLite``, pass the class.  Its further runs begin with all migrations but the last.
 
     A warning names the first result or rejection that would not reach a session or a client unchanged.
 
@@ -184,8 +186,11 @@ def _prepare(make_machine: MakeMachine, commands: list[Any]) -> "list[_Check]":
         one, other = replicas.new(), replicas.new()
         if one.machine is other.machine:
             raise TypeError("the function must make a new machine in each call, but it returned the same one twice")
+        if isinstance(one.machine, ReplicatedSQLite) and not replicas.have_files:
+            name = type(one.machine).__name__
+            raise TypeError(f"pass the class {name}, or a function that takes the path: the check needs many files")
         encoded = [replicas.codec.encode(command) for command in commands]
-        found = timelines(one.machine, encoded, replicas.first_failure)
+        found = timelines(one.machine, encoded, partial(try_out, make_machine))
     return [_Check(Replicas(make_machine, timeline), commands) for timeline in found]
 
 
@@ -235,10 +240,10 @@ class _Check:
         place = f"command {number} of {len(self._commands)}"
         if data is None:
             when = f"after {place}" if number else "before the first command"
-            return f"the switch from version {FIRST_VERSION} to {timeline.version} {when}"
+            return f"the switch from version {timeline.version_at(index - 1)} to {timeline.version_at(index)} {when}"
         command = f"{place}, {shortened(self._commands[number - 1])}"
         if timeline.version_at(index) < self._version:
-            return f"{command}, in version {FIRST_VERSION}"
+            return f"{command}, in version {timeline.version_at(index)}"
         return f"{command}, after an upgrade to version {timeline.version}" if timeline.switch_index > 1 else command
 
     # ------------------------------------------------------------------------------------ in this process
@@ -338,7 +343,9 @@ class _Check:
     def _find_cause(self, end: int) -> str:
         """Repeat the commands in surroundings that differ in one way only."""
         usual = self._run(end)
-        has_rows = bool(self._repeated[-1].compared.rows())
+        compared = self._repeated[-1].compared
+        # The SQL of a ``ReplicatedSQLite`` is deterministic.
+        has_rows = bool(compared.rows()) and not isinstance(compared.machine, ReplicatedSQLite)
         if usual != self._run(end):
             return f"{IDENTITY} {SQLITE_RANDOM}" if has_rows else IDENTITY
         if usual != self._run(end, clock=1):

@@ -105,12 +105,12 @@ def repeat(job: Assignment) -> Generator[list[Report], None, None]:
 
 def _as_json(timeline: Timeline) -> list[Any]:
     steps = [[number, None if data is None else data.hex()] for number, data in timeline.steps]
-    return [steps, timeline.version, timeline.switch_index]
+    return [steps, timeline.version, timeline.switch_index, timeline.earlier_version]
 
 
-def _from_json(steps: list[Any], version: int, switch_index: int) -> Timeline:
+def _from_json(steps: list[Any], version: int, switch_index: int, earlier_version: int) -> Timeline:
     decoded = [Step(number, None if data is None else bytes.fromhex(data)) for number, data in steps]
-    return Timeline(decoded, version, switch_index)
+    return Timeline(decoded, version, switch_index, earlier_version)
 
 
 def _locate(make_machine: Any) -> dict[str, str]:

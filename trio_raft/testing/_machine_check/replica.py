@@ -2,7 +2,8 @@
 
 import math
 import weakref
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
+from contextlib import closing
 from functools import cached_property
 from typing import Any
 
@@ -22,7 +23,7 @@ from trio_raft.testing._checks.result_comparison import readable
 from trio_raft.testing._checks.sqlite_rows import connections_of
 from trio_raft.testing._checks.state_comparison import restore_state
 from trio_raft.testing._checks.value_comparison import Parts, parts
-from trio_raft.testing._machine_check.timelines import Step, Timeline
+from trio_raft.testing._machine_check.timelines import Step, Timeline, Trial
 from trio_raft.testing._world.machine_files import Directory, Image
 from trio_raft.testing._world.own_storage import MakeMachine, Storage, needs_path
 from trio_raft.testing._world.surroundings import Surroundings, replace_sqlite_clock
@@ -95,11 +96,6 @@ class Replicas:
             self._cleanups.append(storage.directory.remove)
         return storage
 
-    def first_failure(self, steps: Sequence[Step]) -> Step | None:
-        """The first of these steps that raises an exception in a new machine."""
-        replica = self.new()
-        return next((step for index, step in enumerate(steps, start=1) if replica.apply(index, step).failed), None)
-
     def close(self) -> None:
         """Close all, and remove their files."""
         for cleanup in reversed(self._cleanups):
@@ -110,6 +106,20 @@ class Replicas:
         """How their states are compared."""
         one, other = self.new(), self.new()
         return find_equality(one.compared, other.compared)
+
+
+def try_out(make_machine: MakeMachine, timeline: Timeline) -> Trial:
+    """Apply the steps to a new machine."""
+    refused: list[Step] = []
+    with closing(Replicas(make_machine, timeline)) as replicas:
+        replica = replicas.new()
+        for index, step in enumerate(timeline.steps, start=1):
+            outcome = replica.apply(index, step)
+            if outcome.failed:
+                return Trial(refused, failing=step)
+            if "refused" in outcome.parts:
+                refused.append(step)
+    return Trial(refused, failing=None)
 
 
 class Pieces(list[bytes]):

@@ -7,6 +7,9 @@
 
 A machine without ``switch_version`` does not see a switch.  It gets all commands in its version, and all in version 1.
 
+A ``ReplicatedSQLite`` has no tables in version 1.  So its upgrades begin with a switch to the version before its last
+migration.  There it gets only the commands that a new cluster accepts: the migration may add what refuses the others.
+
 House rule: a command that raises an exception in version 1 is left out there, because it may be new in a later one.
 """
 
@@ -17,6 +20,7 @@ import attrs
 
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._server.machine.versioning import code_of
+from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.testing._checks.equality import AnyMachine
 from trio_raft.testing._checks.state_comparison import defines_switch
 
@@ -42,23 +46,36 @@ class Timeline:
     version: int = FIRST_VERSION
     switch_index: int = 0
     """``version`` is in force from this index on."""
+    earlier_version: int = FIRST_VERSION
+    """In force before that.  If it is not the first version, the first step switches to it."""
 
     def version_at(self, index: int) -> int:
-        return self.version if index >= self.switch_index else FIRST_VERSION
+        if index >= self.switch_index:
+            return self.version
+        return self.earlier_version if index else FIRST_VERSION
 
 
-FirstFailure = Callable[[Sequence[Step]], Step | None]
-"""Applies steps to a new machine in version 1, and returns the first one that raises an exception."""
+class Trial(NamedTuple):
+    """What the steps of a timeline do in a new machine."""
+
+    refused: list[Step]
+    failing: Step | None
+    """The first one that raises another exception.  The trial ends there."""
 
 
-def timelines(machine: AnyMachine, encoded: Sequence[bytes], first_failure: FirstFailure) -> list[Timeline]:
+TryOut = Callable[[Timeline], Trial]
+
+
+def timelines(machine: AnyMachine, encoded: Sequence[bytes], try_out: TryOut) -> list[Timeline]:
     """That of a new cluster comes first.  Raises ConfigurationError for a wrong ``state_version``."""
     steps = [Step(number, data) for number, data in enumerate(encoded, start=1)]
     version = code_of(machine).announced
     if version == FIRST_VERSION:
         return [Timeline(steps)]
+    if isinstance(machine, ReplicatedSQLite):
+        return _timelines_of_database(steps, version, try_out)
     old = list(steps)
-    while failing := first_failure(old):
+    while failing := try_out(Timeline(old)).failing:
         old.remove(failing)
     if not defines_switch(machine):
         return [Timeline(steps, version), Timeline(old)]
@@ -67,4 +84,23 @@ def timelines(machine: AnyMachine, encoded: Sequence[bytes], first_failure: Firs
         before = [step for step in old if step.number <= last]
         if before or not last:
             found.append(Timeline([*before, Step(last, None), *steps[last:]], version, len(before) + 1))
+    return found
+
+
+def _timelines_of_database(steps: list[Step], version: int, try_out: TryOut) -> list[Timeline]:
+    first_switch = Step(0, None)
+    new_cluster = Timeline([first_switch, *steps], version, 1)
+    earlier = version - 1
+    if earlier == FIRST_VERSION:
+        return [new_cluster]
+    refused = try_out(new_cluster).refused
+    old = [first_switch, *(step for step in steps if step not in refused)]
+    while failing := try_out(Timeline(old, earlier, 1)).failing:
+        if failing == first_switch:  # No cluster may ever have had this version.
+            return [new_cluster]
+        old.remove(failing)
+    found = [new_cluster]
+    for last in sorted({len(steps) // 2, len(steps)} - {0}):
+        before = [step for step in old if step.number <= last]
+        found.append(Timeline([*before, Step(last, None), *steps[last:]], version, len(before) + 1, earlier))
     return found

@@ -1,0 +1,100 @@
+"""The bank of ``tests.sqlite.faults`` and ``tests.torture``.  Nothing in it hides a transfer that is applied twice."""
+
+import trio_raft
+from trio_raft import command, query
+
+ACCOUNTS, FIRST_BALANCE = 4, 100
+
+TOTAL = ACCOUNTS * FIRST_BALANCE
+
+CLOSED = ACCOUNTS
+"""A transfer to this account makes SQLite roll back the transaction of the whole batch."""
+
+PENDING_SECONDS = 0.4
+
+SCHEMA = f"""
+    pragma foreign_keys = on;
+    create table accounts (number integer primary key, balance integer not null check (balance >= 0));
+    create table ledger (
+        id text primary key default (hex(randomblob(8))),
+        receipt integer not null,
+        source integer not null references accounts,
+        target integer not null references accounts check (target != {CLOSED}),
+        amount integer not null,
+        booked text not null default current_timestamp,
+        due real,
+        settled text
+    );
+    create index pending on ledger (due) where due is not null;
+    insert into accounts values {", ".join(f"({number}, {FIRST_BALANCE})" for number in range(ACCOUNTS))};
+"""
+
+NOTES = """
+    alter table ledger add column lottery integer;
+    update ledger set lottery = random();
+    create virtual table notes using fts5 (note);
+"""
+
+
+class Bank(trio_raft.ReplicatedSQLite):
+    migrations = [SCHEMA]
+
+    @command
+    def transfer(self, receipt: int, source: int, target: int, amount: int) -> str:
+        """Returns the id of its row.  Each rejection comes after a change."""
+        self.db.execute("update accounts set balance = balance + ? where number = ?", (amount, target))
+        self.db.execute("update accounts set balance = balance - ? where number = ?", (amount, source))
+        added = self.db.execute(
+            "insert or rollback into ledger (receipt, source, target, amount, due) values (?, ?, ?, ?, ?)",
+            (receipt, source, target, amount, self.entry.time + PENDING_SECONDS),
+        )
+        return self.db.execute("select id from ledger where rowid = ?", (added.lastrowid,)).fetchone()[0]
+
+    def next_expiry(self):
+        return self.db.execute("select min(due) from ledger where due is not null").fetchone()[0]
+
+    def expire(self, time):
+        settle = "update ledger set due = null, settled = current_timestamp || ' ' || random() where due <= ?"
+        self.db.execute(settle, (time,))
+
+    @query
+    def total(self) -> int:
+        """In two statements, which must see the same state."""
+        [(first,)] = self.db.execute("select balance from accounts where number = 0")
+        [(others,)] = self.db.execute("select sum(balance) from accounts where number > 0")
+        return first + others
+
+    def ids_by_receipt(self):
+        ids = {}
+        for receipt, row_id in self.db.execute("select receipt, id from ledger"):
+            ids.setdefault(receipt, []).append(row_id)
+        return ids
+
+    def unexplained_balances(self):
+        """The accounts whose balance does not follow from the ledger."""
+        return self.db.execute(
+            """
+            select number, balance from accounts where balance != ?
+                + (select total(amount) from ledger where target = number)
+                - (select total(amount) from ledger where source = number)
+            """,
+            (FIRST_BALANCE,),
+        ).fetchall()
+
+    def integrity(self):
+        return [line for (line,) in self.db.execute("pragma integrity_check")]
+
+
+class NewBank(Bank):
+    migrations = [*Bank.migrations, NOTES]
+
+    @command
+    def transfer(self, receipt: int, source: int, target: int, amount: int) -> str:
+        if self.entry.version > 2:
+            self.db.execute("insert into notes values (?)", (f"receipt {receipt} over {amount}",))
+        return super().transfer(receipt, source, target, amount)
+
+
+def draw_transfer(random):
+    """Source, target and amount.  Some overdraw their account, and some go to the closed one."""
+    return random.randrange(ACCOUNTS), random.randrange(ACCOUNTS + 1), random.randrange(1, FIRST_BALANCE // 2)
