@@ -94,6 +94,7 @@ def steps_of(seed, *, short):
         "limited": StoreSwarm(f"tests.store.limited {swarm}"),
         "deploys": StoreSwarm(f"tests.simulation.deploys {swarm}"),
         "replicated": StoreSwarm(f"tests.replicated.faults {swarm}"),
+        "sqlite": StoreSwarm(f"tests.sqlite.faults {swarm}"),
         "search": Program(f"tests.search {size('', 'voters=2 learners=1 terms=2 entries=2 changes=1')}"),
         "test": tests(size(f"-m 'not slow' {workers}", "tests/tasks/test_codec.py")),
         "test-slow": tests(size(f"-m 'slow and not alone' {workers}", "tests/scenarios/test_election.py")),

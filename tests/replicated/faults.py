@@ -6,7 +6,7 @@ Its accounts stand in two dicts, some of its commands have a bug, and its second
 import dataclasses
 import sys
 from collections import Counter
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 
 import attrs
 import trio
@@ -66,13 +66,43 @@ class NewBank(Bank):
         return self.entry.version
 
 
-async def simulate(seed):
-    random = divide(seed, "bank")
-    plan = draw_plan(seed, Overrides(size=3, faults=(*ALWAYS, *random.sample(OTHER_FAULTS, 4)), snapshots=True))
+@asynccontextmanager
+async def after_faults(seed, random, old, new, call, *, always=ALWAYS, trace=None):
+    """Deploy the new class under faults, while each member makes calls.  The block gets the repaired cluster."""
+    others = [each for each in OTHER_FAULTS if each not in always]
+    plan = draw_plan(seed, Overrides(size=3, faults=(*always, *random.sample(others, 4)), snapshots=True))
     snapshots = attrs.evolve(plan.settings.snapshots, bytes_per_second=0)
     settings = attrs.evolve(plan.settings, limits=SIMULATION_LIMITS, snapshots=snapshots, timeouts=trio_raft.Timeouts())
     plan = attrs.evolve(plan, settings=settings, fault_pause=1.0, most_faults=1)
-    counts, acknowledged, done = Counter(), [], trio.Event()
+    done = trio.Event()
+
+    async def write(node):
+        async with node.session() as session:
+            while not done.is_set():
+                with suppress(RaftError), trio.move_on_after(10):
+                    await call(node, session)
+                await trio.sleep(random.expovariate(4))
+
+    async with running_cluster(old, settings, trace=trace) as cluster:
+        cluster.run_beside(write)
+        nemesis = ShortFaults(cluster, plan, FAULT_FUNCTIONS, lambda what: cluster.trace.note("sim", what), bool)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(nemesis.run)
+            await trio.sleep(random.uniform(3, 5))
+            await cluster.deploy(new, "n1", "n2")
+            await cluster.deploy(old, "n1")
+            await cluster.deploy(new)
+            await trio.sleep(random.uniform(2, 4))
+            nemesis.stop()
+        done.set()
+        nemesis.use_typical_latencies()
+        await repair_and_check(cluster)
+        yield cluster
+
+
+async def simulate(seed):
+    random = divide(seed, "bank")
+    counts, acknowledged = Counter(), []
 
     async def call(node, session):
         counts["calls"] += 1
@@ -86,27 +116,7 @@ async def simulate(seed):
         acknowledged.append(receipt)
         assert await node.query(Bank.total()) == ACCOUNTS * FIRST_BALANCE
 
-    async def write(node):
-        async with node.session() as session:
-            while not done.is_set():
-                with suppress(RaftError), trio.move_on_after(10):
-                    await call(node, session)
-                await trio.sleep(random.expovariate(4))
-
-    async with running_cluster(Bank, settings) as cluster:
-        cluster.run_beside(write)
-        nemesis = ShortFaults(cluster, plan, FAULT_FUNCTIONS, lambda what: cluster.trace.note("sim", what), bool)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(nemesis.run)
-            await trio.sleep(random.uniform(3, 5))
-            await cluster.deploy(NewBank, "n1", "n2")
-            await cluster.deploy(Bank, "n1")
-            await cluster.deploy(NewBank)
-            await trio.sleep(random.uniform(2, 4))
-            nemesis.stop()
-        done.set()
-        nemesis.use_typical_latencies()
-        await repair_and_check(cluster)
+    async with after_faults(seed, random, Bank, NewBank, call) as cluster:
         for member in required_members(cluster):
             bank = cluster.machines[member]
             receipts = [receipt for account in bank.by_name.values() for receipt in account.receipts]
