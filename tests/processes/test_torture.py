@@ -34,18 +34,25 @@ async def test_interrupted_run(tmp_path: Path) -> None:
     await wait_until_no_process_names(tmp_path)
 
 
-async def test_short_run_of_the_store(tmp_path: Path) -> None:
-    """The control run loses writes. Then the store keeps all its promises, with batches, handovers and jobs."""
-    options = ("--minutes=0.1", "--only=store", "--json", f"--directory={tmp_path}")
+@pytest.mark.parametrize(
+    ("subject", "minutes", "counted"),
+    [
+        ("store", 0.1, ("batches", "lock handovers", "jobs finished", "snapshots")),
+        ("sqlite", 0.01, ("rejected transfers", "totals", "integrity checks", "snapshots")),
+    ],
+)
+async def test_short_run(tmp_path: Path, subject: str, minutes: float, counted: tuple[str, ...]) -> None:
+    """The control run loses writes. Then the cluster keeps all its promises, and its load has done everything."""
+    options = (f"--minutes={minutes}", f"--only={subject}", "--json", f"--directory={tmp_path}")
     async with start_program(TORTURE, *options) as program:
         while '"status"' not in program.output:
             await program.wait_until(lambda output, old=program.output: output != old and output.endswith("\n"))
         status = await program.process.wait()
     result = json.loads(program.output.splitlines()[-1])
     assert (status, result["error"]) == (0, "")
-    found = result["store"]
+    found = result[subject]
     assert found["total"]["lost"] == 0
-    assert all(found["counts"][what] > 0 for what in ("batches", "lock handovers", "jobs finished", "snapshots"))
+    assert all(found["counts"][what] > 0 for what in counted)
     assert found["control_detected"] is (CONTROL_RUN not in found["skipped"])
     assert list(tmp_path.iterdir()) == []
     await wait_until_no_process_names(tmp_path)

@@ -1,8 +1,9 @@
 """Real nodes on real file systems, under load, with everything that a machine room has to offer: power cuts, killed
 processes, full disks, failing and slow disks. After each fault all nodes are compared with the acknowledged writes.
 
-There are two runs, each for the whole time. The first has a store, with batches, locks and jobs: no lock may have two
-holders whose check() passes, and no job may be lost or finished twice. The second has plain nodes.
+There are three runs, each for the whole time. The first has a store, with batches, locks and jobs: no lock may have two
+holders whose check() passes, and no job may be lost or finished twice. The second has plain nodes. The third has a
+bank in ReplicatedSQLite: its total must hold, and each database must pass SQLite's integrity check.
 
 A power cut is ext4's own shutdown: what was not synced is gone. Before each run comes a control run, in which the
 disks lie: they forget what they reported as synced. It must lose writes; otherwise the result proves nothing.
@@ -45,6 +46,7 @@ from cluster_demo.arguments import positive
 from cluster_demo.child import DidNotStart, NoAnswer
 from cluster_demo.cluster import NotPossibleNow, TimedOut
 from cluster_demo.output import ends_with_its_reader
+from tests.torture.bank_cluster import BankCluster
 from tests.torture.faults import CONTROL, FAULTS, Fault
 from tests.torture.file_systems import CannotMount, why_no_power_cuts
 from tests.torture.plain_nodes import PlainNodes
@@ -56,7 +58,7 @@ from trio_raft._errors import leaves
 
 BEGAN = time.monotonic()
 
-SUBJECTS: Mapping[str, type[Subject]] = {"store": StoreCluster, "nodes": PlainNodes}
+SUBJECTS: Mapping[str, type[Subject]] = {"store": StoreCluster, "nodes": PlainNodes, "sqlite": BankCluster}
 
 GOOD, BAD, CANNOT_RUN, NOT_BACK, INTERRUPTED = 0, 1, 2, 3, 130
 """The exit statuses; the help describes them."""

@@ -137,6 +137,7 @@ class Fault:
     """How many nodes end by themselves, as they should. In all other cases that is a failure."""
     needs_disks: bool = False
     """Is it impossible without file systems whose power can be cut?"""
+    fills_disks: bool = False
 
 
 FAULTS: Mapping[str, Fault] = {
@@ -144,7 +145,7 @@ FAULTS: Mapping[str, Fault] = {
     "power cut of all nodes at once": Fault(cut_power_of_all, 8, needs_disks=True),
     "SIGKILL for one node": Fault(kill_one, 1),
     "SIGKILL for all nodes at once": Fault(kill_all, 1),
-    "full disk": Fault(fill_disk, 1, needs_disks=True),
+    "full disk": Fault(fill_disk, 1, needs_disks=True, fills_disks=True),
     "disk error": Fault(fail_disk, 1, ends_nodes=1),
     "slow disk": Fault(slow_disk, 1),
 }

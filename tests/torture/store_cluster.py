@@ -11,18 +11,17 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
 
 import trio
 
-from cluster_demo.child import Child, Condition, NoAnswer
-from cluster_demo.cluster import Cluster, Feed
+from cluster_demo.child import Child
+from cluster_demo.cluster import Feed
 from cluster_demo.processes import Message
-from tests.processes.programs import POLL_SECONDS
 from tests.store.workload import Note, finish_run
 from tests.torture import store_verdict
+from tests.torture.members import Members
 from tests.torture.store_load import FIRST_REVISION, PACE, Client
-from tests.torture.subject import NODES, TIMEOUT_SECONDS, Comparison, Subject
+from tests.torture.subject import TIMEOUT_SECONDS, Comparison, Subject
 from trio_raft.store import connect_store
 
 CLIENTS = ("client-1", "client-2")
@@ -46,13 +45,8 @@ class MemberProcess(Child):
         super()._receive(message)
 
 
-class Members(Cluster):
-    """A cluster of such processes."""
-
-    def _make_child(self, name: str, membership: list[str]) -> Child:
-        arguments = [name, *membership, f"--directory={self.directory_of(name)}"]
-        log = self._directory / f"{name}.log"
-        return MemberProcess(name, arguments, log=log, on_change=self._note_change, on_event=self.feed.say)
+class StoreMembers(Members):
+    process = MemberProcess
 
 
 class StoreCluster(Subject):
@@ -61,9 +55,7 @@ class StoreCluster(Subject):
     COUNTED = ("batches", "writes in batches", "lock handovers", "jobs pushed", "jobs finished", "snapshots")
 
     def __init__(self, nursery: trio.Nursery, feed: Feed, directory: Path) -> None:
-        self.cluster = Members(
-            nursery, feed, directory, size=len(NODES), node_options=[], timeout_seconds=TIMEOUT_SECONDS
-        )
+        self.cluster = StoreMembers(nursery, feed, directory)
         for member in self.cluster.children.values():
             member.on_note = self._take_note
         self._directory = directory
@@ -94,7 +86,7 @@ class StoreCluster(Subject):
         notes, dumps = list(self._notes), dict[str, list[Note]]()
 
         async def dump(member: Child) -> None:
-            if found := await self._ask(member, "dump"):
+            if found := await self.cluster.ask(member, "dump"):
                 dumps[member.name] = found[1]
 
         async with trio.open_nursery() as nursery:
@@ -102,7 +94,7 @@ class StoreCluster(Subject):
                 nursery.start_soon(dump, member)
         # In a thread, so that the clients go on renewing their leases.
         lost, problems = await trio.to_thread.run_sync(store_verdict.compare, notes, dumps, abandon_on_cancel=True)
-        problems += self._errors or ([] if problems else await self._compare_states())
+        problems += self._errors or ([] if problems else await self.cluster.compare_states())
         self.cluster.feed.say(f"{', '.join(sorted(dumps))} compared: {lost} lost, {len(problems)} problems")
         self._changes = max((sum(len(note.get("changes", ())) for note in each) for each in dumps.values()), default=0)
         writes = store_verdict.acknowledged(notes)
@@ -117,7 +109,7 @@ class StoreCluster(Subject):
     async def last_problems(self) -> list[str]:
         """Only an empty queue shows that no job was lost."""
         for member in self.cluster.running():
-            await self._ask(member, "rest")
+            await self.cluster.ask(member, "rest")
         with trio.move_on_after(TIMEOUT_SECONDS) as timeout:
             async with connect_store(self.cluster.addresses) as store:
                 try:
@@ -130,7 +122,7 @@ class StoreCluster(Subject):
         if self._errors:
             return self._errors
         problems = await trio.to_thread.run_sync(store_verdict.check_end, self._notes, abandon_on_cancel=True)
-        return problems + await self._compare_states()
+        return problems + await self.cluster.compare_states()
 
     async def _run_client(self, name: str) -> None:
         try:
@@ -139,30 +131,6 @@ class StoreCluster(Subject):
         except* Exception as group:
             self.cluster.feed.say("".join(traceback.format_exception(group)))
             self._errors.append(f"{name} got {group.exceptions[0]!r}")
-
-    async def _compare_states(self) -> list[str]:
-        """The digests also cover each member's jobs and leases, which a dump lacks."""
-        for member in self.cluster.running():
-            if found := await self._ask(member, "verify"):
-                diverged, missing = found[0]["diverged"], found[0]["missing"]
-                problems = [f"the state of {name} differs from that of the others" for name in diverged]
-                return problems + [f"the state of {name} could not be compared" for name in missing]
-        return []
-
-    async def _ask(self, member: Child, what: str) -> tuple[Message, list[Any]] | None:
-        """Ask until the member answers without an error. None if it has ended. Raises TimedOut."""
-        problem = "no answer"
-        with trio.move_on_after(TIMEOUT_SECONDS):
-            while member.condition is Condition.RUNNING:
-                try:
-                    answer, parts = await member.ask({"do": what}, timeout_seconds=TIMEOUT_SECONDS)
-                except NoAnswer as error:
-                    answer, parts = {"error": str(error)}, []
-                if not (problem := answer.get("error")):
-                    return answer, parts
-                await trio.sleep(POLL_SECONDS)
-            return None
-        raise self.cluster.timed_out(f"{what} on {member.name}: {problem}")
 
     def _take_note(self, note: Note) -> None:
         if note["what"] != "logged batch":

@@ -10,35 +10,23 @@ each note of its user, and for each batch in its log. These are the requests::
     {"id": 3, "do": "rest"}      {"id": 3}                                 its user has stopped
 """
 
-import argparse
-import logging
 import os
 import sys
 from contextlib import suppress
-from pathlib import Path
 from types import SimpleNamespace
 
-import attrs
 import trio
 
 import trio_raft
-from cluster_demo.node import report_events, report_status, small_limits
+from cluster_demo.node import report_events, report_status
 from cluster_demo.processes import Channel, Message
 from tests.processes.store_user import print_note
 from tests.store.workload import changes_of
+from tests.torture.member import TIMEOUTS, main
 from tests.torture.store_load import FIRST_REVISION, PACE, Member
 from trio_raft.store import Store, open_store, use_store
 from trio_raft.store._format.batches import commits_in
 from trio_raft.store._format.commands_v2 import StoreBatchV2
-
-CLUSTER_ID = "store"
-
-TIMEOUTS = trio_raft.Timeouts(heartbeat_timeout=0.5, election_timeout=0.5, leader_lease_timeout=0.25)
-
-# Small, so that log files begin and end all the time, and snapshots are taken and sent.
-SNAPSHOTS = trio_raft.Snapshots(threshold_entries=300, trailing_entries=50)
-LIMITS = attrs.evolve(small_limits(segment_bytes=256 << 10), max_frame_body=128 << 10)
-"""A frame has room for the longest answers, which have a thousand jobs or changes."""
 
 
 class Parent(Channel):
@@ -122,28 +110,5 @@ async def serve(config: trio_raft.Config) -> None:
                 nursery.cancel_scope.cancel()
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("node_id")
-    parser.add_argument("members", nargs="+", metavar="ID=HOST:PORT")
-    parser.add_argument("--directory", type=Path, required=True)
-    arguments = parser.parse_args()
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
-    config = trio_raft.Config(
-        node_id=arguments.node_id,
-        cluster_id=CLUSTER_ID,
-        members=dict(member.split("=", 1) for member in arguments.members),
-        data_directory=arguments.directory,
-        timeouts=TIMEOUTS,
-        snapshots=SNAPSHOTS,
-        limits=LIMITS,
-        max_clients=16,
-    )
-    try:
-        trio.run(serve, config)
-    except trio_raft.RaftError as error:
-        sys.exit(f"{arguments.node_id}: {error}")
-
-
 if __name__ == "__main__":
-    main()
+    main(serve, "store", __doc__)

@@ -1,4 +1,4 @@
-"""What a trial needs of the cluster that it tortures. ``plain_nodes`` and ``store_cluster`` each have one."""
+"""What a trial needs of the cluster that it tortures. Each run has its own kind."""
 
 from abc import ABC, abstractmethod
 from collections import Counter
@@ -51,6 +51,10 @@ class Subject(ABC):
     @abstractmethod
     async def compare(self) -> Comparison:
         """After each fault, compare the nodes that run. Raises TimedOut."""
+
+    async def restart_after_full_disk(self) -> int:
+        """There is room again. Returns how many nodes had rightly stopped. Raises TimedOut and DidNotStart."""
+        return 0
 
     def is_used_up(self) -> bool:
         """Must the trial end, because the checks could not cope with more?"""

@@ -77,6 +77,7 @@ async def run_trial(
 async def suffer(fault: Fault, machines: Machines, subject: Subject) -> Consequence:
     """Write, let the fault happen meanwhile, and compare all nodes with the acknowledged writes."""
     crashes_before = count_crashes(machines)
+    expected_crashes = fault.ends_nodes
     skipped = ""
     async with subject.under_load():
         await trio.sleep(machines.chance.uniform(MIN_SECONDS_BEFORE, MAX_SECONDS_BEFORE))
@@ -84,6 +85,8 @@ async def suffer(fault: Fault, machines: Machines, subject: Subject) -> Conseque
             await fault.happen(machines)
         except CannotTrace as error:
             skipped = str(error)
+        if fault.fills_disks:
+            expected_crashes += await subject.restart_after_full_disk()
         await trio.sleep(SECONDS_AFTER)
     if skipped:
         return Consequence(Row(), skipped=skipped)
@@ -94,7 +97,7 @@ async def suffer(fault: Fault, machines: Machines, subject: Subject) -> Conseque
     problems = list(found.problems)
     if stopped := [node.name for node in machines.cluster.stopped()]:
         problems.append(f"{', '.join(stopped)} did not run at the end")
-    if count_crashes(machines) - crashes_before != fault.ends_nodes:
+    if count_crashes(machines) - crashes_before != expected_crashes:
         problems.append(f"a node ended by itself; {EVENTS} says which one")
     return Consequence(Row(1, found.acknowledged, found.lost), found.counts, problem="; ".join(problems))
 
