@@ -57,6 +57,7 @@ async def test_no_lease_without_heartbeats(autojump_clock: object) -> None:
     async with running_scenario(forwarding=False) as cluster:
         leader = await cluster.elected()
         await read(leader)
+        await cluster.write(leader, b"a")  # A Confirm may answer the read before the first promises arrive.
         cluster.partition([leader.node_id], cluster.others(leader))
         began = answered = trio.current_time()
         with pytest.raises(NotLeader):
