@@ -77,6 +77,9 @@ TURN_SECONDS = 0.005
 APPLIED_AT_ONCE = 64
 """Entries, at most, that are applied in the step in which they are committed."""
 
+GATHER_SECONDS = 0.005
+"""A follower without callers lets entries gather for a database, to which a transaction costs more than a command."""
+
 READ_AHEAD_BATCHES = 4
 """Batches that one read from the log store brings.  Four times as many make a long replay no faster."""
 
@@ -141,7 +144,8 @@ class Applier(Generic[CommandT, ResultT]):
         self._time_in_thread = 0.0
         """The present log time when a batch went to the machine's thread, which cannot read Trio's clock."""
         self._rest = 0.0
-        """Seconds to pause before the next batch.  Not 0 after a call that blocked the loop, or on a full disk."""
+        """Seconds to pause before the next batch.  Not 0 after a call that blocked the loop, on a full disk, and to
+        let entries gather."""
         self._failure: BaseException | None = None
         """An error of ``apply_now``, which the task raises."""
 
@@ -354,6 +358,13 @@ class Applier(Generic[CommandT, ResultT]):
             self._time_in_thread = sum(self._server.log_clock.last_known())
             outcomes = await thread.run("apply", self._call_in_batch, records, applied, term)
             self._settle_batch(records, outcomes, applied, term)
+        if isinstance(self._machine, DatabaseHooks) and self._is_only_a_copy():
+            self._rest = max(self._rest, GATHER_SECONDS)
+
+    def _is_only_a_copy(self) -> bool:
+        """Does this server keep up with its leader, and has it forwarded no call whose caller would wait for it?"""
+        server = self._server
+        return server.leadership is None and not server.links.open and not server.waiters and not server.is_behind
 
     def _call_in_batch(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
         """A database commits after the outcomes are noted.  So no crash comes between a commit and its note."""
