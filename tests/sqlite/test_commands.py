@@ -190,6 +190,30 @@ async def test_only_the_node_uses_the_connection_of_its_commands(one_node, path)
             await node.read(lambda bank: bank.entry)
 
 
+async def test_a_read_cannot_use_its_connection_afterwards(one_node, path):
+    async with one_node(Bank(path)) as node:
+        await node.propose(Bank.open("ada", 1))
+        view, db = await node.read(lambda bank: (bank, bank.db))
+        for use in (view.balances, lambda: db.execute("select 1")):
+            with pytest.raises(RuntimeError, match="the query has ended"):
+                use()
+
+
+async def test_a_failed_method_leaves_no_cursor_to_the_garbage_collector(one_node, path):
+    """Closing it there would block the event loop for as long as the connection runs another statement."""
+    cursors = []
+
+    def fail(bank):
+        cursors.append(bank.db.cursor())
+        cursors[0].execute("select abs(-9223372036854775807 - 1)")
+
+    async with one_node(Bank(path)) as node:
+        with pytest.raises(sqlite3.OperationalError, match="overflow"):
+            await node.read(fail)
+        with pytest.raises(sqlite3.ProgrammingError, match="closed cursor"):
+            cursors[0].fetchone()
+
+
 # ------------------------------------------------------------------------------------ without a node
 
 

@@ -186,6 +186,15 @@ def test_a_snapshot_has_the_state_of_its_call(path, tmp_path):
     assert not list(tmp_path.glob("*-snapshot*")) + list(tmp_path.glob("*-restore*"))
 
 
+async def test_a_start_restores_no_snapshot_of_the_present_state(one_node, path, stored):
+    async with one_node(Blobs(path)) as node:
+        await node.verify()  # Its entry has no command.
+        await node.snapshot()
+    async with one_node(Blobs(path)) as node:
+        assert await node.query(COUNT) == [(1,)]
+        assert not [event for _, event in node.recent_events() if isinstance(event, trio_raft.StateRestored)]
+
+
 async def test_the_snapshot_of_another_kind_of_class_is_refused(one_node, config, path):
     class InMemory(trio_raft.Replicated):
         count: int = 0

@@ -61,6 +61,23 @@ async def test_a_class_with_an_edited_migration_restores_no_snapshot(one_node, p
             await trio.sleep_forever()
 
 
+async def test_a_member_that_replays_the_log_with_an_edited_migration_stops(one_node, path):
+    async with one_node(with_migrations(FIRST)(path)) as node:
+        await node.wait_applied(3)  # After the leader's no-op and the switch comes the hash.
+    path.unlink()
+    with pytest.raises(trio_raft.StateMachineError, match="one of the first 1 migrations of Sql was edited"):
+        async with one_node(with_migrations("create table t (n text)")(path)):
+            await trio.sleep_forever()
+
+
+def test_a_migration_may_be_appended_after_the_class_statement():
+    class Growing(Sql):
+        migrations = [FIRST]
+
+    Growing.migrations.append(SECOND)
+    assert Growing(":memory:").state_version == 3
+
+
 async def test_a_class_without_a_migration_that_has_run_is_too_old(one_node, path, stored):
     with pytest.raises(trio_raft.IncompatibleVersion):
         async with one_node(Sql(path)):

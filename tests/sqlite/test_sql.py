@@ -3,6 +3,7 @@
 import datetime
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -210,6 +211,7 @@ def test_everyday_statements_are_not_refused(sql):
     [
         "create table t (due, n); create index by_day on t (date(due))",
         "create table t (due, n); create index late on t (n) where DATE (due) > '2000'",
+        "create table t (due, n); create index by_day on t (date /* the day */ (due))",
         "create table t (due, n, day as (date(due))); create index by_day on t (day)",
     ],
 )
@@ -255,6 +257,80 @@ async def test_the_highest_rowid_is_refused(one_node, path, key, command):
         _, refusal, _ = await together(node, insert, command, insert)
         assert f"the rowid {2**63 - 1} is refused" in str(refusal)
         assert await node.query(Sql.rows("select n from t")) == [(1,), (2,)]
+
+
+@pytest.mark.parametrize(
+    ("schema", "statement"),
+    [
+        ("table t (n integer primary key autoincrement, b unique)", "insert or ignore into t values (?, 'first')"),
+        ("table t (n integer primary key autoincrement, b)", "update sqlite_sequence set seq = ?"),
+        ("virtual table t using fts5 (b)", "insert into t (rowid) values (?)"),
+        ("virtual table t using fts5 (b, content = '')", "insert into t (rowid) values (?)"),
+        ("virtual table t using fts5 (b); create table t_tags (n)", "insert into t_tags (rowid) values (?)"),
+    ],
+)
+def test_the_highest_rowid_is_refused_where_no_row_shows_it(sql, schema, statement):
+    sql.script(f"create {schema}; insert into t (b) values ('first')")
+    with pytest.raises(sqlite3.DataError, match="rowid"):
+        sql.run(statement, (2**63 - 1,))
+    sql.run("insert into t (b) values ('second')")
+    assert sql.run("select rowid from t") == [(1,), (2,)]
+
+
+def test_a_comment_hides_no_table_without_rowid(sql):
+    sql.script("create table t (key primary key) -- small rows\n without rowid; insert into t values (1)")
+    assert sql.run("select * from t") == [(1,)]
+
+
+async def test_a_full_text_index_that_is_out_of_date_stops_neither_node_nor_snapshot(one_node, path):
+    machine = with_migrations("""
+        create table texts (body);
+        create virtual table words using fts5 (body, content = texts);
+        create virtual table old_words using fts4 (body, content=texts);
+        insert into texts values ('not indexed');
+    """)
+    async with one_node(machine(path)) as node:
+        with pytest.raises(trio_raft.MethodFailed):
+            await node.propose(Sql.run("insert into words (words, rowid, body) values ('delete', 1, 'not indexed')"))
+        await node.snapshot()
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "update t set a = 0, b = id; analyze; select no_such_function()",
+        "savepoint s; update t set a = 0, b = id; analyze; rollback to s",
+        "delete from sqlite_stat1",
+        "drop table sqlite_stat1",
+        "insert into words (words, rank) values ('rank', 'bm25(5.0)'); select no_such_function()",
+    ],
+)
+async def test_a_member_that_runs_on_answers_like_one_that_has_restarted(one_node, path, script):
+    machine = with_migrations("""
+        create table t (id integer primary key, a, b, c);
+        create index by_a on t (a);
+        create index by_b on t (b, c desc);
+        with recursive s (n) as (select 1 union all select n + 1 from s limit 200)
+        insert into t select n, n / 4, 0, n from s;
+        analyze;
+        create virtual table words using fts5 (text);
+        insert into words values ('a'), ('b'), ('c');
+    """)
+    ask = Sql.run("select (select id from t where a = 0 and b = 0 limit 1), rank from words('a')")
+    async with one_node(machine(path)) as node:
+        await node.propose(ask)
+        _, answer = await together(node, Sql.script(script), ask)
+    async with one_node(machine(path)) as node:
+        assert await node.propose(ask) == answer
+
+
+def test_a_fault_of_the_host_in_a_function_cannot_be_caught():
+    class Reading(Sql):
+        def connection_opened(self, db):
+            db.create_function("read", 0, lambda: Path("/no such file").read_bytes())
+
+    with pytest.raises(FileNotFoundError):
+        Reading(":memory:").careless(["select read()"])
 
 
 async def test_each_connection_gets_the_functions_and_settings_of_the_class(one_node, path):

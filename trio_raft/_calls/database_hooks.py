@@ -5,6 +5,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from trio_raft._types.entry import LogIndex
+
 T = TypeVar("T")
 
 
@@ -43,6 +45,14 @@ class DatabaseHooks:
     @abstractmethod
     def _raft_batch(self) -> AbstractContextManager[None]:
         """The entries that the block applies share a transaction.  Its end raises StorageError."""
+
+    @abstractmethod
+    def _raft_reach(self, index: LogIndex) -> None:
+        """In a batch: the state is that of this entry.  Raises StorageError."""
+
+    @abstractmethod
+    def _raft_migration_hash(self, version: int) -> str:
+        """Of the class's migrations up to this version.  Any thread may ask.  Never waits."""
 
     @abstractmethod
     def _raft_read(self, time: float) -> DatabaseRead:

@@ -8,12 +8,13 @@ Notes keep the switches, too, so that older code is refused at its start, and re
 """
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 import attrs
 
 from trio_raft._errors import IncompatibleVersion
+from trio_raft._log_text import with_log_text
 from trio_raft._types.entry import LogIndex, no_op_data_in
 from trio_raft.abc import SnapshotMeta
 
@@ -21,6 +22,9 @@ FIRST_VERSION = 1
 
 _SWITCH = b"version "
 """Followed by the number.  So the data is longer than that of a placeholder."""
+
+_MIGRATIONS = b"migrations "
+"""Followed by a version, and the hash of the migrations that the leader's database has run up to it."""
 
 
 def switch_to(version: int) -> bytes:
@@ -32,6 +36,11 @@ def switch_in(record: bytes) -> int:
     """The version to which this entry switches; 0 for any other entry."""
     data = no_op_data_in(record)
     return int(data.removeprefix(_SWITCH)) if data.startswith(_SWITCH) else 0
+
+
+def record_of_migrations(version: int, digest: str) -> bytes:
+    """The data of the entry."""
+    return _MIGRATIONS + b"%d %s" % (version, digest.encode())
 
 
 @attrs.frozen
@@ -47,6 +56,8 @@ class Code:
     """Of a snapshot as a whole.  In a store, that is the store format."""
     migrates: bool = False
     """Does it define ``switch_version``?"""
+    migration_hash: Callable[[int], str] | None = None
+    """Of a database, by version."""
 
     @property
     def latest_for_peers(self) -> int:
@@ -57,6 +68,17 @@ class Code:
         """Raises IncompatibleVersion."""
         if version > self.latest:
             raise IncompatibleVersion("the cluster's state", found=version, supported=int(self.latest), code=self.name)
+
+    def require_same_migrations(self, record: bytes) -> None:
+        """Raises ValueError if this entry says that the cluster has run others."""
+        data = no_op_data_in(record)
+        if self.migration_hash is None or not data.startswith(_MIGRATIONS):
+            return
+        version = int(data.split()[1])
+        if data != record_of_migrations(version, self.migration_hash(version)):
+            problem = f"one of the first {version - FIRST_VERSION} migrations of {self.name} was edited"
+            advice = "Put back the text that the leader has run, and move this member's database away"
+            raise with_log_text(ValueError(f"{problem}. {advice}"))
 
     def require_readable(self, meta: SnapshotMeta) -> None:
         """Raises IncompatibleVersion."""

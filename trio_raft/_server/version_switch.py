@@ -8,6 +8,7 @@ answer now.  A member of an earlier release announces the first version.
     has these answers                           appends the switch
     knows of no committed entry                 holds commands back until all have answered, or for heartbeat_timeout
     has a database without tables               holds commands back until all have answered, however long that takes
+    has run the migrations of a switch          appends their hash, at which a member with edited ones stops
 
 So a new cluster applies its first command in the version of its code.
 
@@ -18,7 +19,7 @@ release in between has passed over the first.
 import logging
 import math
 
-from trio_raft._calls.versions import FIRST_VERSION, switch_to
+from trio_raft._calls.versions import FIRST_VERSION, record_of_migrations, switch_to
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 
@@ -35,6 +36,8 @@ class VersionSwitch:
         self._agreed_since = -math.inf
         self._is_appended = False
         """The switch to ``_agreed``."""
+        self._recorded = FIRST_VERSION
+        """The version whose migrations this leader has recorded."""
         self._has_warned = False
 
     def look(self) -> None:
@@ -47,6 +50,7 @@ class VersionSwitch:
         if self._is_due():
             server.append_no_op(leadership, switch_to(self._agreed))
             self._is_appended = True
+        self._record_migrations()
         is_late = self._clock.now() >= self._began + server.config.timeouts.heartbeat_timeout
         is_decided = self._is_appended or self._agreed == FIRST_VERSION
         if leadership.awaits_versions and (is_decided or is_late):
@@ -57,6 +61,19 @@ class VersionSwitch:
             server.proposals.admit_waiting(leadership)
         if leadership.awaits_tables and is_late:
             self._warn_of_silence()
+
+    def _record_migrations(self) -> None:
+        """Only once they have run here: a migration that fails must be edited."""
+        server = self._server
+        migration_hash = server.versions.code.migration_hash
+        version = server.versions.at(server.state.last_applied)
+        if migration_hash is not None and version > self._recorded and self._may_append():
+            server.append_no_op(self._leadership, record_of_migrations(version, migration_hash(version)))
+            self._recorded = version
+
+    def _may_append(self) -> bool:
+        server, leadership = self._server, self._leadership
+        return leadership.transfer is None and server.journal.full is None and server.knows_log_time(leadership)
 
     def _warn_of_silence(self) -> None:
         silent = [follower.id for follower in self._leadership.followers.values() if not follower.state_version]
@@ -76,10 +93,8 @@ class VersionSwitch:
             self._is_appended = False
 
     def _is_due(self) -> bool:
-        server, leadership = self._server, self._leadership
-        if self._agreed <= FIRST_VERSION or self._is_appended:
-            return False
-        if leadership.transfer is not None or server.journal.full is not None or not server.knows_log_time(leadership):
+        leadership = self._leadership
+        if self._agreed <= FIRST_VERSION or self._is_appended or not self._may_append():
             return False
         contacts = [follower.progress.last_contact for follower in leadership.followers.values()]
         return leadership.awaits_versions or all(contact >= self._agreed_since for contact in contacts)

@@ -15,5 +15,5 @@ What a method gets as ``self.db``:
 * ``permissions.py``: the statements that are refused.
 * ``functions.py``: the clock and the random numbers of SQL.
 * ``schema.py``: the tables that need care.
-* ``scripts.py``: splits a script into statements.
+* ``scripts.py``: the text of SQL.
 """

@@ -12,17 +12,22 @@ import errno
 import sqlite3
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, Self
 
+from trio_raft._replicated.failures import is_of_this_host
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.permissions import NO_SETTINGS, NO_TRANSACTIONS
 from trio_raft._sqlite.scripts import statements_in
 
 BUSY_SECONDS = 5.0
 """How long to wait for a lock that another program has."""
+
+_MOST_DATES = 1000
+_LONGEST_DATE = 100
+"""Characters of an argument whose result is kept."""
 
 _CALLERS_MISTAKES = frozenset(
     {
@@ -36,7 +41,16 @@ _CALLERS_MISTAKES = frozenset(
 
 def code_of(error: BaseException) -> int:
     """SQLite's primary result code.  An error of Python's module counts as one of SQL."""
-    return int(getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)) & 0xFF
+    return _extended_code_of(error) & 0xFF
+
+
+def _extended_code_of(error: BaseException) -> int:
+    return int(getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR))
+
+
+def _is_callers_mistake(error: BaseException) -> bool:
+    """The second code says that SQL has let a full-text index and its content differ.  A damaged page has another."""
+    return code_of(error) in _CALLERS_MISTAKES or _extended_code_of(error) == sqlite3.SQLITE_CORRUPT_VTAB
 
 
 def host_error(error: sqlite3.Error, path: Path) -> OSError:
@@ -58,6 +72,7 @@ class Connection(sqlite3.Connection):
         self.path = path
         self.time = 0.0
         """What ``'now'`` means, in seconds since 1970."""
+        self.is_in_method = False
         self.failure: Exception | None = None
         """The running method must fail with it."""
         self._refusal = ""
@@ -68,10 +83,13 @@ class Connection(sqlite3.Connection):
         """A method may change them for itself."""
         self._own_cursor = sqlite3.Cursor(self)
         self._cursors = weakref.WeakSet[Cursor]()
-        """Those of the running method that may have more rows."""
+        """Those of the running method.  Left to the garbage collector, one would block any thread that collects it
+        until this connection is idle."""
+        self._dates: dict[tuple[Any, ...], Any] = {}
+        """Results of date functions in the running statement, which may make one call for each row."""
         functions.replace_clock(self, self._call_date_function)
         for keyword, name in functions.KEYWORDS.items():
-            self.create_function(keyword, 0, partial(self._present, name))
+            sqlite3.Connection.create_function(self, keyword, 0, partial(self._present, name))
 
     def set_up(self, connection_opened: Callable[[sqlite3.Connection], object]) -> None:
         """Call the program's hook, and refuse from then on.  Raises what the hook raises."""
@@ -81,13 +99,16 @@ class Connection(sqlite3.Connection):
         self._watch_statements()
         self._is_trusted = False
 
+    def begin_method(self, time: float) -> None:
+        self.time = time
+        self.is_in_method = True
+        self.failure = None
+
     def finish_method(self) -> None:
         """Raises the ``failure``."""
+        self.is_in_method = False
         self.row_factory, self.text_factory = self._factories
-        if self._cursors:
-            for cursor in list(self._cursors):
-                cursor.close()
-            self._cursors.clear()
+        self._close_cursors()
         failure = self.failure
         self.failure = None
         if failure is not None:
@@ -98,7 +119,14 @@ class Connection(sqlite3.Connection):
         self._builtins.close()
         if self._is_open:
             self._is_open = False
+            self._close_cursors()
+            self._own_cursor.close()  # A statement would keep the file open.
             sqlite3.Connection.close(self)
+
+    def _close_cursors(self) -> None:
+        while self._cursors:
+            with suppress(KeyError):  # The last one was garbage.
+                self._cursors.pop().close()
 
     def __del__(self) -> None:
         self.shut()  # A unit test has no node that closes it.
@@ -120,7 +148,7 @@ class Connection(sqlite3.Connection):
 
     @contextmanager
     def trusted(self) -> Iterator[None]:
-        """Nothing is refused in the block."""
+        """Nothing is refused in the block.  ``run`` is on each command's path, and does the same more cheaply."""
         was_trusted = self._is_trusted
         self._is_trusted = True
         try:
@@ -131,7 +159,9 @@ class Connection(sqlite3.Connection):
     # ------------------------------------------------------------------------------------ a method's statements
 
     def cursor(self) -> "Cursor":  # type: ignore[override]
-        return super().cursor(Cursor)
+        cursor = super().cursor(Cursor)
+        self._cursors.add(cursor)
+        return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> "Cursor":
         return self.cursor().execute(sql, parameters)
@@ -143,12 +173,14 @@ class Connection(sqlite3.Connection):
         return self.cursor().executescript(script)
 
     def begin_statement(self, sql: str) -> None:  # noqa: ARG002  # for derived classes
+        if not self.is_in_method:
+            self.failure = None
         if self.failure is not None:
             raise self.failure
+        self._dates.clear()
 
-    def end_statement(self, cursor: "Cursor") -> None:
-        if cursor.description is not None:
-            self._cursors.add(cursor)
+    def end_statement(self) -> None:
+        """It has not failed."""
 
     def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
         """Raise what the method gets for this error of a statement."""
@@ -157,9 +189,11 @@ class Connection(sqlite3.Connection):
         if isinstance(error, MemoryError):
             self.failure = error
             raise error
+        if self.failure is not None:
+            raise self.failure
         if refusal:
             raise sqlite3.NotSupportedError(refusal) from None
-        if code_of(error) in _CALLERS_MISTAKES:
+        if _is_callers_mistake(error):
             raise error
         self.failure = host_error(error, self.path)
         raise self.failure
@@ -184,12 +218,36 @@ class Connection(sqlite3.Connection):
         raise NotImplementedError
 
     def _call_date_function(self, name: str, *arguments: Any) -> Any:
+        is_text = all(each.__class__ is str and len(each) <= _LONGEST_DATE for each in arguments)
+        if not is_text:
+            return self._evaluate_date(name, arguments)
+        key = name, arguments
+        if key not in self._dates:
+            if len(self._dates) >= _MOST_DATES:
+                self._dates.clear()
+            self._dates[key] = self._evaluate_date(name, arguments)
+        return self._dates[key]
+
+    def _evaluate_date(self, name: str, arguments: tuple[Any, ...]) -> Any:
         if functions.asks_for_present(name, arguments):
             return self._builtins.call(name, functions.with_present(name, arguments, self._builtins.moment(self.time)))
         return self._builtins.call(name, arguments)
 
     def _present(self, name: str) -> Any:
-        return self._builtins.call(name, [self._builtins.moment(self.time)])
+        if (name,) not in self._dates:
+            self._dates[name,] = self._builtins.call(name, [self._builtins.moment(self.time)])
+        return self._dates[name,]
+
+    def create_function(self, name: str, narg: int, func: Any, *, deterministic: bool = False) -> None:
+        def call(*arguments: Any) -> Any:
+            try:
+                return func(*arguments)
+            except Exception as error:
+                if is_of_this_host(error):  # SQLite would report it like any mistake in SQL.
+                    self.failure = error
+                raise
+
+        _only_if_trusted("create_function")(self, name, narg, call, deterministic=deterministic)
 
     # ------------------------------------------------------------------------------------ what a method must not call
 
@@ -227,7 +285,7 @@ for _name in ("isolation_level", "autocommit"):
         setattr(Connection, _name, property(getattr(sqlite3.Connection, _name).__get__, _never(_name)))
 
 for _name in (
-    *("create_function", "create_aggregate", "create_window_function", "create_collation"),
+    *("create_aggregate", "create_window_function", "create_collation"),
     *("enable_load_extension", "load_extension", "set_progress_handler", "set_trace_callback", "setlimit", "setconfig"),
 ):
     setattr(Connection, _name, _only_if_trusted(_name))
@@ -277,5 +335,5 @@ class Cursor(sqlite3.Cursor):
             method(self, sql, parameters)
         except (sqlite3.Error, MemoryError) as error:
             connection.fail(error)
-        connection.end_statement(self)
+        connection.end_statement()
         return self

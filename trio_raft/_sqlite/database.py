@@ -25,8 +25,8 @@ from trio_raft.abc import Committed, SavedState
 
 IN_MEMORY = Path(":memory:")
 
-OLDEST_SQLITE = (3, 31)
-"""It has ``trusted_schema`` and the list of its functions."""
+OLDEST_SQLITE = (3, 33)
+"""It can check single tables."""
 
 
 class Definition(NamedTuple):
@@ -92,8 +92,8 @@ class Database:
         with reporting_faults(self._definition.path):
             return LogIndex(_label_of(self.writer.db).applied)
 
-    def claim(self, owner: Owner) -> None:
-        """Raises ConfigurationError."""
+    def claim(self, owner: Owner, tried: str) -> None:
+        """``tried``: the hash of the class's migrations.  Raises ConfigurationError."""
         name, path, scripts, _ = self._definition
         if path == IN_MEMORY:
             problem = f"a node needs {name} in a file, not in :memory:"
@@ -109,7 +109,6 @@ class Database:
             migrations.require_unedited(name, scripts, done)
         except ValueError as error:
             raise ConfigurationError("", f"{path} was left as it is: {error}") from None
-        tried = migrations.hash_of(scripts)
         if label.applied and label.tried_migrations != tried:
             self._try_migrations(label, range(len(done) + 1, len(scripts) + 1))
         with reporting_faults(path):
@@ -184,7 +183,7 @@ class Database:
         file = file_in(state, name, scripts)
         with reporting_faults(path):
             snapshots.restore(writer.db, file, writer.label._replace(applied=state.index))
-            writer.db.forget_schema()
+            writer.db.note_schema_changed()
             migrations.enforce_stored_setting(writer.db)
         writer.shorten_wal()
         self._note_tables()
@@ -197,6 +196,7 @@ class Database:
         name, _, scripts, _ = self._definition
         if self.writer.label.owner not in (None, own_tables.NO_NODE):
             self.connection = self._connect_reader()
+            self.connection.begin_method(entry.time)
             return
         migrations.require_unedited(name, scripts, migrations.scripts_in(self.writer.db))
         self.writer.store(self.writer.label.owned_by(own_tables.NO_NODE))

@@ -12,7 +12,7 @@ import msgpack
 
 from trio_raft._sqlite.connection import Connection
 from trio_raft._sqlite.readers import Pin
-from trio_raft._sqlite.schema import SchemaRow, has_rowid, is_behind_virtual_table, items_of
+from trio_raft._sqlite.schema import SchemaRow, schema_rows
 from trio_raft._sqlite.scripts import quoted
 from trio_raft._values.digest import StateOnDisk, Steps
 
@@ -22,8 +22,8 @@ STEP_BYTES = 2 << 20
 ROW_BYTES = 500
 """A row counts as this much more, because reading it takes as long."""
 
-_SEARCH_INDEXES = ("_data", "_idx", "_segdir", "_segments", "_stat")
-"""Tables of full-text search.  They depend on which commands have shared a transaction."""
+_SEARCH_INDEXES = ("data", "idx", "segdir", "segments", "stat")
+"""The last words in the names of full-text indexes.  They depend on which commands have shared a transaction."""
 
 
 class DatabaseDigest(StateOnDisk):
@@ -45,7 +45,7 @@ class DatabaseDigest(StateOnDisk):
 
 def _packed_rows(db: Connection) -> Generator[bytes, None, None]:
     pack = msgpack.Packer().pack
-    items = [each for each in items_of(db) if not each.name.startswith("sqlite_stat")]
+    items = [each for each in schema_rows(db) if not each.name.startswith("sqlite_stat")]
     text_factory = db.text_factory
     db.text_factory = bytes  # SQLite accepts text that is not UTF-8.
     try:
@@ -59,14 +59,15 @@ def _packed_rows(db: Connection) -> Generator[bytes, None, None]:
 
 
 def _has_replicated_rows(item: SchemaRow, items: list[SchemaRow]) -> bool:
-    if item.kind != "table" or item.is_virtual or item.name == "_trio_raft":
+    if not item.is_stored_table or item.name == "_trio_raft":
         return False
-    return not (item.name.endswith(_SEARCH_INDEXES) and is_behind_virtual_table(item, items))
+    owner, _, suffix = item.name.rpartition("_")
+    return suffix not in _SEARCH_INDEXES or not any(each.is_virtual and each.name == owner for each in items)
 
 
 def _all_rows(db: Connection, table: SchemaRow) -> str:
     """Without generated columns, which may call the functions of the program."""
     described = db.run("select name, pk from pragma_table_info(?) order by pk, cid", [table.name])
     columns = [quoted(name) for name, _ in described]
-    key = ["_rowid_"] if has_rowid(table) else [quoted(name) for name, is_key in described if is_key]
+    key = ["_rowid_"] if table.has_rowid else [quoted(name) for name, is_key in described if is_key]
     return f"select {', '.join(key + columns)} from {quoted(table.name)} order by {', '.join(key)}"

@@ -1,6 +1,8 @@
 """``ReplicatedSQLite``: the class.  It imports ``sqlite3`` at its first use, because Python may be built without it."""
 
+import hashlib
 import inspect
+import json
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -79,6 +81,7 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
         _wait_for_tables(cls, "status_figures", meanwhile=())
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
+        type(self).state_version = FIRST_VERSION + len(self.migrations)  # The list may have grown since.
         is_file = os.fspath(path) != ":memory:"
         object.__setattr__(self, "_raft_path", Path(path).absolute() if is_file else Path(path))
 
@@ -90,7 +93,7 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
         ``":memory:"``.  On a running node's object, other threads get a RuntimeError: use ``Node.read``.
         """
         if self._raft_pin is not None:
-            return self._raft_pin.db
+            return self._raft_pin.db_for_query()
         database = self._raft_database or self._raft_open_without_node()
         if database.is_without_node:
             database.connection.time = self.entry.time
@@ -151,13 +154,19 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
     # ------------------------------------------------------------------------------------ for the node
 
     def _raft_claim(self, owner: Owner) -> None:
-        self._raft_open().claim(owner)
+        self._raft_open().claim(owner, self._raft_migration_hash(type(self).state_version))
 
     def _raft_batch(self) -> AbstractContextManager[None]:
         return self._raft_open().batch()
 
+    def _raft_reach(self, index: LogIndex) -> None:
+        self._raft_open().writer.reach(index)
+
+    def _raft_migration_hash(self, version: int) -> str:
+        return hashlib.sha256(json.dumps(self.migrations[: version - FIRST_VERSION]).encode()).hexdigest()
+
     def _raft_read(self, time: float) -> DatabaseRead:
-        return (self._raft_database or self._raft_open()).read(time, self._raft_view)
+        return self._raft_open().read(time, self._raft_view)
 
     def _raft_is_blank(self) -> bool:
         database = self._raft_database
@@ -183,7 +192,7 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
         @wraps(command)
         def call(*arguments: Any, **named: Any) -> Any:
             database = None if self._raft_pin else self._raft_database or self._raft_open_without_node()
-            if database is None or database.writer.is_in_method:
+            if database is None or database.writer.db.is_in_method:
                 return command(*arguments, **named)
             return database.call_without_node(self.entry, lambda: command(*arguments, **named))
 

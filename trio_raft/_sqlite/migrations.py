@@ -6,8 +6,6 @@ to it.  The keys are checked at the end.
 House rule: whether foreign keys are enforced is replicated state.  Only a migration changes it.
 """
 
-import hashlib
-import json
 import sqlite3
 from collections.abc import Sequence
 
@@ -24,10 +22,6 @@ class MigrationFailed(Exception):
 def scripts_in(db: Connection) -> list[str]:
     """Those that have run."""
     return [script for (script,) in db.run("select script from _trio_raft_migrations order by number")]
-
-
-def hash_of(migrations: Sequence[str]) -> str:
-    return hashlib.sha256(json.dumps(list(migrations)).encode()).hexdigest()
 
 
 def require_unedited(name: str, migrations: Sequence[str], done: Sequence[str]) -> None:

@@ -29,7 +29,7 @@ _TABLES = (
 )
 
 STORE_INDEX = "replace into _trio_raft values (0, ?, ?, ?, ?, ?, ?)"
-"""No update: this also resets ``last_insert_rowid()``, which would otherwise tell whether the member has restarted."""
+"""No update: this must reset ``last_insert_rowid()``, which would otherwise tell whether the member has restarted."""
 
 
 class Label(NamedTuple):

@@ -22,7 +22,7 @@ WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE
 
 _PRAGMAS_WITH_ARGUMENTS = frozenset(
     {
-        *("table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list"),
+        *("table_info", "table_xinfo", "table_list", "index_list", "index_info", "index_xinfo", "foreign_key_list"),
         *("foreign_key_check", "integrity_check", "quick_check"),
         *("user_version", "application_id"),  # They are in the file, and part of the transaction.
     }

@@ -17,10 +17,17 @@ from trio_raft._sqlite.permissions import NO_WRITES, refusal_in_query
 
 T = TypeVar("T")
 
+TOO_LATE = "the query has ended, and so has its use of self.db. Return a list, not a generator or a cursor"
+
 _PIN = "select count(*) from _trio_raft_migrations union all select 0"
 
 
 class ReadConnection(Connection):
+    def begin_statement(self, sql: str) -> None:
+        if not self.is_in_method and not self._is_trusted:
+            raise RuntimeError(TOO_LATE)  # It would keep an old state for the next query on this connection.
+        super().begin_statement(sql)
+
     def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
         if code_of(error) == sqlite3.SQLITE_READONLY:
             raise sqlite3.NotSupportedError(NO_WRITES) from None
@@ -84,6 +91,12 @@ class Pin:
             raise host_error(error, self.db.path) from error
         self.version: int = FIRST_VERSION + migrations
 
+    def db_for_query(self) -> ReadConnection:
+        """Raises RuntimeError after ``release``."""
+        if self._cursor is None:
+            raise RuntimeError(TOO_LATE)
+        return self.db
+
     def release(self) -> None:
         """Idempotent."""
         if self._cursor is not None:
@@ -115,11 +128,11 @@ class QueryRun:
 
     def run(self, function: Callable[[Any], T]) -> T:
         with Pin(self._readers) as pin:
-            pin.db.time = self._time
             with self._lock:
                 if self._is_interrupted:
                     raise InterruptedError("the query was cancelled")
                 self._running = pin.db
+            pin.db.begin_method(self._time)
             try:
                 return function(self._view(pin))
             finally:

@@ -1,17 +1,31 @@
-"""What the connection of the commands must know about the tables.  Their names are in lower case."""
+"""What the connection of the commands must know about the tables."""
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from typing import NamedTuple
 
 from trio_raft._sqlite.connection import Connection
 from trio_raft._sqlite.functions import TIME_ARGUMENTS
 from trio_raft._sqlite.permissions import OWN_PREFIX
+from trio_raft._sqlite.scripts import quoted, without_comments
+
+HIGHEST_ROWID = 2**63 - 1
 
 _DATE_CALL = re.compile(rf"""\b({"|".join(TIME_ARGUMENTS)})["`\]]?\s*\(""", re.IGNORECASE)
 _GENERATED_COLUMN = re.compile(r"\bas\s*\(", re.IGNORECASE)
-_WITHOUT_ROWID = re.compile(r"\)[\s,\w]*\bwithout\s+rowid\b", re.IGNORECASE)
 _DEFERRED = re.compile(r"\bdeferred\b", re.IGNORECASE)
+_AUTOINCREMENT = re.compile(r"\bautoincrement\b", re.IGNORECASE)
+
+_HOLDERS_OF_ROWIDS = ("_content", "_docsize", "_rowid")
+"""The tables behind a virtual one, in which full-text search and R-trees choose their rowids."""
+
+_SEQUENCE_CHECK = f"select 1 from sqlite_sequence where cast(seq as integer) = {HIGHEST_ROWID}"
+
+_ROWS = """
+    select type, name, tbl_name, type = 'table' and not rootpage,
+        type = 'table' and rootpage and not exists (select 1 from pragma_index_info(item.name)), ifnull(sql, '')
+    from sqlite_master as item order by name
+"""
 
 
 class SchemaRow(NamedTuple):
@@ -21,42 +35,53 @@ class SchemaRow(NamedTuple):
     name: str
     table: str
     is_virtual: bool
+    has_rowid: bool
     sql: str
+    """Without comments."""
+
+    @property
+    def is_stored_table(self) -> bool:
+        return self.kind == "table" and not self.is_virtual
 
 
-def items_of(db: Connection) -> list[SchemaRow]:
-    rows = db.run(
-        "select type, name, tbl_name, type = 'table' and not rootpage, ifnull(sql, '') from sqlite_master order by name"
-    )
-    return [SchemaRow(*row) for row in rows]
-
-
-def has_rowid(table: SchemaRow) -> bool:
-    return not _WITHOUT_ROWID.search(table.sql)
-
-
-def is_behind_virtual_table(table: SchemaRow, items: Iterable[SchemaRow]) -> bool:
-    return any(each.is_virtual and table.name.startswith(f"{each.name}_") for each in items)
+def schema_rows(db: Connection) -> list[SchemaRow]:
+    rows = map(SchemaRow._make, db.run(_ROWS))
+    return [row._replace(sql=without_comments(row.sql)) for row in rows]
 
 
 class Schema:
-    """It may take a table for more delicate than it is.  That is the same on every member."""
+    """Names are in lower case.  It may take a table for more delicate than it is; that is the same on every member."""
 
-    def __init__(self, items: Collection[SchemaRow]) -> None:
-        virtual = [each for each in items if each.is_virtual]
-        tables = [each for each in items if each.kind == "table" and not each.is_virtual]
-        indexes = [each for each in items if each.kind == "index"]
-        self.is_empty = all(each.name.startswith(OWN_PREFIX) for each in items)
-        self.rowid_tables = {
-            each.name.lower(): each.name
-            for each in tables
-            if has_rowid(each) and not is_behind_virtual_table(each, virtual)
-        }
-        """Each with its name as it was written."""
+    def __init__(self, rows: Collection[SchemaRow]) -> None:
+        tables = [each for each in rows if each.is_stored_table]
+        indexes = [each for each in rows if each.kind == "index"]
+        self.is_empty = all(each.name.startswith(OWN_PREFIX) for each in rows)
+        self.has_virtual_tables = any(each.is_virtual for each in rows)
         self.has_deferred_keys = any(_DEFERRED.search(each.sql) for each in tables)
+        self.rowid_checks = _rowid_checks(rows)
+        """For each table, a query that has a row if the table has used the highest rowid."""
         indexed = {each.table for each in indexes}
         generating = [each for each in tables if each.name in indexed and _GENERATED_COLUMN.search(each.sql)]
         self.indexed_dates = {
             (each.table.lower(), name.lower()) for each in indexes + generating for name in _DATE_CALL.findall(each.sql)
         }
         """Pairs of a table and a date function whose results may be in an index of it."""
+
+
+def _rowid_checks(rows: Collection[SchemaRow]) -> dict[str, str]:
+    has_sequence = any(each.name == "sqlite_sequence" for each in rows)
+    checks = {each.name.lower(): _rowid_check(each, has_sequence) for each in rows if each.has_rowid}
+    for table in rows:
+        if table.is_virtual:
+            holders = [name for suffix in _HOLDERS_OF_ROWIDS if (name := table.name.lower() + suffix) in checks]
+            if holders:
+                checks[table.name.lower()] = " union all ".join(checks[name] for name in holders)
+    return checks
+
+
+def _rowid_check(table: SchemaRow, has_sequence: bool) -> str:
+    if table.name == "sqlite_sequence":
+        return _SEQUENCE_CHECK
+    check = f"select 1 from {quoted(table.name)} where _rowid_ = {HIGHEST_ROWID}"
+    # An insert that is ignored moves the sequence all the same.
+    return f"{check} union all {_SEQUENCE_CHECK}" if _AUTOINCREMENT.search(table.sql) and has_sequence else check

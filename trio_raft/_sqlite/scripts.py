@@ -1,15 +1,14 @@
-"""Splits an SQL script.  Python's ``executescript`` would commit the transaction first."""
+"""The text of SQL: its statements, its comments and its names."""
 
 import re
 import sqlite3
 from collections.abc import Iterator
 
-# Only for speed: ``complete_statement`` reads the whole statement again at each semicolon.
 _QUOTE_COMMENT_OR_SEMICOLON = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
 
 
 def statements_in(script: str) -> Iterator[str]:
-    """The last one may lack its semicolon, or be only a comment."""
+    """For ``executescript``, because Python's commits first.  The last one may be only a comment."""
     start = 0
     for token in _QUOTE_COMMENT_OR_SEMICOLON.finditer(script):
         if token.group() != ";":
@@ -20,6 +19,10 @@ def statements_in(script: str) -> Iterator[str]:
             start = token.end()
     if rest := script[start:].strip():
         yield rest
+
+
+def without_comments(sql: str) -> str:
+    return _QUOTE_COMMENT_OR_SEMICOLON.sub(lambda token: " " if token.group()[0] in "-/" else token.group(), sql)
 
 
 def quoted(name: str) -> str:

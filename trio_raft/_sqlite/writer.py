@@ -42,7 +42,9 @@ class Writer:
     def __init__(self, db: WriteConnection, label: Label) -> None:
         self.db = db
         self.label = label
-        self.is_in_method = False
+        """Its ``applied`` may be out of date."""
+        self._index: int | None = None
+        """The one that was stored last; None after a rollback."""
         self._is_in_batch = False
         self._repeats: list[Callable[[], object]] = []
         """Each applies a command of the open transaction again."""
@@ -102,6 +104,13 @@ class Writer:
             self._run("commit")
             self._note_committed()
 
+    def reach(self, index: int) -> None:
+        """The state is that of this entry, which may have had no command."""
+        if index != self._index:
+            self.begin()
+            self._run(STORE_INDEX, self.label._replace(applied=index))
+            self._index = index
+
     def store(self, label: Label) -> None:
         self._run(STORE_INDEX, label)
         self.label = label
@@ -109,28 +118,31 @@ class Writer:
     # ------------------------------------------------------------------------------------ one method
 
     def _begin_method(self, entry: Committed[Any], purpose: str) -> None:
-        self.begin()
-        self._run(STORE_INDEX, (self.label.format, entry.index, *self.label[2:]))
+        if self.db.needs_reload:
+            self.commit()
+            with reporting_faults(self.db.path):
+                self.db.reload()
+        self._index = None  # Storing it also resets ``last_insert_rowid()``.
+        self.reach(entry.index)
         self._run("savepoint _trio_raft")
-        self.db.begin_method(entry.time, Draws(entry.index, entry.time, purpose))
-        self.is_in_method = True
+        self.db.begin_entry(entry.time, Draws(entry.index, entry.time, purpose))
 
     def _finish_method(self) -> None:
-        self.is_in_method = False
         try:
             self.db.finish_method()
         except OSError as error:
-            raise storage_error(error) from error
+            if isinstance(error.__cause__, sqlite3.Error):  # Otherwise a function of the program has raised it.
+                raise storage_error(error) from error
+            raise
 
     def _keep_method(self) -> None:
         try:
-            self.db.check_rowids()
             if self.db.may_violate_deferred_key():
                 self.db.run("commit")  # If it fails, the savepoint is still there.
                 self._note_committed()
             else:
                 self.db.run("release _trio_raft")
-        except (sqlite3.IntegrityError, sqlite3.DataError):
+        except sqlite3.IntegrityError:
             raise
         except sqlite3.Error as error:
             raise storage_error(host_error(error, self.db.path)) from error
@@ -141,8 +153,8 @@ class Writer:
             return
         self._run("rollback to _trio_raft")
         self._run("release _trio_raft")
-        self.db.note_method_undone()
-        if self.db.has_deferred_keys:
+        self.db.note_rolled_back()
+        if self.db.defers_all_keys:
             self.commit()  # That ends the pragma.
 
     def _repeat_lost_commands(self) -> None:
@@ -201,7 +213,8 @@ class Writer:
 
     def _roll_back(self) -> None:
         self._repeats = []
-        self.db.forget_schema()
+        self._index = None
+        self.db.note_schema_changed()
         if self.db.in_transaction:
             self._run("rollback")
 

@@ -369,8 +369,14 @@ class Applier(Generic[CommandT, ResultT]):
     def _call_in_batch(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
         """A database commits after the outcomes are noted.  So no crash comes between a commit and its note."""
         machine: object = self._machine
-        with machine._raft_batch() if isinstance(machine, DatabaseHooks) else nullcontext():  # noqa: SLF001
+        if not isinstance(machine, DatabaseHooks):
             return self._call_machine(records, applied, term)
+        with machine._raft_batch():  # noqa: SLF001
+            outcomes = self._call_machine(records, applied, term)
+            reached = LogIndex(applied + len(outcomes))
+            if outcomes and not _is_failure(outcomes[-1][1]) and reached > self._stored_through:
+                machine._raft_reach(reached)  # noqa: SLF001  # Or a start would restore a snapshot that ends here.
+        return outcomes
 
     def _call_machine(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
         """Apply the records after ``applied`` to the machine and the sessions.  Ends early at an error, and in time.
@@ -400,8 +406,7 @@ class Applier(Generic[CommandT, ResultT]):
             except Exception as error:
                 problem = error
             outcomes.append((result, problem))
-            is_failure = problem is not None and not isinstance(problem, Rejected | _Refusal)
-            if is_failure or self._stopwatch() - began > THREAD_SECONDS:
+            if _is_failure(problem) or self._stopwatch() - began > THREAD_SECONDS:
                 break
         if self._notes is not None:
             self._notes.end_batch()
@@ -425,6 +430,7 @@ class Applier(Generic[CommandT, ResultT]):
         """False if the entry is a switch of the version, which the task must prepare first."""
         version = switch_in(record)
         if version <= self._switches.version:
+            self._server.versions.code.require_same_migrations(record)
             self._capture_at_mark(index, record, time)
             return True
         if not self._switches.apply(Committed(index, term, None, self._seconds, version)):
@@ -622,6 +628,11 @@ class Applier(Generic[CommandT, ResultT]):
     def _is_disk_to_blame(self) -> bool:
         """For a StorageError.  Otherwise the program's own code has raised it."""
         return isinstance(self._machine, DatabaseHooks) or (self._notes is not None and self._notes.has_failed)
+
+
+def _is_failure(problem: Exception | None) -> bool:
+    """Does it end the node?"""
+    return problem is not None and not isinstance(problem, Rejected | _Refusal)
 
 
 def _wrong_ticket(ticket: Ticket[Any], term: Term) -> RaftInternalError:

@@ -11,6 +11,7 @@ The simulator and ``check_machine`` use these functions, too, so that they treat
 import math
 from typing import Any, cast
 
+from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.machine_types import Host, StoreHooks, during, latest_state_version
 from trio_raft._calls.versions import FIRST_VERSION, Code
 from trio_raft._errors import ConfigurationError
@@ -32,7 +33,8 @@ def code_of(machine: StateMachine[Any, Any]) -> Code:
     latest = int(latest_state_version(machine))  # It may be a member of an IntEnum.
     migrates = hooks_of(machine).switch_version
     announced = latest if migrates else int(machine.state_version)
-    return Code(type(machine).__name__, announced, latest, latest, migrates)
+    migration_hash = whole._raft_migration_hash if isinstance(whole, DatabaseHooks) else None  # noqa: SLF001
+    return Code(type(machine).__name__, announced, latest, latest, migrates, migration_hash)
 
 
 def check_state_version(machine: StateMachine[Any, Any]) -> None:
