@@ -42,6 +42,9 @@ from trio_raft._runtime.platform import send_wakeup
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
+QUICK_SECONDS = 0.0005
+"""After a quick call of a machine, the event loop blocks so long for the next one.  That costs less than waking it."""
+
 USER_CODE = frozenset({Worker.SNAPSHOT, Worker.MACHINE, Worker.RESTORE, Worker.QUERY})
 """Workers that run code of the state machine."""
 
@@ -119,6 +122,8 @@ class _PinnedThread:
         self._failure: Exception | None = None
         """Why the thread could not start."""
         self._started = trio.Event()
+        self._was_quick = False
+        """The last call."""
         self.end = weakref.finalize(machine, self._end)
         trio.lowlevel.spawn_system_task(self._host, name="trio_raft machine")
 
@@ -153,6 +158,9 @@ class _PinnedThread:
         if self._failure is not None:
             raise self._failure
         future, done = Future[T](), trio.Event()
+        running = threading.Lock()
+        running.acquire()
+        is_awaited = False
         context, token = contextvars.copy_context(), trio.lowlevel.current_trio_token()
         raise_cancel: list[Callable[[], None] | None] = [None]
 
@@ -163,11 +171,19 @@ class _PinnedThread:
                     future.set_result(context.run(function))
                 except BaseException as error:  # The caller gets every exception, and the thread goes on.
                     future.set_exception(error)
-                _set_soon(token, done)
+                running.release()
+                if is_awaited:
+                    _set_soon(token, done)
 
+        began = TrioClock.stopwatch()
         self._calls.put(call)
         try:
-            await done.wait()
+            if self._was_quick:
+                running.acquire(timeout=QUICK_SECONDS)
+            is_awaited = not future.done()
+            if not future.done():  # It may have ended before it could see ``is_awaited``.
+                await done.wait()
+            self._was_quick = TrioClock.stopwatch() - began < 2 * QUICK_SECONDS
         except trio.Cancelled as cancelled:
             raise_cancel[0] = partial(_raise, cancelled)
             raise

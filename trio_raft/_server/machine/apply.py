@@ -77,7 +77,7 @@ TURN_SECONDS = 0.005
 APPLIED_AT_ONCE = 64
 """Entries, at most, that are applied in the step in which they are committed."""
 
-GATHER_SECONDS = 0.005
+GATHER_SECONDS = 0.02
 """A follower without callers lets entries gather for a database, to which a transaction costs more than a command."""
 
 READ_AHEAD_BATCHES = 4
