@@ -180,7 +180,7 @@ async def test_expire_is_a_transaction_with_the_time_of_its_entry(raft_cluster):
 async def test_only_the_node_uses_the_connection_of_its_commands(one_node, path):
     async with one_node(Bank(path)) as node:
         with pytest.raises(RuntimeError, match=r"node\.query or node\.read"):
-            node.machine.balances()
+            node.machine.db.execute("delete from accounts")
         with pytest.raises(RuntimeError, match=r"node\.propose"):
             node.machine.open("ada", 1)
         await node.propose(Bank.open("ada", 1))
@@ -256,6 +256,7 @@ async def test_an_instance_only_reads_the_file_of_a_member(one_node, path):
         ({"migrations": "create table t (n)"}, "list of SQL scripts"),
         ({"state_version": 2}, "follows from the migrations"),
         ({"runs_in_thread": False}, "must stay True"),
+        ({"switch_version": lambda self, e: None}, "no migration would run"),
         ({"db": None}, "needs another name"),
         ({"snapshot": lambda self: []}, "needs another name"),
     ],

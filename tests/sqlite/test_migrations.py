@@ -70,6 +70,13 @@ async def test_a_member_that_replays_the_log_with_an_edited_migration_stops(one_
             await trio.sleep_forever()
 
 
+async def test_no_snapshot_follows_a_migration(one_node, path, stored):
+    async with one_node(with_migrations(FIRST, SECOND)(path)) as node:
+        await node.read(lambda machine: machine.state_version == 3 or not_yet())
+        await node.propose(Sql.run("select 1"))
+        assert node.statistics().snapshots.taken == 0  # It would keep a script that the leader has not run.
+
+
 def test_a_migration_may_be_appended_after_the_class_statement():
     class Growing(Sql):
         migrations = [FIRST]
@@ -108,8 +115,13 @@ async def test_a_failing_migration_ends_the_deploy_at_its_first_member(one_node,
 
 async def test_the_trial_of_a_long_migration_is_cut_short(one_node, path, stored, monkeypatch):
     monkeypatch.setattr(writer, "TRIAL_STEPS", 1000)
-    long = "with recursive c (n) as (select 1 union all select n + 1 from c limit 1000) insert into t select n from c"
-    async with one_node(with_migrations(FIRST, long)(path)) as node:
+    long = """
+        with recursive c (n) as (select 1 union all select n + 1 from c limit (select 500 * count(*) from t))
+        insert into t select n from c
+    """
+    assert "no such column: m" in await refusal_of(one_node, with_migrations(FIRST, long, "update t set m = 1")(path))
+    needs_rows = "create table u (n not null); insert into u select max(n) from t"
+    async with one_node(with_migrations(FIRST, f"{needs_rows}; {long}")(path)) as node:
         await node.read(lambda machine: machine.state_version == 3 or not_yet())
         assert await node.query(Sql.rows("select count(*) from t")) == [(1002,)]
 

@@ -129,6 +129,7 @@ def test_a_command_learns_nothing_from_those_before_it(sql):
         ("select total_changes()", "only a query"),
         ("select * from _trio_raft", "only a query"),
         ("delete from _trio_raft_migrations", "belong to trio_raft"),
+        ("create index _trio_raft_index on t (n)", "belong to trio_raft"),
         ("drop table _trio_raft", "belong to trio_raft"),
         ("alter table _trio_raft rename to u", "belong to trio_raft"),
         ("create trigger u after insert on _trio_raft begin select 1; end", "belong to trio_raft"),

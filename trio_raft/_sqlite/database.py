@@ -1,9 +1,10 @@
 """The open database of one ``ReplicatedSQLite``.  Its methods raise StorageError."""
 
+import logging
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -28,6 +29,9 @@ IN_MEMORY = Path(":memory:")
 OLDEST_SQLITE = (3, 33)
 """It can check single tables."""
 
+_SCHEMA = "select sql from sqlite_master where sql not null order by type = 'table' and not rootpage desc, rowid"
+"""Virtual tables come first, because they make the tables behind them."""
+
 
 class Definition(NamedTuple):
     """What the program says about its database."""
@@ -46,8 +50,6 @@ class Database:
             needed = ".".join(map(str, OLDEST_SQLITE))
             raise ConfigurationError("", f"Python has SQLite {sqlite3.sqlite_version}. Install {needed} or later")
         self._definition = definition
-        self.thread = threading.get_ident()
-        """Only this one may use the connection of the commands."""
         self.readers = Readers(self._connect_reader)
         self.writer = self._open_writer()
         self.connection: Connection = self.writer.db
@@ -99,6 +101,7 @@ class Database:
             problem = f"a node needs {name} in a file, not in :memory:"
             raise ConfigurationError("", f"{problem}. Pass a path; to the simulator, pass the class itself")
         writer = self.writer
+        writer.db.thread = threading.get_ident()
         with reporting_faults(path), writer.batch():
             writer.begin()  # Members that were given one path may start at the same time.
             label = _label_of(writer.db)
@@ -122,13 +125,30 @@ class Database:
             return
         entry = Committed(LogIndex(label.applied), Term(0), None)
         try:
-            self.writer.try_migrations(entry, self._definition.migrations, numbers)
+            if not self.writer.try_migrations(entry, self._definition.migrations, numbers):
+                self._try_without_rows(entry, numbers)
         except (migrations.MigrationFailed, sqlite3.Error) as error:
             raise ConfigurationError(
                 "",
                 f"in a trial on {self._definition.path}, which was left as it is, {error}. Correct the migration, or "
                 f"start the earlier class and correct the data",
             ) from None
+
+    def _try_without_rows(self, entry: Committed[None], numbers: range) -> None:
+        """That still finds wrong syntax and wrong names.  Raises MigrationFailed."""
+        logging.getLogger("trio_raft").warning(
+            "the new migrations of %s take long, so they were tried only without rows", self._definition.name
+        )
+        with closing(Database(self._definition._replace(path=IN_MEMORY))) as empty:
+            for (statement,) in self.writer.db.run(_SCHEMA):
+                with suppress(sqlite3.OperationalError):  # It is ours, or SQLite has made it already.
+                    empty.writer.db.run(statement)
+            empty.writer.db.note_schema_changed()
+            try:
+                empty.writer.try_migrations(entry, self._definition.migrations, numbers)
+            except migrations.MigrationFailed as error:
+                if not isinstance(error.__cause__, sqlite3.IntegrityError | None):  # These may need the rows.
+                    raise
 
     def apply(self, entry: Committed[Any], call: Callable[[Committed[Any]], Any]) -> Any:
         """Raises what ``call`` raises, and MethodFailed."""

@@ -4,7 +4,6 @@ import hashlib
 import inspect
 import json
 import os
-import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import wraps
@@ -14,8 +13,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 from trio_raft._calls.database_hooks import DatabaseHooks, DatabaseRead, Owner
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._replicated.machine import Replicated
-from trio_raft._runtime.topics import is_run_by_node
 from trio_raft._types.entry import LogIndex
+from trio_raft._values.annotations import signature_of
 from trio_raft._values.method_calls import Command, Query
 from trio_raft.abc import Committed, SavedState
 
@@ -89,16 +88,15 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
     def db(self) -> "sqlite3.Connection":
         """The connection of the running command, or a read-only one in a query.  Do not keep it, or its cursors.
 
-        On an instance that no node has, as in a unit test, the first use runs all migrations; the path may then be
-        ``":memory:"``.  On a running node's object, other threads get a RuntimeError: use ``Node.read``.
+        On an instance that no node has, as in a unit test, the first use runs all migrations, but not
+        ``switch_version``; the path may then be ``":memory:"``.  On a running node's object, statements of other
+        threads raise RuntimeError: use ``Node.read``.
         """
         if self._raft_pin is not None:
             return self._raft_pin.db_for_query()
         database = self._raft_database or self._raft_open_without_node()
         if database.is_without_node:
             database.connection.time = self.entry.time
-        elif is_run_by_node(self) and database.thread != threading.get_ident():
-            raise RuntimeError(f"a node runs this {type(self).__name__}. Read it with node.query or node.read")
         return database.connection
 
     def connection_opened(self, db: "sqlite3.Connection") -> None:
@@ -249,5 +247,8 @@ def _check_class(cls: type[ReplicatedSQLite]) -> None:
         raise TypeError(f"{name}.state_version follows from the migrations. To raise it, append one; it may be empty")
     if not cls.runs_in_thread:
         raise TypeError(f"{name}.runs_in_thread must stay True, because SQLite waits for the disk")
+    hook = cls.switch_version
+    if inspect.iscoroutinefunction(hook) or list(signature_of(hook).parameters)[1:] != ["entry"]:
+        raise TypeError(f"{name}.switch_version must take (self, entry). Otherwise no migration would run")
     if cast("object", cls.db) is not vars(ReplicatedSQLite)["db"]:
         raise TypeError(f"{name}.db needs another name: trio_raft.ReplicatedSQLite uses this one")

@@ -40,7 +40,13 @@ _FUNCTIONS_OF_THIS_HOST = frozenset(
 _TABLES_OF_THIS_HOST = frozenset({"dbstat", "sqlite_dbpage", "sqlite_stmt", OWN_PREFIX})
 
 _NAME_COMES_FIRST = frozenset(
-    {*WRITES, sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_CREATE_VIEW, sqlite3.SQLITE_CREATE_VTABLE}
+    {
+        *WRITES,
+        sqlite3.SQLITE_CREATE_TABLE,
+        sqlite3.SQLITE_CREATE_VIEW,
+        sqlite3.SQLITE_CREATE_VTABLE,
+        sqlite3.SQLITE_CREATE_INDEX,
+    }
 )
 _NAME_COMES_SECOND = frozenset(
     {sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_CREATE_INDEX, sqlite3.SQLITE_CREATE_TRIGGER, sqlite3.SQLITE_SAVEPOINT}
@@ -86,6 +92,6 @@ def _refusal_anywhere(action: int, first: str) -> str:
 
 
 def _uses_own_name(action: int, first: str, second: str) -> bool:
-    if action in _NAME_COMES_FIRST:
-        return first.startswith(OWN_PREFIX)
+    if action in _NAME_COMES_FIRST and first.startswith(OWN_PREFIX):
+        return True
     return action in _NAME_COMES_SECOND and second.startswith(OWN_PREFIX)

@@ -11,6 +11,7 @@ Beside the refusals in ``permissions.py``, it prevents these:
 """
 
 import sqlite3
+import threading
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, NoReturn
@@ -32,6 +33,8 @@ class WriteConnection(Connection):
 
     def __init__(self, path: Path, address: str) -> None:
         super().__init__(path, address)
+        self.thread: int | None = None
+        """The only one that may run statements, once a node has the database."""
         self.has_foreign_keys = False
         """Are they enforced after the running method?"""
         self.is_migrating = False
@@ -101,6 +104,8 @@ class WriteConnection(Connection):
     # ------------------------------------------------------------------------------------ a method's statements
 
     def begin_statement(self, sql: str) -> None:
+        if self.thread is not None and self.thread != threading.get_ident():
+            raise RuntimeError("a node runs this database. Read it with node.query or node.read")
         super().begin_statement(sql)
         self.current_schema()
         self._statement = hash(sql)

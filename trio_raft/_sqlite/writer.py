@@ -32,8 +32,8 @@ LONG_WAL_BYTES = 64 << 20
 WAL_BYTES_PER_MILLISECOND = 4 << 20
 """That wait grows with the log, so that also longer queries cannot let it grow for ever by overlapping."""
 
-TRIAL_STEPS = 20_000_000
-"""Instructions of SQLite, some seconds.  Migrations that take longer have passed their trial."""
+TRIAL_STEPS = 100_000_000
+"""Instructions of SQLite in one statement, some seconds.  A trial ends there."""
 
 
 class Writer:
@@ -190,8 +190,8 @@ class Writer:
             with reporting_faults(self.db.path):
                 migrations.enforce_stored_setting(self.db)
 
-    def try_migrations(self, entry: Committed[Any], scripts: Sequence[str], numbers: range) -> None:
-        """Run them, and roll them back.  Raises MigrationFailed."""
+    def try_migrations(self, entry: Committed[Any], scripts: Sequence[str], numbers: range) -> bool:
+        """Run them, and roll them back.  False if that was cut short.  Raises MigrationFailed."""
         is_cut_short = False
 
         def cut_short() -> bool:
@@ -208,6 +208,7 @@ class Writer:
                 raise
         finally:
             sqlite3.Connection.set_progress_handler(self.db, None, 0)
+        return not is_cut_short
 
     # ------------------------------------------------------------------------------------ the transaction
 

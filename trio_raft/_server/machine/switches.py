@@ -93,7 +93,8 @@ class Switches:
     def follow_up(self) -> None:
         """An earlier release passes over a switch.  Only a snapshot of the new version keeps it from starting.
 
-        A machine without ``switch_version`` may know nothing of switches, and keeps its log as long as before.
+        A machine without ``switch_version`` may know nothing of switches, and keeps its log as long as before.  No
+        earlier release has a database, and its snapshot must not come before the hash of its migrations is checked.
         """
         self.is_just_applied = False
         server, snapshots = self._server, self._server.snapshots
@@ -101,6 +102,6 @@ class Switches:
         server.waiters.wake_all()
         settings = snapshots.settings
         is_automatic = bool(settings.threshold_entries or settings.threshold_bytes or settings.interval)
-        has_hook = server.versions.code.migrates
-        if has_hook and is_automatic and self._prepared is not None and self._prepared.index > FOUNDING_ENTRIES:
+        is_needed = server.versions.code.migrates and server.versions.code.migration_hash is None
+        if is_needed and is_automatic and self._prepared is not None and self._prepared.index > FOUNDING_ENTRIES:
             snapshots.want(self._prepared.index)
