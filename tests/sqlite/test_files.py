@@ -144,7 +144,10 @@ def damage(path):
         file.write(b"\xff" * 100)
 
 
-async def test_a_damaged_file_is_no_rejection_and_can_be_built_again(one_node, path, stored):
+@pytest.mark.parametrize("statement", ["select 1", "create virtual table words using fts5 (text)"])
+async def test_a_damaged_file_is_no_rejection_and_can_be_built_again(one_node, path, stored, statement):
+    async with one_node(Blobs(path)) as node:
+        await node.propose(Sql.run(statement))
     damage(path)
     with pytest.raises(trio_raft.StorageError, match=r"malformed.*move it away"):
         async with one_node(Blobs(path)) as node:
@@ -193,6 +196,19 @@ async def test_a_start_restores_no_snapshot_of_the_present_state(one_node, path,
     async with one_node(Blobs(path)) as node:
         assert await node.query(COUNT) == [(1,)]
         assert not [event for _, event in node.recent_events() if isinstance(event, trio_raft.StateRestored)]
+
+
+@pytest.mark.slow
+async def test_a_member_may_stop_while_it_applies_a_recovered_log(config, path, stored, tmp_path):
+    command = ["recover", config.data_directory, "--to", tmp_path / "new", "--node-id", "n1", "--cluster-id", "new"]
+    await trio.run_process([sys.executable, "-m", "trio_raft", *command, "--accept-data-loss"], capture_stdout=True)
+    recovered = attrs.evolve(config, data_directory=tmp_path / "new", cluster_id="new")
+    assert "belongs to the cluster 'test'" in await refusal_of(recovered, Blobs(path))
+    async with trio_raft.open_node(recovered, Blobs(tmp_path / "new.db")) as node:
+        await node.wait_applied(100)
+    async with trio_raft.open_node(recovered, Blobs(tmp_path / "new.db")) as node:
+        await node.wait_leader()
+        assert await node.query(COUNT) == [(1,)]
 
 
 async def test_the_snapshot_of_another_kind_of_class_is_refused(one_node, config, path):

@@ -6,6 +6,7 @@ import trio
 import trio_raft
 from tests.sqlite.machines import Sql, plain_rows, with_migrations
 from trio_raft._sqlite import writer
+from trio_raft.testing import ClusterSettings
 
 FIRST = "create table t (n)"
 SECOND = "alter table t add column note default 'none'"
@@ -68,6 +69,31 @@ async def test_a_member_that_replays_the_log_with_an_edited_migration_stops(one_
     with pytest.raises(trio_raft.StateMachineError, match="one of the first 1 migrations of Sql was edited"):
         async with one_node(with_migrations("create table t (n text)")(path)):
             await trio.sleep_forever()
+
+
+@pytest.mark.parametrize("raft_seed", [5])  # With it, n3 is elected before it has applied that hash.
+async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
+    """It must not log its own hash beside that of the last leader, because no class would pass both."""
+    draft, final = (with_migrations(FIRST, f"alter table t add m default {number}") for number in (1, 2))
+    async with raft_cluster(with_migrations(FIRST), ClusterSettings(snapshots=trio_raft.Snapshots())) as cluster:
+        cluster.expect_divergence()
+        cluster.expect_failure("n3", trio_raft.StateMachineError)
+        await cluster.deploy(draft, "n3")
+        await cluster.deploy(final, "n1")
+        await (await cluster.wait_leader()).transfer_leadership("n1")
+        await cluster.kill("n2")
+        await cluster.deploy(final, "n2")
+        await cluster.start("n2")
+        [third] = (server for server in cluster.servers() if server.node_id == "n3")
+        while third.versions.newest < 3 or third.state.log.last_index == third.versions.switches[-1].index:
+            await trio.sleep(0.0001)
+        await cluster.crash("n1")
+        await trio.sleep(10)
+        await cluster.start("n1")
+        await trio.sleep(10)
+        assert list(cluster.failures) == ["n3"]
+        await cluster.deploy(final, "n3")
+        await cluster.restart("n3", disk="wiped")
 
 
 async def test_no_snapshot_follows_a_migration(one_node, path, stored):

@@ -296,6 +296,34 @@ async def test_a_full_text_index_that_is_out_of_date_stops_neither_node_nor_snap
         await node.snapshot()
 
 
+async def test_ranking_with_a_stale_index_fails_only_its_command(one_node, path):
+    machine = with_migrations("""
+        create table texts (body);
+        create virtual table words using fts5 (body, content = texts);
+        insert into texts values ('red');
+        insert into words (words) values ('rebuild');
+        insert into words (words, rowid, body) values ('delete', 1, 'blue');
+    """)
+    async with one_node(machine(path)) as node:
+        await node.propose(Sql.run("select 1"))
+        insert = Sql.run("insert into texts values ('more')")
+        outcomes = await together(node, insert, Sql.run("select rowid from words('red') order by rank"), insert)
+        assert isinstance(outcomes[1], trio_raft.MethodFailed)
+        assert await node.query(Sql.rows("select count(*) from texts")) == [(3,)]
+
+
+@pytest.mark.parametrize(("row", "text"), [((2**63 - 1, None), "rowid"), ((1, "now"), "Use current_timestamp")])
+def test_statements_in_the_generator_of_executemany_hide_nothing(row, text):
+    class Nested(with_migrations("create table t (n integer primary key, at); create index day on t (date(at))")):
+        @trio_raft.command
+        def insert(self) -> None:
+            rows = (self.db.execute("select ?, ?, date('now')", row).fetchone()[:2] for _ in range(1))
+            self.db.executemany("insert into t values (?, ?)", rows)
+
+    with pytest.raises(sqlite3.Error, match=text):
+        Nested(":memory:").insert()
+
+
 @pytest.mark.parametrize(
     "script",
     [

@@ -43,7 +43,9 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 QUICK_SECONDS = 0.0005
-"""After a quick call of a machine, the event loop blocks so long for the next one.  That costs less than waking it."""
+"""After a quick call of a database, the event loop blocks so long for the next one.  That costs less than waking it.
+
+Other machines may need the loop meanwhile, for ``trio.from_thread``."""
 
 USER_CODE = frozenset({Worker.SNAPSHOT, Worker.MACHINE, Worker.RESTORE, Worker.QUERY})
 """Workers that run code of the state machine."""
@@ -56,11 +58,12 @@ If it drops this name, the thread stays with its first run, and sees no caller's
 class WorkerThreads:
     """``RunBlocking`` in worker threads.  ``close`` it when its node has ended."""
 
-    def __init__(self, machine: object = None) -> None:
+    def __init__(self, machine: object = None, *, may_block: bool = False) -> None:
         """Raises OSError if there are no file descriptors left, so that a node fails at its start and not later.
 
-        ``Worker.MACHINE`` is the thread of this ``machine``.
+        ``Worker.MACHINE`` is the thread of this ``machine``.  ``may_block``: see ``QUICK_SECONDS``.
         """
+        self._may_block = may_block
         self._machine = machine
         self._limiters = {worker: trio.CapacityLimiter(1) for worker in USER_CODE}
         self._limiters[Worker.QUERY].total_tokens = QUERIES_AT_ONCE
@@ -84,7 +87,7 @@ class WorkerThreads:
         if (thread := self._threads.get(worker)) is not None:
             return await thread.run(partial(function, *args))
         if worker is Worker.MACHINE and self._machine is not None:
-            return await _thread_of(self._machine).run(partial(function, *args))
+            return await _thread_of(self._machine).run(partial(function, *args), may_block=self._may_block)
         return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True, limiter=self._limiters[worker])
 
     def _is_idle(self, worker: Worker) -> bool:
@@ -151,7 +154,9 @@ class _PinnedThread:
             _FROM_THREAD.cancel_register = [None]
             del call
 
-    async def run(self, function: Callable[[], T]) -> T:
+    # Protected: Ctrl-C during the blocking wait must reach the program, not end a task of the node.
+    @trio.lowlevel.enable_ki_protection
+    async def run(self, function: Callable[[], T], *, may_block: bool) -> T:
         await trio.lowlevel.checkpoint_if_cancelled()
         if not self._started.is_set():
             await self._started.wait()
@@ -160,7 +165,7 @@ class _PinnedThread:
         future, done = Future[T](), trio.Event()
         running = threading.Lock()
         running.acquire()
-        is_awaited = False
+        is_awaited = not may_block
         context, token = contextvars.copy_context(), trio.lowlevel.current_trio_token()
         raise_cancel: list[Callable[[], None] | None] = [None]
 
@@ -178,10 +183,10 @@ class _PinnedThread:
         began = TrioClock.stopwatch()
         self._calls.put(call)
         try:
-            if self._was_quick:
+            if may_block and self._was_quick:
                 running.acquire(timeout=QUICK_SECONDS)
-            is_awaited = not future.done()
-            if not future.done():  # It may have ended before it could see ``is_awaited``.
+            is_awaited = is_awaited or not future.done()
+            if not may_block or not future.done():  # It may have ended before it could see ``is_awaited``.
                 await done.wait()
             self._was_quick = TrioClock.stopwatch() - began < 2 * QUICK_SECONDS
         except trio.Cancelled as cancelled:

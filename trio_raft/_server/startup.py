@@ -227,7 +227,6 @@ async def recover_notes(
         await run_blocking(Worker.JOURNAL, history.load)
     if machine.applied_index is None:
         return history, None
-    server.snapshots.is_machine_stored = True
     if type(stores.log).write_notes is vars(LogStore)["write_notes"]:
         logging.getLogger("trio_raft").warning(
             "%s defines no write_notes: a restart loses the results of command keys, and expire must store its index",
@@ -374,7 +373,9 @@ async def _check_own_storage(
     applied = machine.applied_index or LogIndex(0)
     last: int = recovered.last_index
     # A snapshot replaces an older state.  No other state ends at a placeholder, unless it has applied a lost entry.
-    if last >= PLACEHOLDERS and (snapshot.position.index if snapshot else 0) < applied <= last:
+    # A database does end there, but the claim has refused one from before the recovery.
+    may_be_lost = last >= PLACEHOLDERS and machine.claim_database is None
+    if may_be_lost and (snapshot.position.index if snapshot else 0) < applied <= last:
         plan = stores.log.plan_read(applied, applied, max_bytes=config.limits.max_batch_bytes)
         [entry] = await environment.run_blocking(Worker.READ, stores.log.execute_read, plan)
         if lost := lost_around(entry.record):

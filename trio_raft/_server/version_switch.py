@@ -65,6 +65,8 @@ class VersionSwitch:
     def _record_migrations(self) -> None:
         """Only once they have run here: a migration that fails must be edited."""
         server = self._server
+        if server.state.last_applied < self._leadership.no_op_index:
+            return  # An earlier leader's hash may still stop this server.  Two that differ would stop all.
         migration_hash = server.versions.code.migration_hash
         version = server.versions.at(server.state.last_applied)
         if migration_hash is not None and version > self._recorded and self._may_append():

@@ -323,7 +323,7 @@ class Snapshots:
     ``interval`` may be given as text with a unit: ``"64MiB"``, ``"10min"``.
 
     If the last snapshot is larger than ``threshold_bytes``, both thresholds grow in that proportion.  So the bytes that
-    are written stay in proportion to the data.  For a state in memory, this begins at 64 MiB at the earliest.
+    are written stay in proportion to the data.  Except in SQLite, this begins at 64 MiB at the earliest.
 
     ``threshold_bytes`` also bounds the log that ``trailing_entries`` and ``pinned_entries`` keep.  There it counts as
     at least 16 MiB, and 0 as its default.  Raising one of the two above its default raises its bytes in proportion.

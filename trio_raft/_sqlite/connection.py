@@ -41,16 +41,16 @@ _CALLERS_MISTAKES = frozenset(
 
 def code_of(error: BaseException) -> int:
     """SQLite's primary result code.  An error of Python's module counts as one of SQL."""
-    return _extended_code_of(error) & 0xFF
+    return extended_code_of(error) & 0xFF
 
 
-def _extended_code_of(error: BaseException) -> int:
+def extended_code_of(error: BaseException) -> int:
     return int(getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR))
 
 
 def _is_callers_mistake(error: BaseException) -> bool:
     """The second code says that SQL has let a full-text index and its content differ.  A damaged page has another."""
-    return code_of(error) in _CALLERS_MISTAKES or _extended_code_of(error) == sqlite3.SQLITE_CORRUPT_VTAB
+    return code_of(error) in _CALLERS_MISTAKES or extended_code_of(error) == sqlite3.SQLITE_CORRUPT_VTAB
 
 
 def host_error(error: sqlite3.Error, path: Path) -> OSError:
@@ -72,6 +72,8 @@ class Connection(sqlite3.Connection):
         self.path = path
         self.time = 0.0
         """What ``'now'`` means, in seconds since 1970."""
+        self.statement = 0
+        """The hash of the text of the one that is being executed."""
         self.is_in_method = False
         self.failure: Exception | None = None
         """The running method must fail with it."""
@@ -172,11 +174,15 @@ class Connection(sqlite3.Connection):
     def executescript(self, script: str, /) -> "Cursor":
         return self.cursor().executescript(script)
 
-    def begin_statement(self, sql: str) -> None:  # noqa: ARG002  # for derived classes
+    def begin_statement(self, sql: str) -> None:
         if not self.is_in_method:
             self.failure = None
         if self.failure is not None:
             raise self.failure
+        self.turn_to(hash(sql))
+
+    def turn_to(self, statement: int) -> None:
+        self.statement = statement
         self._dates.clear()
 
     def end_statement(self) -> None:
@@ -330,10 +336,14 @@ class Cursor(sqlite3.Cursor):
 
     def _execute(self, method: Callable[..., object], sql: str, parameters: Any) -> Self:
         connection = self.connection
+        outer = connection.statement  # The generator of an ``executemany`` may run statements, too.
         try:
             connection.begin_statement(sql)
             method(self, sql, parameters)
         except (sqlite3.Error, MemoryError) as error:
             connection.fail(error)
-        connection.end_statement()
+        else:
+            connection.end_statement()
+        finally:
+            connection.turn_to(outer)
         return self

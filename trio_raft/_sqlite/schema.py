@@ -49,6 +49,15 @@ def schema_rows(db: Connection) -> list[SchemaRow]:
     return [row._replace(sql=without_comments(row.sql)) for row in rows]
 
 
+def passes(db: Connection, check: str) -> bool:
+    """Run ``quick_check`` or ``integrity_check``, but not on virtual tables.  Raises sqlite3.Error.
+
+    SQL can leave a full-text index out of date, and that is so on all members.
+    """
+    tables = ["sqlite_master", *(each.name for each in schema_rows(db) if each.is_stored_table)]
+    return all(db.run(f"pragma {check}({quoted(table)})") == [("ok",)] for table in tables)
+
+
 class Schema:
     """Names are in lower case.  It may take a table for more delicate than it is; that is the same on every member."""
 

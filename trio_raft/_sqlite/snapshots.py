@@ -21,8 +21,7 @@ from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.migrations import scripts_in
 from trio_raft._sqlite.own_tables import PAGE_BYTES, STORE_INDEX, Label
 from trio_raft._sqlite.readers import Pin
-from trio_raft._sqlite.schema import schema_rows
-from trio_raft._sqlite.scripts import quoted
+from trio_raft._sqlite.schema import passes
 
 HEADER = ["trio_raft.ReplicatedSQLite", 1]
 
@@ -66,9 +65,7 @@ def _require_room(db: Connection) -> None:
 
 
 def _require_intact(db: Connection) -> None:
-    """Without virtual tables.  SQL can leave a full-text index out of date, and that is so on all members."""
-    tables = ["sqlite_master", *(each.name for each in schema_rows(db) if each.is_stored_table)]
-    if any(db.run(f"pragma quick_check({quoted(table)})") != [("ok",)] for table in tables):
+    if not passes(db, "quick_check"):
         problem = "the database is damaged. Stop this node, and move the file away together with its -wal and -shm"
         raise with_log_text(OSError(errno.EIO, problem, str(db.path)))
 

@@ -47,7 +47,6 @@ class WriteConnection(Connection):
         self._is_schema_stale = True
         self._tables_by_statement: dict[int, set[str]] = {}
         """Those that it writes, also by triggers.  The key is the hash of its text."""
-        self._statement = 0
         self._builds_index = False
         self._changes_before = 0
         sqlite3.Connection.create_function(self, "random", 0, self._random)
@@ -108,7 +107,6 @@ class WriteConnection(Connection):
             raise RuntimeError("a node runs this database. Read it with node.query or node.read")
         super().begin_statement(sql)
         self.current_schema()
-        self._statement = hash(sql)
         self._builds_index = False
 
     def end_statement(self) -> None:
@@ -141,13 +139,13 @@ class WriteConnection(Connection):
             super().fail(error)
 
     def _tables_of_statement(self) -> Collection[str]:
-        return self._tables_by_statement.get(self._statement, ())
+        return self._tables_by_statement.get(self.statement, ())
 
     def _judge(self, action: int, first: str, second: str) -> str:
         if _changes_schema(action, first):
             self.note_schema_changed()
         elif _is_watched_write(action, first):
-            self._tables_by_statement.setdefault(self._statement, set()).add(first)
+            self._tables_by_statement.setdefault(self.statement, set()).add(first)
         elif action == sqlite3.SQLITE_CREATE_INDEX:
             self._builds_index = True
         elif action == sqlite3.SQLITE_PRAGMA and first == "defer_foreign_keys":

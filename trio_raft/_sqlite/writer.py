@@ -20,9 +20,10 @@ from typing import Any
 
 from trio_raft._errors import Rejected, StorageError
 from trio_raft._sqlite import migrations
-from trio_raft._sqlite.connection import BUSY_SECONDS, host_error
+from trio_raft._sqlite.connection import BUSY_SECONDS, extended_code_of, host_error
 from trio_raft._sqlite.functions import Draws
 from trio_raft._sqlite.own_tables import STORE_INDEX, Label
+from trio_raft._sqlite.schema import passes
 from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft.abc import Committed
 
@@ -131,9 +132,26 @@ class Writer:
         try:
             self.db.finish_method()
         except OSError as error:
-            if isinstance(error.__cause__, sqlite3.Error):  # Otherwise a function of the program has raised it.
-                raise storage_error(error) from error
-            raise
+            cause = error.__cause__
+            if not isinstance(cause, sqlite3.Error):  # A function of the program has raised it.
+                raise
+            if self._is_only_stale_index(cause):
+                raise cause from None
+            raise storage_error(error) from error
+
+    def _is_only_stale_index(self, error: sqlite3.Error) -> bool:
+        """For ``order by rank`` on a full-text index that is out of date, SQLite reports a damaged file.
+
+        It then refuses all writes of the transaction, so this rolls that back.
+        """
+        if extended_code_of(error) != sqlite3.SQLITE_CORRUPT:
+            return False
+        with reporting_faults(self.db.path):
+            if not self.db.current_schema().has_virtual_tables:
+                return False
+            if self.db.in_transaction:
+                self.db.run("rollback")
+            return passes(self.db, "integrity_check")
 
     def _keep_method(self) -> None:
         try:

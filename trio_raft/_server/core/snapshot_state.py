@@ -133,8 +133,8 @@ class ServerSnapshots:
         """Bytes of these entries."""
         self.seconds_since_newest = 0.0
         """How long they took to apply, and so about how long a start would replay them."""
-        self.is_machine_stored = False
-        """Does the state machine have its own storage?"""
+        self.is_of_database = False
+        """Is the state machine a ``ReplicatedSQLite``?"""
         self.replay_seconds = math.inf
         """The threshold for that time.  Only a store has one."""
         self._sizes = LogSizes()
@@ -165,11 +165,11 @@ class ServerSnapshots:
     def _spacing(self) -> float:
         """Both thresholds grow by this factor.  Otherwise a growing state would be written a quadratic number of times.
 
-        For a state in memory, lower thresholds are also what keeps a restart short.  So there they hold up to the
+        Other machines than a database may rely on low thresholds, as for a short replay.  So there they hold up to the
         default size.
         """
         size = self.settings.threshold_bytes or _DEFAULTS.threshold_bytes
-        if not self.is_machine_stored:
+        if not self.is_of_database:
             size = max(size, _DEFAULTS.threshold_bytes)
         return 1.0 if self.newest is None or self.newest.size <= size else self.newest.size / size
 
