@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the quick tests of the store, typed values and replicated classes at one end of the versions that pyproject.toml permits.
+# Runs the quick tests of the store, typed values, replicated classes and SQL at one end of the versions that
+# pyproject.toml permits.
 #
 #     tests/versions.sh lowest|newest [PYTEST_ARGUMENT ...]
 #
@@ -10,7 +11,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 end=${1:-}
 [[ $end == lowest || $end == newest ]] || { echo "usage: $0 lowest|newest [PYTEST_ARGUMENT ...]" >&2; exit 2; }
 shift
-(($#)) || set -- tests/store tests/tasks/test_command_types.py tests/replicated/test_{calls,mistakes,state}.py
+(($#)) || set -- tests/store tests/tasks/test_command_types.py tests/replicated/test_{calls,mistakes,state}.py \
+    tests/sqlite/test_{commands,sql}.py
 home=$PWD/build/versions/$end
 
 # Minor versions of Python 3.
