@@ -85,7 +85,8 @@ async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
         await cluster.deploy(final, "n2")
         await cluster.start("n2")
         [third] = (server for server in cluster.servers() if server.node_id == "n3")
-        while third.versions.newest < 3 or third.state.log.last_index == third.versions.switches[-1].index:
+        versions, log = third.versions, third.state.log
+        while versions.newest < 3 or log.last_index == versions.switches[-1].index:  # noqa: ASYNC110
             await trio.sleep(0.0001)
         await cluster.crash("n1")
         await trio.sleep(10)
