@@ -490,7 +490,9 @@ class Cluster(Generic[MachineT_co]):
         """Forget the ``disk_damage`` of members that lost their disk and that the cluster has made voters again."""
         truth, voters = self.invariants.truth, self.configuration.voters
         for member in self.members.values():
-            identity = self.invariants.observed(member.id).identity
+            observed = self.invariants.observed(member.id)
+            # Until it has made its new directory, it has the identity of the old one.
+            identity = observed.identity if len(observed.durable_states) > observed.replaced else None
             is_named = identity is not None and truth.was_member(identity) and not truth.is_removed(identity)
             if member.disk_damage == WIPED and is_named and member.id in voters:
                 member.disk_damage = ""
