@@ -5,6 +5,7 @@
 * ``own_tables.py``: what that file says about itself, and whether a node may use it.
 * ``writer.py``: commands as savepoints in a shared transaction.
 * ``migrations.py``: runs the new ones, and refuses edited ones.
+* ``probes.py``: ``next_expiry`` and ``status_figures``.
 * ``readers.py``: queries beside the commands.
 * ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.
 

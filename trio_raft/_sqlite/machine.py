@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 from trio_raft._calls.database_hooks import DatabaseHooks, DatabaseRead, Owner
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._replicated.machine import Replicated
+from trio_raft._sqlite.probes import guard_probes
 from trio_raft._types.entry import LogIndex
 from trio_raft._values.annotations import signature_of
 from trio_raft._values.method_calls import Command, Query
@@ -76,8 +77,7 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
         for name in cls.__raft_body__.attributes:
             raise TypeError(f"{cls.__name__}.{name} would not be stored. Keep it in a table, or annotate it ClassVar")
         cls.state_version = FIRST_VERSION + len(cls.migrations)
-        _wait_for_tables(cls, "next_expiry", meanwhile=None)
-        _wait_for_tables(cls, "status_figures", meanwhile=())
+        guard_probes(cls, ReplicatedSQLite)
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         type(self).state_version = FIRST_VERSION + len(self.migrations)  # The list may have grown since.
@@ -221,20 +221,6 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
         database = Database(Definition(name, self._raft_path, tuple(self.migrations), self.connection_opened))
         object.__setattr__(self, "_raft_database", database)
         return database
-
-
-def _wait_for_tables(cls: type[ReplicatedSQLite], hook: str, *, meanwhile: object) -> None:
-    """A node calls these hooks from its start on, but a new database gets its tables at an entry."""
-    method = getattr(cls, hook)
-    if method is getattr(ReplicatedSQLite, hook) or not inspect.isfunction(method):
-        return
-
-    @wraps(method)
-    def call(self: ReplicatedSQLite, *arguments: Any, **named: Any) -> Any:
-        database = self._raft_database
-        return method(self, *arguments, **named) if database is None or database.has_tables() else meanwhile
-
-    setattr(cls, hook, call)
 
 
 def _check_class(cls: type[ReplicatedSQLite]) -> None:

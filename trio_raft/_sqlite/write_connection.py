@@ -35,6 +35,8 @@ class WriteConnection(Connection):
         super().__init__(path, address)
         self.thread: int | None = None
         """The only one that may run statements, once a node has the database."""
+        self.has_second_format = True
+        """False while the entries keep the rules of release 0.6.0."""
         self.has_foreign_keys = False
         """Are they enforced after the running method?"""
         self.is_migrating = False
