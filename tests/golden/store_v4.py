@@ -1,4 +1,4 @@
-"""Samples of the store's format 4.  Once a release has this format, never make the stored ones again.
+"""Samples of the store's format 4.  Never make the stored ones again: users have data like them.
 
 python -m tests.golden.store_v4 tests/golden/store_4
 """

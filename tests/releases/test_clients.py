@@ -11,7 +11,7 @@ import pytest
 from tests.support.ports import held_ports
 
 OLD, NEW = "abc1bd2", None
-RELEASES = (OLD, "4e4a419", "8f1b4dd2", "3f7d2314")
+RELEASES = (OLD, "4e4a419", "8f1b4dd2", "3f7d2314", "70008683")
 PROGRAM = [sys.executable, "-m", "tests.releases.outside"]
 
 
