@@ -56,6 +56,7 @@ async def write_part(store, part, held, nursery):
         "next": next(each.id for each in leases if (each.name, each.value) == (part, b"\xa4next")),
         "format 2": await write_format_2(store, f"2/{part}"),
         "format 3": await write_format_3(store, f"3-{part}", held),
+        "format 4": await write_format_4(store, f"4-{part}"),
         "revisions": {item.key: item.revision for item in (await store.list(part)).items},
         "token": lock.token,
         "jobs": jobs,
@@ -139,6 +140,18 @@ async def write_format_3(whole, namespace, held):
     assert began == ["done", "failed", "running"]
     running = await store.get_job(jobs["running"])
     return {"jobs": jobs, "dead delivery": first_delivery, "holder": running.holder, "since": running.since}
+
+
+async def write_format_4(whole, namespace):
+    """What format 3 cannot store.  Besides, the singletons of ``write_format_3`` are in a lock group."""
+    for name in (f"{namespace}-blocked", f"{namespace}-unblocked"):
+        async with use_store(whole.node, namespace=name) as store:
+            await store.put("key", name)
+        await whole.block_namespace(name)
+    await whole.unblock_namespace(f"{namespace}-unblocked")
+    state = whole.node.machine._state
+    assert state.format == 4
+    return {"groups": {lease: [*group.places] for lease, group in state.groups.by_id.items()}}
 
 
 async def fill(root, running, own):

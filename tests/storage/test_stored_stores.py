@@ -15,7 +15,7 @@ from trio_raft.testing._world.network import MemoryNetwork
 
 STORES = ARCHIVES.with_name("stores")
 VALUES = {"plain": {"list": [1, 2.5, None, True, b"\xff", "é"]}, "ttl": "long", "leased": "here", "count": 7}
-LATER_FORMATS = ("2/", "3-", "trio_raft/started/")
+LATER_FORMATS = ("2/", "3-", "4-", "trio_raft/started/")
 """The prefixes of their keys."""
 
 
@@ -123,6 +123,16 @@ async def check_format_3(whole, namespace, facts):
     await check_schedules(whole, namespace)
 
 
+async def check_format_4(store, namespace, facts):
+    blocked, unblocked = f"{namespace}-blocked", f"{namespace}-unblocked"
+    assert {blocked, unblocked} & {*await store.blocked_namespaces()} == {blocked}
+    for name in (blocked, unblocked):
+        assert (await store.get(f"{name}/key")).value == name
+    groups = store.node.machine._state.groups.by_id
+    assert facts["groups"]
+    assert {lease: [*groups[lease].places] for lease in facts["groups"]} == facts["groups"]
+
+
 @pytest.mark.parametrize("source", ["snapshot and log", "log", "backup"])
 @pytest.mark.parametrize("name", sorted(path.name.removesuffix(".tar.xz") for path in STORES.iterdir()))
 async def test_opens_whole(name, source, tmp_path):
@@ -150,6 +160,8 @@ async def test_opens_whole(name, source, tmp_path):
                     await check_format_2(store, f"2/{part}", known["format 2"])
                 if "format 3" in known:
                     await check_format_3(store, f"3-{part}", known["format 3"])
+                if "format 4" in known:
+                    await check_format_4(store, f"4-{part}", known["format 4"])
             if own:
                 assert [command for command, _ in own.lines] == [repr(Pay(len(part))) for part in facts]
                 assert await store.propose(Pay(1)) == Pay(1)
