@@ -100,6 +100,7 @@ MEASURES = {
         adapt=sqlite.with_database,
         callers=(1, 64),
         loads=sqlite.LOADS,
+        takes_baseline=True,
         rounds=3,
         seconds=1.0,
     ),

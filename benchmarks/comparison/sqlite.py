@@ -23,8 +23,8 @@ import attrs
 from . import sqlite_size
 from .children import Answer
 from .interleaving import Plan, Results, Turn, one_round
-from .store import callers_in_words
-from .systems import BENCHMARKS, EXTRA_SECONDS, PEERS, SUBJECT, System
+from .store import LEAST_OF_BASELINE, callers_in_words
+from .systems import BASELINE, BENCHMARKS, EXTRA_SECONDS, PEERS, SUBJECT, System
 from .tables import Row, at_least, by_round, side_by_side, yes_or_no
 from .writes import measure_request
 
@@ -68,18 +68,21 @@ DQLITE = System(
 
 
 def with_database(system: System) -> System:
-    """The subject runs another program here."""
+    """The subject and a baseline run another program here."""
+    if system.name == BASELINE:
+        return attrs.evolve(system, program=(*system.python, *ITEMS.program[1:]))
     return ITEMS if system == SUBJECT else system
 
 
 async def measure(plan: Plan, results: Results) -> None:
     """Make one row for each round, system and figure."""
     loads = plan.loads or LOADS
+    without_baseline = attrs.evolve(plan, systems=[system for system in plan.systems if system.name != BASELINE])
     for number in range(plan.rounds):
         if "inserts" in loads or "reads" in loads:
             await one_round(plan, number, results, partial(_measure_rates, plan, loads))
         if "long-query" in loads:
-            await one_round(plan, number, results, partial(_measure_long_query, plan))
+            await one_round(without_baseline, number, results, partial(_measure_long_query, plan))
         if "size" in loads and ITEMS in plan.systems:
             alone = attrs.evolve(plan, systems=[ITEMS])
             for mebibytes in plan.mebibytes:
@@ -163,14 +166,21 @@ def _rates(rows: Sequence[Row]) -> list[Row]:
     for do, callers in dict.fromkeys((str(row["do"]), int(row["callers"] or 0)) for row in rows):
         ours = [row for row in rows if row["callers"] == callers and row["system"] == ITEMS.name]
         theirs = [row for row in rows if row["callers"] == callers and row["system"] == DQLITE.name]
+        earlier = [row for row in rows if row["callers"] == callers and row["system"] == BASELINE]
         beside, best = _best_pool(theirs)
         for consistency in dict.fromkeys(row.get("consistency") for row in ours) or [None]:
-            rates = by_round([row for row in ours if row.get("consistency") == consistency], "writes_per_second")
+            rates = _rates_with(consistency, ours)
             row: Row = {"what": _rate_in_words(do, callers, consistency), "beside": beside, **side_by_side(rates, best)}
             has_goal = do == "insert" and callers in INSERT_GOALS
             table.append(at_least(INSERT_GOALS[callers], row) if has_goal else row)
+            if before := _rates_with(consistency, earlier):
+                table.append(at_least(LEAST_OF_BASELINE, row | {"beside": BASELINE} | side_by_side(rates, before)))
         table += _busy_failures(theirs, callers)
     return table
+
+
+def _rates_with(consistency: object, rows: Sequence[Row]) -> dict[object, float]:
+    return by_round([row for row in rows if row.get("consistency") == consistency], "writes_per_second")
 
 
 def _pools(rows: Sequence[Row], figure: str) -> dict[str, dict[object, float]]:

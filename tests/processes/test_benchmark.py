@@ -375,7 +375,10 @@ async def test_given_programs_until_ctrl_c(tmp_path, monkeypatch):
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize(("name", "options", "processes"), [("store", ["--loads=get"], 4), ("gateway", [], 3)])
+@pytest.mark.parametrize(
+    ("name", "options", "processes"),
+    [("store", ["--loads=get"], 4), ("gateway", [], 3), ("sqlite", ["--loads=inserts", "--callers=4"], 3)],
+)
 async def test_beside_baseline(table, tmp_path, name, options, processes):
     """The other checkout's package runs in the members and the store's client, and each load gets a verdict."""
     package, imports = tmp_path / "trio_raft", tmp_path / "imports"
