@@ -79,9 +79,12 @@ class Member:
         async with self.node.session() as session:
             for number in itertools.count():
                 with suppress(*[trio_raft.NoLeader] if outages else []):
-                    print(await session.propose(Write(f"{process} {number}")), file=file, flush=True)
+                    print(await session.propose(self.command_for(f"{process} {number}")), file=file, flush=True)
                     self.written.set()
                 await trio.sleep(0.06)
+
+    def command_for(self, text):
+        return Write(text)
 
     async def source(self):
         return trio_raft.__file__
@@ -169,9 +172,9 @@ class Member:
         return await self.node.read(lambda ledger: [command for command, _ in ledger.lines])
 
 
-async def main(config, machine, file, outages):
+async def main(member_class, config, machine, file, outages):
     async with trio_raft.open_node(config, machine) as node, trio.open_nursery() as nursery:
-        member = Member(node, nursery)
+        member = member_class(node, nursery)
         nursery.start_soon(partial(member.write, file, outages=outages))
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
             name, *arguments = json.loads(line)
@@ -179,10 +182,15 @@ async def main(config, machine, file, outages):
         nursery.cancel_scope.cancel()
 
 
-if __name__ == "__main__":
+def run(member_class, machines):
     logging.basicConfig(level=logging.INFO)
     root, settings = Path(sys.argv[1]), json.loads(sys.argv[3])
     outages = settings.pop("outages")
-    machine = MACHINES[settings.pop("machine", "ComparedLedger")]()
+    machine = machines[settings.pop("machine", "ComparedLedger")]()
     with (root / "acknowledged").open("a") as acknowledged:
-        trio.run(main, config_of(root, sys.argv[2], **SETTINGS | settings), machine, acknowledged, outages)
+        config = config_of(root, sys.argv[2], **SETTINGS | settings)
+        trio.run(main, member_class, config, machine, acknowledged, outages)
+
+
+if __name__ == "__main__":
+    run(Member, MACHINES)

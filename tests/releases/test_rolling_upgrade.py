@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.processes
@@ -17,7 +18,9 @@ FOUNDERS = ("n1", "n2", "n3")
 
 
 class Cluster:
-    """Processes of ``member.py``."""
+    """Processes of ``member.py``, or of a program like it."""
+
+    program = "tests.releases.member"
 
     def __init__(self, root, python_of, ports):
         self.root, self.python_of, self.processes = root, python_of, {}
@@ -31,7 +34,7 @@ class Cluster:
             settings = {"address": self.addresses[name], "join": [self.addresses["n1"]]}
         settings["outages"] = self.has_outages
         settings["machine"] = self.machine
-        return [sys.executable, "-m", "tests.releases.member", self.root, name, json.dumps(settings)]
+        return [sys.executable, "-m", self.program, self.root, name, json.dumps(settings)]
 
     async def start(self, name, release):
         options = self.python_of(release)
@@ -134,7 +137,7 @@ async def test_rolling_upgrade_loses_nothing(cluster, old):
     await cluster.check_nothing_is_lost()
 
 
-@pytest.mark.parametrize("old", ["8f1b4dd2", pytest.param("3f7d2314", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("old", extent(["8f1b4dd2"], ["8f1b4dd2", "3f7d2314", "70008683"]))
 async def test_elections_finish_membership_changes_during_an_upgrade(cluster, old):
     """A leader of each version dies in the middle of a change.  The next one needs a vote of the other version."""
     addresses = cluster.addresses

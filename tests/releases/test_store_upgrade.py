@@ -343,3 +343,29 @@ async def test_old_clients_get_the_reserve_after_the_last_member_is_upgraded(clu
     for name in list(cluster.processes):
         await cluster.kill(name)
         assert "StoreNamespacesV4" not in cluster.log_of(name).read_text(), name
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("old", ["70008683"])
+async def test_format_4_works_throughout_an_upgrade_and_back(cluster, old):
+    """Each version leads and installs the other's snapshot.  Workers of both share a queue."""
+
+    async def check_under(leader, *new_workers):
+        await cluster.call(leader, "lead")
+        await cluster.check_that_workers_share(*new_workers, store_format=4)
+        assert await cluster.call(leader, "verify") == [list(FOUNDERS), [], []]
+
+    async with trio.open_nursery() as nursery:
+        for name in (*FOUNDERS, *APPLICATIONS):
+            nursery.start_soon(cluster.start, name, NEW if name in ("n3", "new client") else old)
+    tokens = {name: [await cluster.call(name, "begin", name)] for name in APPLICATIONS}
+    await check_under("n2", *APPLICATIONS)
+    await cluster.return_by_snapshot("n1", NEW, leader="n2")
+    await cluster.restart("n2", NEW)
+    await check_under("n1")
+    await cluster.return_by_snapshot("n3", old, leader="n1")
+    await check_under("n3")
+
+    await cluster.end_applications(tokens)
+    for name in list(cluster.processes):
+        await cluster.kill(name)

@@ -1,0 +1,86 @@
+"""``member.py`` with a database or a replicated class, on any version that has them."""
+
+import sqlite3
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import trio
+
+from tests.releases import member
+from trio_raft import Rejected, Replicated, ReplicatedSQLite, command
+
+MIGRATIONS = [
+    "create table lines (id integer primary key, text)",
+    "alter table lines add column added; alter table lines add column luck",
+]
+
+
+class Database(ReplicatedSQLite):
+    migrations = MIGRATIONS
+
+    def __init__(self):
+        super().__init__(Path(sys.argv[1], f"{sys.argv[2]}.db"))
+
+    @command
+    def write(self, text: str) -> str:
+        self.db.execute("insert into lines (text, added, luck) values (?, current_timestamp, random())", (text,))
+        return text
+
+    @command
+    def misfit(self, text: str) -> int:
+        return self.write(text)
+
+    def contents(self):
+        return self.db.execute("select text, id, added, luck from lines order by id").fetchall()
+
+
+class Class(Replicated):
+    lines: list[tuple[str, float]] = []
+
+    @command
+    def write(self, text: str) -> str:
+        self.lines.append((text, self.entry.time))
+        return text
+
+    @command
+    def misfit(self, text: str) -> int:
+        return self.write(text)
+
+    def contents(self):
+        return list(self.lines)
+
+
+class Member(member.Member):
+    def command_for(self, text):
+        return type(self.node.machine).write(text)
+
+    async def lines(self):
+        return await self.node.read(type(self.node.machine).contents)
+
+    async def commands(self):
+        return [text for text, *_ in await self.lines()]
+
+    async def restores(self):
+        return self.node.statistics().snapshots.installed
+
+    async def keeps_misfit(self, text):
+        """Whether a command whose result does not fit has had its effect."""
+        try:
+            await self.node.propose(type(self.node.machine).misfit(text))
+        except (TypeError, Rejected):
+            return text in await self.commands()
+        raise AssertionError("the result was accepted")
+
+    async def database_format(self):
+        await self.node.barrier()
+        with closing(sqlite3.connect(f"file:{sys.argv[1]}/{sys.argv[2]}.db?mode=ro", uri=True)) as db:
+            return db.execute("select format from _trio_raft").fetchone()[0]
+
+    async def wait_database_format(self, number):
+        while await self.database_format() != number:  # noqa: ASYNC110
+            await trio.sleep(0.05)
+
+
+if __name__ == "__main__":
+    member.run(Member, {"Database": Database, "Class": Class})
