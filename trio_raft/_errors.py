@@ -15,13 +15,14 @@ Who has to act:
 * The authors of this package: ``RaftInternalError``, ``ProtocolError``.
 """
 
+import errno
 import functools
 import re
 import shlex
 import sys
 import types
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -127,8 +128,8 @@ class StorageError(RaftError):
     """A write or a sync of the log failed.  The node stopped, and acknowledged nothing after it.
 
     A failed sync is never repeated, because it is unknown what the disk then holds.  Next step: repair the disk, then
-    start the node; recovery finds what is durable.  If the disk is not the cause, for example if too many files are
-    open, ``advice`` says what to do instead.  The operating system's error is the ``__cause__``.
+    start the node; recovery finds what is durable.  If the disk is not the cause, for example if a permission is
+    missing, ``advice`` says what to do instead.  The operating system's error is the ``__cause__``.
 
     A ``ReplicatedSQLite`` also stops its node with it, if its file is damaged or cannot be written.
     """
@@ -151,6 +152,8 @@ class StorageFull(RaftError):
 
     The command was not appended; at a first start, no log was made.  Next step: free space on the file system of the
     data directory.  ``needed`` is in bytes.
+
+    A running node also raises it while it waits for file descriptors.  Then the text says so, and ``needed`` is 0.
     """
 
     def __init__(self, path: Path, needed: int, *, starting: bool = False) -> None:
@@ -163,6 +166,54 @@ class StorageFull(RaftError):
         super().__init__(f"{self.problem}. {advice}")
         self.path = path
         self.needed = needed
+
+
+DESCRIPTOR_ADVICE: Mapping[int | None, str] = {
+    errno.EMFILE: "Raise the limit of open files of this process (ulimit -n)",
+    errno.ENFILE: "Raise the limit of open files of this machine, or stop a program that has many open",
+}
+"""For each error number that means a lack of file descriptors."""
+
+
+def lack_of_descriptors(error: BaseException) -> StorageFull | None:
+    """What callers get while a node waits, if this error or one of its causes is a lack of file descriptors."""
+    seen: list[BaseException] = []
+    cause: BaseException | None = error
+    while cause is not None and cause not in seen:
+        if isinstance(cause, StorageFull) and is_about_descriptors(cause):
+            return cause
+        if isinstance(cause, OSError) and cause.errno in DESCRIPTOR_ADVICE:
+            return _no_descriptors(cause)
+        seen.append(cause)
+        cause = cause.__cause__
+    return None
+
+
+@contextmanager
+def repeatable() -> Iterator[None]:
+    """For work that may be repeated after an open has failed: a lack of descriptors is StorageFull, not a failure."""
+    try:
+        yield
+    except StorageError as error:
+        if shortage := lack_of_descriptors(error):
+            raise shortage from error.__cause__
+        raise
+
+
+def is_about_descriptors(error: StorageFull) -> bool:
+    """Otherwise it is about free space."""
+    return "_descriptor_errno" in vars(error)
+
+
+def _no_descriptors(error: OSError) -> StorageFull:
+    """No subclass, because members and clients of earlier releases know errors by the names of their classes."""
+    path = Path(str(error.filename or "a file"))
+    problem = f"{path} cannot be opened: too many open files"
+    advice = DESCRIPTOR_ADVICE[error.errno]
+    text = f"{problem}. {advice}. A running node goes on by itself once file descriptors are free."
+    return made_from(
+        StorageFull, [text], {"problem": problem, "path": path, "needed": 0, "_descriptor_errno": error.errno}
+    )
 
 
 class LogCorrupt(RaftError):

@@ -620,7 +620,7 @@ class DiskRecovered(Event, subsystem="storage"):
 
 @attrs.frozen
 class DiskFull(Event, subsystem="storage", level=logging.ERROR):
-    """The disk has no free space for the log; commands are refused until space is freed."""
+    """The disk has no free space for the log, or the process no file descriptors.  Commands are refused meanwhile."""
 
     problem: str
 
@@ -630,10 +630,10 @@ class DiskFull(Event, subsystem="storage", level=logging.ERROR):
 
 @attrs.frozen
 class DiskHasRoom(Event, subsystem="storage"):
-    """The disk has free space for the log again."""
+    """What ``DiskFull`` has reported is over."""
 
     def __str__(self) -> str:
-        return "the disk has free space for the log again; commands are accepted"
+        return "the node has free space and file descriptors for its log again; commands are accepted"
 
 
 # ---------------------------------------------------------------------------------------------- snapshots

@@ -349,12 +349,12 @@ def test_writer_names_the_failure_of_the_upkeep() -> None:
     """If the node reports only the writer's error, that one still says what happened and what to do."""
     disk = SimDisk()
     store = open_store(disk)
-    disk.fail("create", errno.EMFILE)
+    disk.fail("create", errno.EACCES)
     with pytest.raises(StorageError):
         keep_up(store)
     plan = store.plan([vote(1)])
     assert plan is not None
-    with pytest.raises(StorageError, match=r"Too many open files.*ulimit -n"):
+    with pytest.raises(StorageError, match=r"Permission denied.*Give the user"):
         store.execute(plan)
 
 

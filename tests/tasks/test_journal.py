@@ -36,6 +36,7 @@ class Owner:
     events: list[Event]
     troubles: list[str]
     """Why the owner was told to step down."""
+    closed: bool = False
     on_durable: Callable[[], object] = bool
     """Called whenever the owner learns that a write is durable."""
 

@@ -25,6 +25,7 @@ from trio_raft import (
     DirectoryInUse,
     DirectoryMismatch,
     IncompatibleVersion,
+    LeadershipLost,
     Limits,
     LogCorrupt,
     RaftError,
@@ -404,6 +405,7 @@ async def test_start_with_few_free_descriptors(tmp_path: Path) -> None:
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(256, before[0]), before[1]))
     refusals: list[str] = []
+    waits: list[str] = []
     try:
         with suppress(OSError):
             while True:
@@ -415,9 +417,13 @@ async def test_start_with_few_free_descriptors(tmp_path: Path) -> None:
             except (ConfigurationError, StorageError) as error:
                 refusals.append(str(error))
                 os.close(used.pop())
+            except LeadershipLost as error:  # It has started, and waits for one more.
+                waits.append(str(error))
+                os.close(used.pop())
     finally:
         for descriptor in used:
             os.close(descriptor)
         resource.setrlimit(resource.RLIMIT_NOFILE, before)
     assert len(refusals) > 5
+    assert [text for text in waits if "too many files are open" not in text] == []
     assert [text for text in refusals if "oo many" not in text or "ulimit -n" not in text] == []

@@ -16,7 +16,7 @@ import trio
 
 from trio_raft._control.address import Address, is_trusted, renew_address, user_of_peer
 from trio_raft._control.requests import ListClients, Operated, Plain, Refused, Request, Subscribe
-from trio_raft._errors import NoLeader, NotLeader, RaftError, error_text
+from trio_raft._errors import DESCRIPTOR_ADVICE, NoLeader, NotLeader, RaftError, error_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._runtime.forks import close_socket_in_children
 from trio_raft.events import CommandsUnavailable, Event
@@ -58,8 +58,8 @@ class ControlService:
         """Serve until cancelled.  Returns if there can be no socket."""
         with ExitStack() as stack:
             try:
-                address = await self._environment.run_blocking(Worker.READ, renew_address, self._directory)
-                listener = stack.enter_context(trio.socket.socket(trio.socket.AF_UNIX))
+                address, listener = await self._open()
+                stack.enter_context(listener)
                 close_socket_in_children(listener)
                 address.prepare()
                 stack.callback(address.remove)
@@ -78,6 +78,17 @@ class ControlService:
                     else:
                         close_socket_in_children(connection)
                         self._admit(_Caller(connection), address, nursery)
+
+    async def _open(self) -> tuple[Address, trio.socket.SocketType]:
+        """The address, and a socket that is not bound yet.  Waits for file descriptors.  Raises OSError."""
+        while True:
+            try:
+                address = await self._environment.run_blocking(Worker.READ, renew_address, self._directory)
+                return address, trio.socket.socket(trio.socket.AF_UNIX)
+            except OSError as error:
+                if error.errno not in DESCRIPTOR_ADVICE:
+                    raise
+            await self._environment.clock.sleep(ALIVE_SECONDS)
 
     def _admit(self, caller: "_Caller", address: Address, nursery: trio.Nursery) -> None:
         # Before the count, so that other users take no room.
@@ -216,7 +227,7 @@ def _failure(error: Exception) -> Plain:
     message = error_text(error)
     # The texts of these two are for programs.
     if isinstance(error, NotLeader):
-        cause = "it does not forward calls, or its disk is full or stalled"
+        cause = "it does not forward calls, it lacks file descriptors, or its disk is full or stalled"
         advice = f"Run the command on {error.leader_id or 'the leader'}"
         message = f"{error.node_id} cannot serve this command: {cause}. {advice}"
     elif isinstance(error, NoLeader):

@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from trio_raft._errors import ConfigurationError, StorageError, StorageFull
+from trio_raft._errors import DESCRIPTOR_ADVICE, ConfigurationError, StorageError, StorageFull
 from trio_raft._runtime.forks import close_descriptor, open_descriptor, without_fork
 from trio_raft._runtime.platform import (
     CAN_ALLOCATE,
@@ -509,15 +509,9 @@ def advice_for(error: OSError) -> str:
         return "Choose a data_directory on a local disk"
     if isinstance(error, DirectoryMoved):
         return "Move the original directory back"
-    match error.errno:
-        case errno.EMFILE:
-            return "Raise the limit of open files of this process (ulimit -n)"
-        case errno.ENFILE:
-            return "Raise the limit of open files of this machine, or stop a program that has many open"
-        case errno.EACCES | errno.EPERM:
-            return "Give the user of this process the permission to read and write it"
-        case _:
-            return ""
+    if error.errno in (errno.EACCES, errno.EPERM):
+        return "Give the user of this process the permission to read and write it"
+    return DESCRIPTOR_ADVICE.get(error.errno, "")
 
 
 @contextlib.contextmanager

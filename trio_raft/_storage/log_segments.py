@@ -85,7 +85,7 @@ class Removal:
     path: Path
     number: int
     removed: bool = False
-    """True if the file is removed and only the sync of the directory is left: the disk was full."""
+    """True if the file is removed and only the sync of the directory is left, after a StorageFull."""
 
 
 Upkeep = Preparation | Removal

@@ -24,7 +24,7 @@ from pathlib import Path
 
 import attrs
 
-from trio_raft._errors import ConfigurationError, StorageError, StorageFull
+from trio_raft._errors import ConfigurationError, StorageError, StorageFull, repeatable
 from trio_raft._settings.paths import as_path
 from trio_raft._storage.files import Files, OsFiles, start_errors, storage_errors
 from trio_raft._storage.log_format import encode_segment_header, first_segment_header, make_nonce, sectors_up
@@ -46,7 +46,7 @@ from trio_raft._storage.log_segments import (
     upgrade_segment,
 )
 from trio_raft._storage.log_writer import ActiveSegment, PlannedItem, WritePlan, encode_plan, measure, write_batch
-from trio_raft._storage.note_files import append_to_file, read_file, replace_file
+from trio_raft._storage.note_files import NoteFiles
 from trio_raft._storage.open_files import OpenFiles
 from trio_raft._types.entry import Entry, LogIndex
 from trio_raft.abc import (
@@ -98,6 +98,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         self._longest_batch = min(sectors_up(longest_batch), self._segment_bytes)
         self._files: Files = files or OsFiles()
         self._open_files = OpenFiles(self._files, self._directory)
+        self._notes = NoteFiles(self._files, self._open_files)
         self._state = DurableState()
         self._old = OldSegments(self._directory, oldest=1)
         self._current: ActiveSegment | None = None
@@ -119,16 +120,16 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
     def read_notes(self, name: str) -> bytes:
         path = self._directory / f"{name}.notes"
         with self._open_files, start_errors(), storage_errors(path, "reading"):
-            return read_file(self._files, path)
+            return self._notes.read(path)
 
     def write_notes(self, name: str, data: bytes, *, append: bool, sync: bool) -> None:
         path = self._directory / f"{name}.notes"
         with self._open_files, storage_errors(path, "writing", needed=len(data)):
             self._open_files.check_directory()
             if append:
-                append_to_file(self._files, path, data, sync=sync)
+                self._notes.append(path, data, sync=sync)
             else:
-                replace_file(self._files, path, data)
+                self._notes.replace(path, data)
 
     # ------------------------------------------------------------------------- opening and closing
 
@@ -243,8 +244,11 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
             self._refuse_after_failure("writing")
             try:
                 for number in plan.upgrades:
-                    upgrade_segment(self._files, self._directory, number)
+                    with repeatable():
+                        upgrade_segment(self._files, self._directory, number)
                 write_batch(plan, self._files)
+            except StorageFull:
+                raise  # Only an open has failed, and the batch was not written.
             except BaseException as error:
                 self._failure = "writing", error
                 raise
@@ -353,7 +357,8 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
             try:
                 with storage_errors(self._directory, "using"):
                     self._open_files.check_directory()
-                run_slice(upkeep, self._files, self._open_files)
+                with repeatable():
+                    run_slice(upkeep, self._files, self._open_files)
             except StorageFull:
                 self._full = True
                 raise

@@ -23,7 +23,7 @@ from typing import Any
 import attrs
 import trio
 
-from trio_raft._errors import ConfigurationError
+from trio_raft._errors import DESCRIPTOR_ADVICE, ConfigurationError
 from trio_raft._runtime.environment import Environment, Worker, date_of, unix_time
 from trio_raft._runtime.event_hub import EventHub
 from trio_raft._runtime.platform import IS_POSIX
@@ -198,7 +198,8 @@ def _read(settings: TLS, name: str) -> bytes:
         with open(path, "rb") as file:
             return file.read(LARGEST_FILE)
     except OSError as error:
-        problem = f"cannot read {shown_text(path)}: {error.strerror}. It must be the path of a PEM file"
+        advice = DESCRIPTOR_ADVICE.get(error.errno, "It must be the path of a PEM file")
+        problem = f"cannot read {shown_text(path)}: {error.strerror}. {advice}"
     # Not chained: the system's error has the path, which may be a key.
     raise ConfigurationError(f"tls.{name}", problem)
 

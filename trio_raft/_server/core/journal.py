@@ -22,16 +22,18 @@ beside the writer.
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeVar
 
 import attrs
 import trio
 
-from trio_raft._errors import StorageError, StorageFull
+from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Environment, Worker, sleep_until_due
 from trio_raft._runtime.event_hub import EventHub
+from trio_raft._server.core.shortages import Shortages
 from trio_raft._server.core.slow_disk import SlowDisk
 from trio_raft._settings.config import Limits, Timeouts
 from trio_raft._types.entry import Entry, LogIndex, Term
@@ -72,6 +74,9 @@ class JournalStatistics:
 class JournalOwner(Protocol):
     """The server for which a journal writes."""
 
+    @property
+    def closed(self) -> bool: ...
+
     def note_durable(self) -> None:
         """A write is durable.  Called in the same step in which the journal records that."""
 
@@ -88,7 +93,7 @@ class JournalOwner(Protocol):
         """The disk is stalled."""
 
     def hand_over(self, reason: str, *, urgent: bool) -> None:
-        """The disk is full."""
+        """The disk is full, or there are no file descriptors."""
 
 
 @protected_from_ctrl_c
@@ -144,7 +149,10 @@ class Journal:
         self.is_upgraded: Callable[[Sequence[JournalItem]], bool] | None = None
         """Must the store be marked as upgraded before this batch?  None once it is."""
         self.full: StorageFull | None = None
-        """Set while the disk has no room for more log."""
+        """Set while the disk has no room for more log, or a task waits for file descriptors."""
+        self.shortages = Shortages(environment.clock, self._note_full, pause=timeouts.retry_backoff_cap)
+        self._owner: JournalOwner | None = None
+        """Known once the upkeep runs."""
         self.statistics, self.write_seconds = JournalStatistics(), Histogram()
         self.slow_disk = SlowDisk(timeouts.disk_stall_timeout, events)
 
@@ -295,10 +303,9 @@ class Journal:
         while (plan := self._store.plan(batch)) is None:
             self._upkeep_lot.unpark_all()
             await self._space_lot.park()
+        execute = partial(_timed, self._store.execute, plan, clock.stopwatch)
         try:
-            on_disk = await self._environment.run_blocking(
-                Worker.JOURNAL, _timed, self._store.execute, plan, clock.stopwatch
-            )
+            on_disk = await self._run_repeatedly(Worker.JOURNAL, execute)
         except OSError as error:
             raise _storage_error("writing", error) from error
         self._store.done(plan)
@@ -315,6 +322,11 @@ class Journal:
         # Only entries count, because followers write the same.  A simulation's time stands still inside a worker.
         if self.statistics.entries > entries_before and self.slow_disk.note_write(on_disk or ended - started, ended):
             owner.note_slow_write()
+
+    async def _run_repeatedly(self, worker: Worker, work: Callable[[], T]) -> T:
+        """Wait for file descriptors.  Only with StorageFull does the store say that no write has failed (S2)."""
+        run = self._environment.run_blocking
+        return await self.shortages.wait_for_descriptors(lambda: run(worker, work), StorageFull)
 
     def _note_durable(self, batch: list[JournalItem], owner: JournalOwner) -> None:
         for item in batch:
@@ -347,7 +359,7 @@ class Journal:
     async def read_back(self, first: LogIndex, last: LogIndex, *, max_bytes: int) -> list[Entry]:
         """Read durable entries that memory no longer has, ``first`` up to ``last``: at least one, about ``max_bytes``.
 
-        Raises LogCorrupt and StorageError.  Both are failures of this node, and end it.
+        Waits for file descriptors.  Raises LogCorrupt and StorageError.  Both are failures of this node, and end it.
         """
         return await self._read(self._store.execute_read, first, last, max_bytes)
 
@@ -357,6 +369,9 @@ class Journal:
 
     async def _read(self, execute: Callable[[object], T], first: LogIndex, last: LogIndex, max_bytes: int) -> T:
         plan = self._store.plan_read(first, last, max_bytes=max_bytes)
+        return await self.shortages.wait_for_descriptors(partial(self._read_once, execute, plan))
+
+    async def _read_once(self, execute: Callable[[object], T], plan: object) -> T:
         started = self._environment.clock.now()
         self._start_times.append(started)
         try:
@@ -391,32 +406,39 @@ class Journal:
     async def upkeep(self, owner: JournalOwner) -> None:
         """Prepare space on disk ahead of the writer, so that no write waits for it.
 
-        A full disk is reported, and tried again after a pause.  Any other failure raises StorageError.
+        A full disk and a lack of descriptors are waited out.  Any other failure raises StorageError.
         """
+        self._owner = owner
         while True:
             work = self._store.plan_upkeep()
             if work is None:
                 await self._upkeep_lot.park()
                 continue
             try:
-                await self._environment.run_blocking(Worker.PREPARE, self._store.execute_upkeep, work)
+                await self._run_repeatedly(Worker.PREPARE, partial(self._store.execute_upkeep, work))
             except StorageFull as error:
-                self._note_full(error, owner)
+                self.shortages.begin(self, error)
                 await self._environment.clock.sleep(self._timeouts.retry_backoff_cap)
                 continue
             except OSError as error:
                 raise _storage_error("preparing", error) from error
             self._store.done_upkeep(work)
-            if self.full is not None:
-                self.full = None
-                self._events.publish(DiskHasRoom())
+            self.shortages.end(self)
             self._space_lot.unpark_all()
 
-    def _note_full(self, error: StorageFull, owner: JournalOwner) -> None:
-        if self.full is None:
-            self.full = error
-            self._events.publish(DiskFull(str(error)))
-            owner.hand_over("the disk is full", urgent=True)
+    def _note_full(self, full: StorageFull | None) -> None:
+        owner = self._owner
+        before = self.full
+        if owner is None or owner.closed:
+            return  # A wait that the node's end has cancelled has found no room.
+        self.full = full
+        if full is None:
+            self._events.publish(DiskHasRoom())
+        elif before is None or is_about_descriptors(before) != is_about_descriptors(full):
+            self._events.publish(DiskFull(str(full)))
+            owner.hand_over(
+                "too many files are open" if is_about_descriptors(full) else "the disk is full", urgent=True
+            )
 
 
 def _timed(execute: Callable[[object], object], plan: object, stopwatch: Callable[[], float]) -> float:

@@ -16,7 +16,7 @@ from typing import Any
 import attrs
 import msgpack
 
-from trio_raft._errors import LogCorrupt, RaftError, StorageError, error_text
+from trio_raft._errors import LogCorrupt, RaftError, StorageError, error_text, repeatable
 from trio_raft._types.messages import Incarnation
 from trio_raft.abc import LogStore
 
@@ -28,7 +28,10 @@ _SECTOR_BYTES = 512
 
 @attrs.frozen
 class Notes:
-    """The notes under one name.  Every method blocks, and raises StorageError; those that write also StorageFull."""
+    """The notes under one name.  Every method blocks, and raises StorageError; those that write also StorageFull.
+
+    That may also mean a lack of file descriptors.  After it, only ``replace`` may follow.
+    """
 
     _store: LogStore[Any, Any, Any]
     _name: str
@@ -56,7 +59,7 @@ class Notes:
     def _write(self, notes: Iterable[object], *, append: bool, sync: bool) -> int:
         packed = map(msgpack.Packer().pack, notes)
         data = b"".join(_HEADER.pack(len(note), zlib.crc32(note)) + note for note in packed)
-        with self._errors():
+        with repeatable(), self._errors():
             self._store.write_notes(self._name, data, append=append, sync=sync)
         return len(data)
 

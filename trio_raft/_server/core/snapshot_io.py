@@ -21,7 +21,7 @@ import attrs
 import trio
 
 from trio_raft._deprecated import begin_snapshot
-from trio_raft._errors import RaftError, StorageError, StorageFull, error_text, leaves
+from trio_raft._errors import RaftError, StorageError, StorageFull, error_text, is_about_descriptors, leaves
 from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft.abc import (
     SnapshotMeta,
@@ -146,6 +146,8 @@ def failure_reason(error: BaseException) -> str:
 
 
 def _reason(error: BaseException) -> str:
+    if isinstance(error, StorageFull) and is_about_descriptors(error):
+        return error.problem
     if isinstance(error, StorageFull):
         return f"the file system of {error.path} has no free space for another {error.needed} bytes"
     if isinstance(error, StorageError):

@@ -190,6 +190,8 @@ class Applier(Generic[CommandT, ResultT]):
         first = LogIndex(server.state.last_applied + 1)
         if last - first >= APPLIED_AT_ONCE or self._rest or server.snapshots.restore_due or self._switches.ahead:
             return
+        if self._notes is not None and self._notes.is_rewrite_due:
+            return
         term = log.term_at(first)
         records = log.records(first, last, max_bytes=server.config.limits.max_batch_bytes)
         if records is not None and (first == last or log.term_at(last) == term):
@@ -202,7 +204,7 @@ class Applier(Generic[CommandT, ResultT]):
             if self._failure is not None:
                 raise self._failure
             if snapshots.restore_due:
-                await self._restore()
+                await server.journal.shortages.wait_for_descriptors(self._restore)
             elif server.state.last_applied >= server.applicable_index:
                 await server.apply_lot.park()
             elif self._switches.ahead:
@@ -213,7 +215,9 @@ class Applier(Generic[CommandT, ResultT]):
                 self._rest = 0.0
             else:
                 records, term = await self._next_batch()
-                # If a snapshot was installed while old entries were read, they are no longer needed.
+                if self._notes is not None and self._notes.is_rewrite_due:
+                    await server.journal.shortages.wait_for_descriptors(partial(self._rewrite, self._notes))
+                # If a snapshot was installed meanwhile, these entries are no longer needed.
                 if not snapshots.restore_due:
                     if server.machine_thread is None:
                         self._apply_batch(records, term)
@@ -223,6 +227,14 @@ class Applier(Generic[CommandT, ResultT]):
                 if server.state.last_applied < server.applicable_index:
                     # Let other tasks run.  If there is nothing more to apply, parking does that.
                     await trio.lowlevel.checkpoint()
+
+    async def _rewrite(self, notes: MachineNotes) -> None:
+        thread = self._server.machine_thread
+        if thread is None:
+            notes.rewrite()
+        else:
+            async with thread.turn:
+                await thread.run("apply", notes.rewrite)
 
     async def _restore(self) -> None:
         """Restore the newest snapshot.  If a newer one is installed meanwhile, ``_run`` restores that next."""

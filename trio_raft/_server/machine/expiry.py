@@ -11,7 +11,7 @@ import math
 from typing import Any
 
 from trio_raft._calls.versions import switch_in
-from trio_raft._errors import Rejected, StateMachineError, StorageError, StorageFull
+from trio_raft._errors import Rejected, StateMachineError, StorageError, StorageFull, is_about_descriptors
 from trio_raft._server.machine.history import ExpiryPlace, MachineHistory
 from trio_raft._server.machine.hooks import expire_of
 from trio_raft._server.machine.lifetime import is_fault_of_database, machine_failure
@@ -69,7 +69,7 @@ class Expiry:
                 self._run((index, True), term, LogPosition(index, term), time)
             except StorageFull as error:
                 # Half of the entry is applied, so it cannot wait for room.  The next start finishes it.
-                raise StorageError(error.path, "writing", "the disk is full", advice="Free some space") from error
+                raise _cannot_wait(error) from error
 
     def note_restored(self, position: LogPosition) -> None:
         """The state was replaced by this snapshot, or migrated at this entry."""
@@ -104,6 +104,12 @@ class Expiry:
             return self.next_time() <= time
         except Exception as error:
             raise _failure(index, term, error) from error
+
+
+def _cannot_wait(error: StorageFull) -> StorageError:
+    if is_about_descriptors(error):
+        return StorageError(error.path, "writing", "too many open files", advice="Raise the limit of open files")
+    return StorageError(error.path, "writing", "the disk is full", advice="Free some space")
 
 
 def _failure(index: LogIndex, term: Term, error: Exception) -> StateMachineError:

@@ -9,13 +9,16 @@ either.  Applied again to the state after the expiry, that command might succeed
 ``next_expiry`` is later than the expiry, then it has stored the expiry, and so everything before it.  The note alone
 proves nothing: the machine may have lost its last transactions.
 
+A note cannot wait in the middle of an entry, and only an append needs no new file descriptor.  So the notes are
+rewritten before a batch, which can wait (``is_rewrite_due``).
+
 House rule: notes are written where the machine is called, like the machine's own writes.
 """
 
 from contextlib import suppress
 
 from trio_raft._calls.session_table import NO_RESULT
-from trio_raft._errors import StorageError, StorageFull
+from trio_raft._errors import StorageError, StorageFull, is_about_descriptors
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.history import MOST_EXPIRIES, ExpiryArguments, ExpiryPlace, MachineHistory
@@ -41,7 +44,9 @@ class MachineNotes:
         self._noted_through = LogIndex(0)
         """No expiry up to this entry runs without a note."""
         self._room = 0
-        """Bytes that may be appended.  0 at the start and after a failure, because the last note may be torn."""
+        """Bytes that may be appended until a rewrite is due."""
+        self._may_append = False
+        """Not at the start and after a failure, because the last note may be torn."""
         self._is_synced = True
         self.has_failed = False
         """Has a write ever failed?  Otherwise a StorageError is the machine's own (X4)."""
@@ -62,6 +67,7 @@ class MachineNotes:
             else:
                 history.expiries_after = max(history.expiries_after, key)
                 history.expiries_through = max(history.expiries_through, value)
+        self._noted_through = history.expiries_through
         self.applied_index = applied_index
         self.stored_through, affected_by = self._reached(applied_index, next_expiry)
         history.note_skipped(self.stored_through)
@@ -80,6 +86,22 @@ class MachineNotes:
         """The outcome of a command that the machine had stored before the start."""
         return self._outcomes.get(command_id[:3], NO_RESULT)
 
+    @property
+    def is_rewrite_due(self) -> bool:
+        """Must ``rewrite`` come before the next batch?"""
+        if self._may_append:
+            return self._room <= 0
+        return self._history.has_expiry or self._history.has_sessions
+
+    def rewrite(self) -> None:
+        """Compact the notes.  Raises StorageFull if descriptors are lacking.  On a full disk, a later write does it."""
+        self._may_append = False
+        try:
+            self._write(sync=False)
+        except StorageFull as error:
+            if is_about_descriptors(error):
+                raise
+
     def begin_batch(self, applied: LogIndex, last: LogIndex) -> None:
         """The entries after ``applied``, up to ``last``, are applied next."""
         if applied >= self.stored_through:
@@ -91,7 +113,7 @@ class MachineNotes:
                 self._write(self._range(), sync=False)
 
     def note_outcome(self, command_id: tuple[int, int, int, int], outcome: bytes) -> None:
-        """A command of a session was applied.  On a full disk, a later write makes up for this one."""
+        """A command of a session was applied.  After StorageFull, a later write makes up for this one."""
         self._is_synced = False
         with suppress(StorageFull):
             self._write((_OUTCOME, command_id[:3], outcome), sync=False)
@@ -118,15 +140,16 @@ class MachineNotes:
         return _RANGE, self._history.expiries_after, self._noted_through
 
     def _write(self, *notes: object, sync: bool) -> None:
-        room, self._room = self._room, 0
+        may_append, self._may_append = self._may_append, False
         try:
-            if room > 0:
-                self._room = room - self._notes.append(*notes, sync=sync)
+            if may_append:
+                self._room -= self._notes.append(*notes, sync=sync)
             else:
                 self._room = SPARE_BYTES + self._notes.replace([*self._still_needed(), *notes])
         except (StorageError, StorageFull):
             self.has_failed = True
             raise
+        self._may_append = True
         self._is_synced |= sync
 
     def _still_needed(self) -> list[object]:

@@ -10,6 +10,7 @@ House rule: the note comes before the migration.  So older code never starts on 
 
 import logging
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from trio_raft._calls.versions import FIRST_VERSION, Switch
@@ -85,9 +86,11 @@ class Switches:
         versions = self._server.versions
         versions.note([switch])
         if self._notes is not None:
+            run = self._server.environment.run_blocking
+            save = partial(self._notes.replace, versions.switches)
             # Without the note, older code starts, and stops at the switch.
             with suppress(StorageError, StorageFull):
-                await self._server.environment.run_blocking(Worker.READ, self._notes.replace, versions.switches)
+                await self._server.journal.shortages.wait_for_descriptors(lambda: run(Worker.READ, save))
         versions.code.require_version(switch.version)
 
     def follow_up(self) -> None:

@@ -17,6 +17,7 @@ follower.
 """
 
 from collections import deque
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -124,7 +125,7 @@ async def _open_snapshot(server: Server, follower: Follower) -> tuple[Offer, Sna
         # Pin it before the first await.  Otherwise the log could be compacted beyond it while the file is being opened.
         snapshots.pin(follower.id, offer.snapshot.position.index)
         try:
-            reader = await snapshots.io.read(offer.snapshot)
+            reader = await server.journal.shortages.wait_for_descriptors(partial(snapshots.io.read, offer.snapshot))
         except StorageError:
             if offer.snapshot is snapshots.newest:
                 raise

@@ -10,7 +10,7 @@ from itertools import accumulate
 import attrs
 
 from trio_raft import events
-from trio_raft._errors import NO_INCARNATION, one_line, shown_id
+from trio_raft._errors import NO_INCARNATION, is_about_descriptors, one_line, shown_id
 from trio_raft._runtime.environment import Worker, date_of, unix_time
 from trio_raft._server.core.digests import report_key
 from trio_raft._server.core.follower_progress import Follower
@@ -154,12 +154,16 @@ class Reporter:
 
     def _disk(self, used: int, free: int | None) -> Iterator[Problem]:
         remedy = "Free space or enlarge the volume, without deleting files of the data directory"
-        if self.server.journal.full is not None:
+        full = self.server.journal.full
+        if full is not None and is_about_descriptors(full):
+            remedy = "Raise its limit of open files (ulimit -n), or find out what keeps so many open"
+            yield self._own("disk_full", "it has no free file descriptors, so it stores nothing new", remedy)
+        elif full is not None:
             yield self._own("disk_full", "its disk is full, so it stores nothing new", remedy)
         elif free is not None and free < max(used, LOW_DISK_SEGMENTS * self.server.config.limits.segment_bytes):
             yield self._own("disk_low", f"its disk has only {free >> 20} MiB free", remedy, degrades=False)
         # A write that waits for room is overdue too.
-        if self._is_stalled() and self.server.journal.full is None:
+        if self._is_stalled() and full is None:
             yield self._own(
                 "disk_stalled",
                 "the disk of its log is stalled",

@@ -36,6 +36,7 @@ from random import Random
 
 import attrs
 
+from trio_raft._errors import DESCRIPTOR_ADVICE
 from trio_raft._storage.files import LockHeld
 
 SECTOR_BYTES = 512
@@ -468,7 +469,8 @@ class SimDisk:
             and (name.call is self._call or is_issued(name.call, name.syncs_before))
         ]
         if fault is not None:
-            for name in names:
+            # Without a descriptor for the directory, no sync was tried.
+            for name in () if fault.number in DESCRIPTOR_ADVICE else names:
                 name.unsyncable = True
             raise OSError(fault.number, os.strerror(fault.number), str(path))
         self._sync(Barrier(names=names))

@@ -1,0 +1,69 @@
+"""What a running server waits out: a disk without free space, and a process without file descriptors.
+
+Both are one state, ``Journal.full``.  It lasts while any task waits to repeat its work.  Meanwhile the server refuses
+commands, hands over its leadership, and does not campaign.
+
+House rule: work is repeated only if that is harmless.  An open that has failed has changed nothing.  A write or a sync
+of the log that has failed is never repeated (S2).
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from trio_raft._errors import StorageFull, lack_of_descriptors
+from trio_raft._runtime.environment import Clock
+
+T = TypeVar("T")
+
+QUIET_ATTEMPTS = 10
+"""They share the first pause.  A lack of descriptors that ends within it costs no election."""
+
+
+class Shortages:
+    """Of one server."""
+
+    def __init__(self, clock: Clock, report: Callable[[StorageFull | None], None], *, pause: float) -> None:
+        """``report`` gets the oldest shortage after each change.  ``pause``: the seconds between two attempts."""
+        self._clock = clock
+        self._report = report
+        self._pause = pause
+        self._by_waiter: dict[object, StorageFull] = {}
+
+    def begin(self, waiter: object, shortage: StorageFull) -> None:
+        """Idempotent."""
+        if waiter not in self._by_waiter:
+            self._by_waiter[waiter] = shortage
+            self._report_oldest()
+
+    def end(self, waiter: object) -> None:
+        """Idempotent."""
+        if self._by_waiter.pop(waiter, None) is not None:
+            self._report_oldest()
+
+    async def wait_for_descriptors(
+        self,
+        attempt: Callable[[], Awaitable[T]],
+        repeat_after: type[Exception] = Exception,
+    ) -> T:
+        """Repeat the attempt while it fails with ``repeat_after`` for lack of descriptors.  Raises any other error."""
+        waiter = object()
+        failures = 0
+        try:
+            while True:
+                try:
+                    return await attempt()
+                except repeat_after as error:
+                    shortage = lack_of_descriptors(error)
+                    if shortage is None:
+                        raise
+                failures += 1
+                if failures <= QUIET_ATTEMPTS:
+                    await self._clock.sleep(self._pause / QUIET_ATTEMPTS)
+                else:
+                    self.begin(waiter, shortage)
+                    await self._clock.sleep(self._pause)
+        finally:
+            self.end(waiter)
+
+    def _report_oldest(self) -> None:
+        self._report(next(iter(self._by_waiter.values()), None))
