@@ -28,6 +28,7 @@ import msgpack
 
 from trio_raft._errors import leaves
 from trio_raft._log_text import foreign_log_text, with_log_text
+from trio_raft._values import stepwise
 from trio_raft._values.classes import are_alike
 from trio_raft._values.hints import name_of
 from trio_raft._values.plain import OTHER_PROGRAM, UNLIMITED, Budget, OtherCode
@@ -59,13 +60,25 @@ _TOO_DEEP = f"the value contains itself, or has more than {DEPTH} levels"
 class CommandCodec(Generic[T]):
     """Encodes and decodes the commands of one state machine.  Raises TypeError for a type that it does not know."""
 
-    def __init__(self, kind: Any, *, is_lenient: bool = False, is_state: bool = False) -> None:
+    def __init__(
+        self,
+        kind: Any,
+        *,
+        is_lenient: bool = False,
+        is_state: bool = False,
+        in_steps: bool = False,
+        shapes_class: type[Shapes] = Shapes,
+    ) -> None:
         """``is_lenient``: for results.  See ``Budget`` for their encoding, and ``_values/results.py`` for decoding.
 
         ``is_state``: for the state of a replicated class, which has its own decoder.
+
+        ``in_steps``: let other threads run during the work on a large value (``_values/stepwise.py``).
         """
-        shapes = Shapes(kind, exact=False, is_lenient=is_lenient, is_state=is_state)
+        shapes = shapes_class(kind, exact=False, is_lenient=is_lenient, is_state=is_state)
         self._is_lenient = is_lenient
+        self._in_steps = in_steps
+        self._shapes_class = shapes_class
         self.is_identity = kind is bytes
         """True if commands are bytes, which encoding and decoding do not change."""
         self.is_extended = shapes.is_extended
@@ -109,7 +122,8 @@ class CommandCodec(Generic[T]):
                 pack = self._packers.pop()
             except IndexError:
                 pack = msgpack.Packer().pack
-            data = pack(plain)
+            is_large = self._in_steps and UNLIMITED - budget.steps > stepwise.ITEMS_AT_ONCE
+            data = stepwise.packed(plain) if is_large else pack(plain)
         except Misfit as misfit:
             raise misfit.error(str(misfit)) from None
         except OverflowError:
@@ -170,7 +184,8 @@ class CommandCodec(Generic[T]):
     def prepare_decoding(self) -> Structure:
         """Build the decoder of the exact form.  That takes milliseconds, so a node does it before it serves (K1)."""
         if self._structure_exact is None:
-            self._structure_exact = Shapes(self._kind, exact=True, is_lenient=self._is_lenient).root.structure
+            shapes = self._shapes_class(self._kind, exact=True, is_lenient=self._is_lenient)
+            self._structure_exact = shapes.root.structure
         return self._structure_exact
 
     def _decode(self, data: bytes) -> T:
@@ -184,7 +199,8 @@ class CommandCodec(Generic[T]):
             if is_logged:
                 self.note_exact_entry()
         try:
-            plain = msgpack.unpackb(data, strict_map_key=False)
+            is_large = self._in_steps and len(data) > stepwise.BYTES_AT_ONCE
+            plain = stepwise.unpacked(data) if is_large else msgpack.unpackb(data, strict_map_key=False)
             if self._is_recursive:
                 _check_depth(plain)
             value: T = structure(plain, None)

@@ -3,7 +3,10 @@
 Each method has its own type of results, but a machine has only one.  So ``apply`` returns a primitive as it is, and any
 other result encoded by the method's own codec.  The caller decodes it, and so never holds a part of the live state.
 
-House rule: encoding never raises, because the command is applied already.
+A large result is decoded in a thread, because the caller's event loop may be the one that sends the heartbeats (K1).
+
+House rule: encoding never raises, because the command is applied already.  A database differs
+(``database_results.py``).
 """
 
 from collections.abc import Mapping
@@ -14,23 +17,37 @@ import attrs
 from trio_raft._calls.command_codec import PLAIN, PREFIXES, CommandCodec
 from trio_raft._calls.outcome_codec import OTHER_VERSION
 from trio_raft._errors import text_of
+from trio_raft._runtime.environment import RunBlocking, Worker
+from trio_raft._values.hints import Hint, Resolver
+from trio_raft._values.plain import PRIMITIVES
+from trio_raft._values.shapes import Shapes
 
 T = TypeVar("T")
+
+QUICK_RESULT_BYTES = 64 << 10
+"""Decoding so many takes some milliseconds.  Going to a thread and back adds little to that."""
 
 
 class ResultCodec:
     """Of one method.  Raises TypeError for a type that cannot be encoded."""
 
-    def __init__(self, kind: Any, subject: str) -> None:
+    def __init__(self, kind: Any, subject: str, shapes_class: type[Shapes] = Shapes) -> None:
         """``subject``: how errors call a result."""
-        self._codec = CommandCodec[Any](kind, is_lenient=True)
+        self._codec = CommandCodec[Any](kind, is_lenient=True, in_steps=True, shapes_class=shapes_class)
         self._codec.prepare_decoding()
         self._subject = subject
+        members = Resolver().members(Hint(kind))
+        self.plain_results: frozenset[type] = frozenset(each.kind for each in members if each.origin in PRIMITIVES)
+        """The results of these types need no ``prepare``."""
 
-    def encode(self, result: object) -> bytes | str:
-        """A text says why it cannot be encoded."""
+    def prepare(self, result: object) -> bytes | str | None:
+        """The encoded result; None if it needs no encoding.  A text says why it cannot be encoded."""
+        return self._encode(self._codec, result)
+
+    @staticmethod
+    def _encode(codec: CommandCodec[Any], result: object) -> bytes | str:
         try:
-            return self._codec.encode(result)
+            return codec.encode(result)
         except Exception as error:  # A result may have any code of the program in it.
             return text_of(error).encode(errors="replace").decode()
 
@@ -57,6 +74,16 @@ class MethodResult:
     def decoded(self) -> Any:
         """Raises TypeError if the result has not the declared type."""
         return self.codecs[self.method].decode(self.data)
+
+
+def is_large(result: object) -> bool:
+    """Would ``for_caller`` block an event loop for long?"""
+    return isinstance(result, MethodResult) and len(result.data) > QUICK_RESULT_BYTES
+
+
+async def for_caller_in_thread(result: T, run_blocking: RunBlocking) -> T:
+    """``for_caller``, if the result ``is_large``.  Cancelled: the thread finishes, and its value is dropped."""
+    return await run_blocking(Worker.QUERY, for_caller, result)
 
 
 def for_caller(result: T) -> T:

@@ -10,14 +10,15 @@ command would cost several times as much.
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import attrs
 import trio
 
-from trio_raft._calls.method_results import MethodResult
+from trio_raft._calls.method_results import MethodResult, for_caller_in_thread, is_large
 from trio_raft._errors import twin_of
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
+from trio_raft._runtime.environment import RunBlocking
 from trio_raft._types.entry import EntryKind, LogIndex, Term
 
 ResultT = TypeVar("ResultT")
@@ -51,6 +52,8 @@ class Ticket(Generic[ResultT]):
     _more_waiters: trio.lowlevel.ParkingLot | None = None
     _when_settled: Callable[[], object] | None = None
     """Called once, in place of waking a task.  It must not raise."""
+    _run_blocking: RunBlocking | None = None
+    """Where ``wait`` decodes a large result.  Set by whoever gives the ticket to a caller."""
 
     @trio.lowlevel.enable_ki_protection
     async def wait(self) -> ResultT:
@@ -74,6 +77,8 @@ class Ticket(Generic[ResultT]):
             if self._more_waiters is None:
                 self._more_waiters = trio.lowlevel.ParkingLot()
             await self._more_waiters.park()
+        if self._run_blocking is not None and is_large(self._result):
+            return await for_caller_in_thread(cast("ResultT", self._result), self._run_blocking)
         return self.outcome()
 
     async def wait_alone(self) -> ResultT:

@@ -207,6 +207,7 @@ class Client(Generic[MachineT_co]):
                 if call is None:
                     call = members.submit_now(QUERY, False, data) or await members.submit(QUERY, False, data)
                     link = members.link
+                call._run_blocking = members.run_blocking  # noqa: SLF001
                 return await call.wait()
             except (NoLeader, OutcomeUnknown, ProposalDropped) as error:
                 # It does no harm to ask again.  The time in which it waited at a member is no outage.

@@ -118,6 +118,7 @@ class Members:
         self._config = config
         self._transport = transport
         self._environment = environment
+        self.run_blocking = environment.run_blocking
         self._codecs = codecs
         self._follows_restores = follows_restores
         self._handshake = attrs.evolve(

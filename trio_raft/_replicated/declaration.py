@@ -8,14 +8,15 @@ from typing import Any
 import attrs
 
 from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.database_hooks import DatabaseHooks
+from trio_raft._calls.database_results import DatabaseResultCodec
 from trio_raft._calls.method_results import MethodResult, ResultCodec
 from trio_raft._replicated.class_body import ClassBody
 from trio_raft._replicated.methods import Method
 from trio_raft._replicated.snapshots import Attribute
 from trio_raft._values.annotations import annotations_of
-from trio_raft._values.hints import Hint, Resolver
+from trio_raft._values.hints import Hint
 from trio_raft._values.method_calls import Command, MethodCalls, Query, Signature
-from trio_raft._values.plain import PRIMITIVES
 
 
 @attrs.frozen(eq=False)
@@ -23,8 +24,6 @@ class TypedMethod:
     method: Method
     signature: Signature
     results: ResultCodec
-    plain_results: frozenset[type]
-    """The primitives among its declared results.  They need no encoding (``_calls/method_results.py``)."""
 
 
 class Declaration:
@@ -34,6 +33,7 @@ class Declaration:
         self.name = cls.__name__
         if hasattr(cls, "__attrs_attrs__") or getattr(getattr(cls, "__dataclass_params__", None), "frozen", False):
             raise TypeError(f"{self.name} needs no decorator of attrs or dataclasses: its annotations are enough")
+        self._result_codec = DatabaseResultCodec if DatabaseHooks in cls.__mro__ else ResultCodec
         self._bases = {base.origin: base for base in reversed(list(Hint(cls).bases()))}
         self.attributes = {name: self._attribute(cls, owner, name) for name, owner in body.attributes.items()}
         self.methods = {name: self._method(definitions) for name, definitions in body.methods.items()}
@@ -66,10 +66,9 @@ class Declaration:
         result = place.inside(method.result)
         done = "was applied" if method.kind is Command else "has run"
         with _named(f"the result of {method.title}"):
-            results = ResultCodec(result, f"{method.title} {done}, but its result")
-        plain_results = frozenset(each.kind for each in Resolver().members(result) if each.origin in PRIMITIVES)
+            results = self._result_codec(result, f"{method.title} {done}, but its result")
         signature = Signature(method.call_class, frozenset(each.title for _, each in definitions), parameters, defaults)
-        return TypedMethod(method, signature, results, plain_results)
+        return TypedMethod(method, signature, results)
 
     def _by_call_class(self, kind: type[Any]) -> dict[type, TypedMethod]:
         return {each.method.call_class: each for each in self.methods.values() if each.method.kind is kind}

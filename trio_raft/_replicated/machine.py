@@ -139,13 +139,14 @@ class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
         _set_entry(self, entry)
         try:
             result = typed.method.run(self, entry.command)
+            data = None if result.__class__ in typed.results.plain_results else self._raft_prepare(typed, result)
         except Exception as error:
             if is_of_this_host(error):
                 raise
             raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904  # It has its cause.
         finally:
             _set_entry(self, None)
-        return result if result.__class__ in typed.plain_results else _encoded(declaration, typed, result)
+        return result if data is None else declaration.result_class(typed.method.name, data)
 
     def query(self, question: Query[Any], /) -> Any:
         """Call the query's method.  Only a node should call this: it returns most answers encoded."""
@@ -156,11 +157,12 @@ class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
         with self._raft_guard.watching(typed.method.title, vars(self)):
             try:
                 result = typed.method.run(self, question)
+                data = None if result.__class__ in typed.results.plain_results else typed.results.prepare(result)
             except Exception as error:
                 if isinstance(error, NotYet) or is_of_this_host(error):
                     raise
                 raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904
-            return result if result.__class__ in typed.plain_results else _encoded(declaration, typed, result)
+            return result if data is None else declaration.result_class(typed.method.name, data)
 
     def switch_version(self, entry: Committed[None]) -> None:
         """Define this to migrate the state: see ``StateMachine.switch_version``."""
@@ -195,6 +197,10 @@ class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
         finally:
             _set_entry(self, None)
 
+    def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
+        """``ResultCodec.prepare`` for a command.  What this raises counts as raised by the method."""
+        return typed.results.prepare(result)
+
     def _raft_changed_attribute(self) -> str:
         attributes = _declaration_of(type(self)).attributes
         return next((each.title for name, each in attributes.items() if not each.is_default(vars(self)[name])), "")
@@ -227,7 +233,3 @@ def _require_known(cls: type, name: str) -> None:
             f"{cls.__name__}.{name} is not annotated as state, so it would not be replicated. Add it to the class "
             f"statement, with its type and a default"
         )
-
-
-def _encoded(declaration: Declaration, typed: TypedMethod, result: object) -> object:
-    return declaration.result_class(typed.method.name, typed.results.encode(result))

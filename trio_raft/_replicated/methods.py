@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 import attrs
 
@@ -77,6 +77,12 @@ class Method:
             return self.function(machine, *by_place)
         return self.function(machine, *by_place, **{name: arguments[name] for name in self._by_name})
 
+    def _bound(self, instance: object, owner: type | None) -> Any:
+        bound = self.function.__get__(instance, owner)
+        if isinstance(instance, DatabaseHooks):
+            return cast("Any", instance)._raft_checking(self.name, bound)  # noqa: SLF001
+        return bound
+
 
 class CommandMethod(Method, Generic[P, ResultT]):
     @overload
@@ -89,7 +95,7 @@ class CommandMethod(Method, Generic[P, ResultT]):
             return self.call_class
         if is_off_limits(instance):
             return self._refuse
-        bound = self.function.__get__(instance, owner)
+        bound = self._bound(instance, owner)
         return instance._raft_as_transaction(bound) if isinstance(instance, DatabaseHooks) else bound  # noqa: SLF001
 
     def _refuse(self, *_: object, **__: object) -> None:
@@ -106,7 +112,7 @@ class QueryMethod(Method, Generic[P, ResultT]):
     def __get__(self, instance: object, owner: type | None = None) -> Callable[P, ResultT]: ...
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
-        return self.call_class if instance is None else self.function.__get__(instance, owner)
+        return self.call_class if instance is None else self._bound(instance, owner)
 
 
 def command(method: Callable[Concatenate[Any, P], ResultT], /) -> CommandMethod[P, ResultT]:

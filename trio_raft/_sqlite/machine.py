@@ -11,8 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
 from trio_raft._calls.database_hooks import DatabaseHooks, DatabaseRead, Owner
+from trio_raft._calls.database_results import DatabaseResultCodec
 from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._replicated.declaration import TypedMethod
 from trio_raft._replicated.machine import Replicated
+from trio_raft._runtime.topics import is_run_by_node
+from trio_raft._sqlite import results
 from trio_raft._sqlite.probes import guard_probes
 from trio_raft._types.entry import LogIndex
 from trio_raft._values.annotations import signature_of
@@ -42,7 +46,8 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
     file of another member, cluster or program, and for a migration that was edited after it had run.
 
     Each command is one transaction.  An exception rolls it back, and reaches the caller as in ``Replicated``: an error
-    of SQL as ``MethodFailed``.  A full disk or a damaged file stops this node with StorageError instead.
+    of SQL as ``MethodFailed``.  So does a result that does not fit its annotation.  A full disk or a damaged file stops
+    this node with StorageError instead.
 
     The time of SQL is log time, and a command's random numbers are the same on all members, so they are no secret.  SQL
     that would differ between members raises ``sqlite3.NotSupportedError``.
@@ -78,6 +83,7 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
             raise TypeError(f"{cls.__name__}.{name} would not be stored. Keep it in a table, or annotate it ClassVar")
         cls.state_version = FIRST_VERSION + len(cls.migrations)
         guard_probes(cls, ReplicatedSQLite)
+        results.mark_hooks(cls, ReplicatedSQLite)
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         type(self).state_version = FIRST_VERSION + len(self.migrations)  # The list may have grown since.
@@ -185,6 +191,18 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
         from trio_raft._sqlite.database import file_in  # noqa: PLC0415
 
         file_in(pieces, type(self).__name__, self.migrations)
+
+    def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
+        codec = cast("DatabaseResultCodec", typed.results)
+        if cast("Database", self._raft_database).writer.db.has_second_format:
+            return results.prepared(codec, result)
+        return codec.prepare_in_first_format(result)
+
+    def _raft_checking(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        database = self._raft_database
+        if self._raft_pin or is_run_by_node(self) or not (database is None or database.is_without_node):
+            return method
+        return results.checking(self, method, self.__raft_declaration__.methods[name].results)
 
     def _raft_as_transaction(self, command: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(command)

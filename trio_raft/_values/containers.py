@@ -18,6 +18,7 @@ from trio_raft._values.plain import (
     weightless,
 )
 from trio_raft._values.records import Misfit
+from trio_raft._values.stepwise import sorted_by_bytes
 from trio_raft._values.strict import require
 
 
@@ -31,8 +32,10 @@ def sequence_shape(kind: Any, item: Shape) -> Shape:
         if is_set:
             budget.spend(0, 2 * len(value))
         plain = value if budget.spend_on(value, primitives) else [encode_item(each, budget) for each in value]
+        if not is_set:
+            return plain
         # Sorted, so that equal sets have equal bytes; their own order is arbitrary.
-        return sorted(plain, key=msgpack.Packer().pack) if is_set else plain
+        return sorted_by_bytes(plain) if budget.is_lenient else sorted(plain, key=msgpack.Packer().pack)
 
     def structure(value: Any, _: Any) -> Any:
         if value.__class__ is not list:

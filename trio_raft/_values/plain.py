@@ -18,6 +18,7 @@ from typing import Any
 import attrs
 
 from trio_raft._errors import leaves
+from trio_raft._log_text import with_log_text
 from trio_raft._values.strict import Numbers, Structure, require, require_integer, strict_converter
 
 _LOWEST, _HIGHEST = -(1 << 63), (1 << 64) - 1
@@ -279,7 +280,8 @@ def literal_shape(values: list[Any], shape: Shape) -> Shape:
 
     def checked(value: Any) -> Any:
         if value not in values:
-            raise ValueError(f"expected {' or '.join(map(repr, values))}, got {reprlib.repr(value)}")
+            expected = f"expected {' or '.join(map(repr, values))}"
+            raise with_log_text(ValueError(f"{expected}, got {reprlib.repr(value)}"), expected)
         return value
 
     return Shape(

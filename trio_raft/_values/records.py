@@ -46,10 +46,14 @@ class Misfit(Exception):
     def __init__(self, problem: Exception, kind: type, name: str) -> None:
         here = f"{kind.__name__}.{name}"
         super().__init__(f"{here} → {problem}" if isinstance(problem, Misfit) else f"{here}: {problem}")
-        self.error: type[Exception] = TypeError if isinstance(problem, TypeError) else ValueError
+        self._locate(problem, f".{name}")
+
+    def _locate(self, problem: Exception, step: str) -> None:
+        self.place: str = step + problem.place if isinstance(problem, Misfit) else step
+        """The path to the value, as in an expression."""
+        self.problem: Exception = problem.problem if isinstance(problem, Misfit) else problem
+        self.error: type[Exception] = TypeError if isinstance(self.problem, TypeError) else ValueError
         """What the caller gets."""
-        if isinstance(problem, Misfit):
-            self.error = problem.error
 
 
 def constructed_shape(kind: Any, fields: list[Field], parts: Parts, if_changed: Structure | None = None) -> Shape:

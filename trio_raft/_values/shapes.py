@@ -7,7 +7,7 @@ import datetime
 import enum
 import types
 from collections.abc import Mapping
-from typing import Any, Literal, get_args
+from typing import Any, ClassVar, Literal, get_args
 
 import attrs
 
@@ -36,6 +36,9 @@ _JSON_CLASSES = (Any, object, types.NoneType, str, int, float, bool, list, dict)
 class Shapes(Resolver):
     """Makes the shapes of one type and of its parts.  Raises TypeError."""
 
+    loose_keys: ClassVar[Any] = str | bytes | int
+    """What ``Any`` stands for as the key of a dict."""
+
     def __init__(self, kind: Any, *, exact: bool, is_lenient: bool = False, is_state: bool = False) -> None:
         """``exact``: decode without constructors.  ``is_lenient``: decode results.  Neither matters for encoding.
 
@@ -63,7 +66,7 @@ class Shapes(Resolver):
                 if not (self.takes_loose and all(each.origin in _JSON_CLASSES for each in hints)):
                     raise TypeError("Any stands for JSON values, and a union with it may have no other: name them all")
                 self.is_extended = self.is_loose = True
-            return JSON
+            return self._any()
         members = [self._member(each) for each in hints if each.origin is not Literal]
         literals = [value for each in hints if each.origin is Literal for value in get_args(each.kind)]
         for kind in dict.fromkeys(map(classes.type_of, literals)):
@@ -74,7 +77,7 @@ class Shapes(Resolver):
         # A single class of commands is a union of one, so that it gets its name.
         is_named = is_root and (classes.is_record(hints[0].origin) or classes.is_typed_dict(hints[0].origin))
         if is_named or len(members) > 1:
-            return union_shape(members)
+            return self._union(members)
         [only] = members
         if self._is_lenient and only.kind not in PRIMITIVES:
             return results.also_from_union(only.name, only.shape)
@@ -128,25 +131,40 @@ class Shapes(Resolver):
         if classes.is_record(kind):
             return self._record(hint)
         if kind is tuple and hint.kind is not tuple and get_args(hint.kind)[1:] != (...,):
-            return tuple_shape([self._of(argument) for argument in arguments])
+            return self._tuple([self._of(argument) for argument in arguments])
         if kind in (tuple, list, set, frozenset) and arguments:
-            return sequence_shape(kind, self._of(arguments[0]))
+            return self._sequence(kind, self._of(arguments[0]))
         if kind in (dict, Mapping) and len(arguments) == 2:
             keys = self._of(arguments[0])
-            if keys is JSON and self.takes_loose:
+            if keys is self._any() and self.takes_loose:
                 self.is_extended = self.is_loose = True
-                keys = self._of(Hint(str | bytes | int))
+                keys = self._of(Hint(self.loose_keys))
             elif not keys.is_key:
                 raise TypeError(
                     f"{name_of(hint.kind)}: keys must be str, bytes, int, enums of these (without use_enum_values), "
                     f"dates, Decimal or UUID"
                 )
             self.is_extended |= not keys.primitives
-            return mapping_shape(keys, self._of(arguments[1]))
+            return self._mapping(keys, self._of(arguments[1]))
         raise TypeError(
             f"{name_of(hint.kind)} cannot be encoded: use attrs classes, dataclasses, NamedTuple, TypedDict, pydantic "
             f"models, primitives, enums, dates and times, Decimal, UUID, or tuples, lists, sets and dicts of these"
         )
+
+    def _any(self) -> Shape:
+        return JSON
+
+    def _union(self, members: list[Alternative]) -> Shape:
+        return union_shape(members)
+
+    def _sequence(self, kind: Any, item: Shape) -> Shape:
+        return sequence_shape(kind, item)
+
+    def _tuple(self, parts: list[Shape]) -> Shape:
+        return tuple_shape(parts)
+
+    def _mapping(self, keys: Shape, items: Shape) -> Shape:
+        return mapping_shape(keys, items)
 
     def _record(self, hint: Hint) -> Shape:
         self.has_classes = True

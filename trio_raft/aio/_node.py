@@ -15,7 +15,7 @@ import trio_raft
 from trio_raft._bridge.from_asyncio import Portal, in_own_thread
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import Answers
-from trio_raft._calls.method_results import for_caller
+from trio_raft._calls.method_results import for_caller, is_large
 from trio_raft._calls.session import SESSION_LIFETIME
 from trio_raft._calls.while_leading import run_while_leading
 from trio_raft._types.event import Event
@@ -268,7 +268,10 @@ class Node(Generic[MachineT_co]):
     async def query(self: "Node[Answers[QuestionT, T]]", question: QuestionT) -> T:  # type: ignore[type-var]
         """Return the answer of the state machine's ``query``.  Waits while that raises NotYet."""
         question = copy_of(question)
-        return for_caller(await self.read(lambda machine: machine.query(question)))
+        answer = await self.read(lambda machine: machine.query(question))
+        if is_large(answer):
+            return await self._call(self._inner._decode_large, answer)  # noqa: SLF001
+        return for_caller(answer)
 
     async def read_index(self) -> trio_raft.LogIndex:
         """Return a log index that covers every write that completed before this call."""

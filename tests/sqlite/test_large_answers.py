@@ -1,0 +1,110 @@
+"""A large answer is decoded outside every event loop, and converted in short calls into C (K1)."""
+
+import asyncio
+import sys
+import threading
+
+import attrs
+import msgpack
+import pytest
+
+import trio_raft
+import trio_raft.aio
+import trio_raft.sync
+from trio_raft import command, query
+from trio_raft._calls.method_results import MethodResult
+from trio_raft._values import stepwise
+
+MANY = 100
+
+
+@attrs.frozen
+class Order:
+    number: int
+    note: str
+
+
+def orders(count):
+    return [Order(number, "x" * 1000) for number in range(count)]
+
+
+class Shop(trio_raft.ReplicatedSQLite):
+    @query
+    def export(self, count: int) -> list[Order]:
+        return orders(count)
+
+    @command
+    def archive(self, count: int) -> list[Order]:
+        return orders(count)
+
+
+@pytest.fixture
+def decoders(monkeypatch):
+    """The threads that have decoded a result."""
+    threads = []
+    decoded = MethodResult.decoded
+
+    def noting(result):
+        threads.append(threading.current_thread())
+        return decoded(result)
+
+    monkeypatch.setattr(MethodResult, "decoded", noting)
+    return threads
+
+
+async def test_only_a_large_answer_is_decoded_in_a_thread(one_node, config, path, decoders):
+    async with one_node(Shop(path)) as node, trio_raft.open_client(config.members, "test", Shop) as client:
+        for caller in (node, client):
+            assert orders(1) == await caller.query(Shop.export(1))
+            assert orders(MANY) == await caller.query(Shop.export(MANY))
+    assert [thread is threading.current_thread() for thread in decoders] == [True, False] * 2
+
+
+def test_asyncio_decodes_on_neither_loop(config, path, decoders):
+    async def main():
+        async with trio_raft.aio.open_node(config, Shop(path)) as node:
+            await node.propose(Shop.archive(1))
+            assert orders(MANY) == await node.query(Shop.export(MANY))
+
+    asyncio.run(main())
+    [of_node, of_answer] = decoders
+    assert of_answer not in (of_node, threading.current_thread())
+
+
+def test_plain_python_does_not_decode_on_the_loop(config, path, decoders):
+    with trio_raft.sync.open_node(config, Shop(path)) as node:
+        node.query(Shop.export(1))
+        assert orders(MANY) == node.query(Shop.export(MANY))
+    [of_node, of_answer] = decoders
+    assert of_answer is not of_node
+
+
+def test_no_call_into_c_converts_a_whole_answer():
+    machine = Shop(":memory:")
+    machine.export(1)
+    calls = []
+    sys.setprofile(lambda frame, event, _: calls.append(frame.f_code.co_qualname) if event == "call" else None)
+    try:
+        machine.export(4000)
+    finally:
+        sys.setprofile(None)
+    assert calls.count("_is_short_and_flat") > 4000
+    assert calls.count("_Reader.read") > 50
+
+
+@pytest.mark.parametrize(
+    "plain",
+    [[], {}, None, list(range(20_000)), {"rows": [[1, b"a", {None: (1.5,)}]] * 20_000, 1: "x" * 200_000}],
+    ids=lambda plain: type(plain).__name__,
+)
+def test_steps_give_what_one_call_gives(plain):
+    data = msgpack.packb(plain)
+    assert data == stepwise.packed(plain)
+    assert msgpack.unpackb(data, strict_map_key=False) == stepwise.unpacked(data)
+    with pytest.raises(ValueError, match="more data"):
+        stepwise.unpacked(data + b"\0")
+
+
+def test_a_large_set_keeps_its_order():
+    items = set(range(-15_000, 15_000))
+    assert sorted(items, key=msgpack.packb) == stepwise.sorted_by_bytes(items)

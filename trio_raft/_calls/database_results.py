@@ -1,0 +1,70 @@
+"""The results of a database's methods, which may also have SQLite's own values (``_values/sql_shapes.py``).
+
+House rule: a result that release 0.6.0 can encode has the bytes that it has there.
+"""
+
+from contextlib import suppress
+from typing import Any
+
+from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.method_results import ResultCodec
+from trio_raft._values.sql_shapes import SqlShapes
+
+LONG_INTEGER = b"\xc1int"
+"""Before the hexadecimal text of a result that is an int of more than 64 bits."""
+
+ODD_TEXT = b"\xc1txt"
+"""Before the UTF-8 of a result that is a str with a lone surrogate."""
+
+
+class DatabaseResultCodec(ResultCodec):
+    """Of one method.  Raises TypeError for a type that cannot be encoded."""
+
+    def __init__(self, kind: Any, subject: str) -> None:
+        super().__init__(kind, subject, SqlShapes)
+        self._first_format = self._codec
+        with suppress(TypeError):  # The type names ``sqlite3.Row``.
+            self._first_format = CommandCodec[Any](kind, is_lenient=True, in_steps=True)
+        self._primitives = self.plain_results
+        self.plain_results = self._primitives - {int, str}  # Some of these have no msgpack.
+
+    def prepare(self, result: object) -> bytes | str | None:
+        """For a query."""
+        try:
+            return self.prepare_or_raise(result)
+        except TypeError as error:
+            return str(error)
+
+    def prepare_or_raise(self, result: Any) -> bytes | None:
+        """The encoded result; None if it needs no encoding.  Raises TypeError, with the same text on all members."""
+        if result.__class__ in self._primitives:
+            return _beyond_msgpack(result)
+        with suppress(TypeError, ValueError):
+            return self._first_format.encode(result)
+        try:
+            return self._codec.encode(result)
+        except ValueError as error:
+            raise TypeError(str(error)) from None
+
+    def prepare_in_first_format(self, result: object) -> bytes | str | None:
+        """``prepare`` as release 0.6.0 does it.  Sessions store this, so all members must agree."""
+        return None if result.__class__ in self._primitives else self._encode(self._first_format, result)
+
+    def decode(self, data: bytes | str) -> Any:
+        if isinstance(data, bytes) and data.startswith(LONG_INTEGER):
+            return int(data.removeprefix(LONG_INTEGER), 16)
+        if isinstance(data, bytes) and data.startswith(ODD_TEXT):
+            return data.removeprefix(ODD_TEXT).decode(errors="surrogatepass")
+        return super().decode(data)
+
+
+def _beyond_msgpack(result: Any) -> bytes | None:
+    """Such a result reaches a caller without a session as it is.  So it fits, and must reach all others too."""
+    if result.__class__ is int:
+        return None if -(1 << 63) <= result < 1 << 64 else LONG_INTEGER + hex(result).encode()
+    if result.__class__ is str and not result.isascii():
+        try:
+            result.encode()
+        except UnicodeEncodeError:
+            return ODD_TEXT + result.encode(errors="surrogatepass")
+    return None
