@@ -251,8 +251,9 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
     def applied_index(self) -> LogIndex | None:
         """Only for a machine that stores its state durably itself: the index of the last entry in that state.
 
-        Called once, when the node starts.  Entries up to this index are not applied again.  If the newest snapshot is
-        later, it is restored.  None, the default, means that the state is in memory and must be rebuilt.
+        Called once, when the node has locked its data directory.  Read the index then, not in ``__init__``, when a
+        predecessor may still run.  Entries up to it are not applied again.  If the newest snapshot is later, it is
+        restored.  None, the default, means that the state is in memory and must be rebuilt.
 
         Store the index in the same transaction as each change, in ``apply``, ``expire`` and ``restore``.  A command
         that changes nothing need not store it.  Return 0 for an empty state.
@@ -267,6 +268,9 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
 
         Runs where ``apply`` runs, at the end of ``open_node``, which raises what this raises.  It is left out if the
         machine's thread stays busy for ``close_timeout``.
+
+        With ``applied_index``, it runs before the node releases its data directory.  If the close has abandoned a call
+        of ``apply``, it runs when that call returns, and the directory stays locked until then.
         """
 
 

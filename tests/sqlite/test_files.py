@@ -13,7 +13,7 @@ import trio
 
 import trio_raft
 from tests.sqlite.machines import Bank, Sql, plain_rows, with_migrations
-from trio_raft._sqlite import writer
+from trio_raft._sqlite import owned_file
 from trio_raft.testing import ClusterSettings
 
 Blobs = with_migrations("create table t (n integer primary key, data)")
@@ -83,7 +83,7 @@ async def test_the_file_may_be_anywhere_and_is_private(one_node, tmp_path, name)
 
 
 async def test_a_file_of_a_later_format_is_refused(one_node, path, stored):
-    plain_rows(path, "update _trio_raft set format = 2")
+    plain_rows(path, "update _trio_raft set format = 3")
     with pytest.raises(trio_raft.IncompatibleVersion):
         async with one_node(Blobs(path)):
             pass
@@ -235,7 +235,7 @@ async def test_another_program_reads_the_file_of_a_running_node(one_node, path):
 
 
 async def test_the_write_ahead_log_shrinks_after_a_long_read(one_node, path, monkeypatch):
-    monkeypatch.setattr(writer, "LONG_WAL_BYTES", 200_000)
+    monkeypatch.setattr(owned_file, "LONG_WAL_BYTES", 200_000)
     wal = Path(f"{path}-wal")
     async with one_node(Blobs(path)) as node:
         await node.propose(insert(1))

@@ -5,7 +5,7 @@ import trio
 
 import trio_raft
 from tests.sqlite.machines import Sql, plain_rows, with_migrations
-from trio_raft._sqlite import writer
+from trio_raft._sqlite import switching
 from trio_raft.testing import ClusterSettings
 
 FIRST = "create table t (n)"
@@ -141,7 +141,7 @@ async def test_a_failing_migration_ends_the_deploy_at_its_first_member(one_node,
 
 
 async def test_the_trial_of_a_long_migration_is_cut_short(one_node, path, stored, monkeypatch):
-    monkeypatch.setattr(writer, "TRIAL_STEPS", 1000)
+    monkeypatch.setattr(switching, "TRIAL_STEPS", 1000)
     long = """
         with recursive c (n) as (select 1 union all select n + 1 from c limit (select 500 * count(*) from t))
         insert into t select n from c

@@ -19,7 +19,8 @@ from trio_raft._server.elections.election import campaign, follow
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.peer_service import PeerService
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
-from trio_raft._server.startup import Stores, recover
+from trio_raft._server.startup import recover
+from trio_raft._server.stores import Stores, open_stores
 from trio_raft._settings.config import Config, Limits, Snapshots, Timeouts
 from trio_raft._storage.memory import MemoryLogStore, MemoryPlan, MemorySnapshotStore
 from trio_raft._transport.channel import Channel, ChannelBroken, accept, dial
@@ -221,7 +222,8 @@ async def make_server(
     environment = test_environment(seed, latency=0.0)
     stores = Stores(store, snapshots or MemorySnapshotStore())
     machine = machine or MachineInfo(snapshots=True, applied_index=None)
-    server = await recover(config, stores, machine, transport, environment)
+    opened = await open_stores(config, stores, machine, environment)
+    server = await recover(config, stores, opened, machine, transport, environment)
     workers(environment).latency = latency
     if not just_started:
         server.election_timer = ElectionTimer(environment, config.timeouts)

@@ -12,7 +12,8 @@ from tests.tasks.parts import CLUSTER, N1, N2, N3, THREE, commands, incarnation,
 from trio_raft import FileLogStore, LogCorrupt, MemoryLogStore
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.lifetime import MachineInfo
-from trio_raft._server.startup import Stores, recover
+from trio_raft._server.startup import recover
+from trio_raft._server.stores import Stores, open_stores
 from trio_raft._storage.memory import MemorySnapshotStore
 from trio_raft._types.configuration import Configuration, encode_configuration
 from trio_raft._types.entry import Entry, EntryKind, LogIndex, Term, make_entry
@@ -64,7 +65,9 @@ async def running(make_store: MakeStore, snapshots: MemorySnapshotStore) -> Asyn
     stores = Stores(make_store(), snapshots)
     transport = MemoryNetwork().transport(N1)
     try:
-        server = await recover(make_config(), stores, MachineInfo(True, None), transport, test_environment(1))
+        config, machine, environment = make_config(), MachineInfo(True, None), test_environment(1)
+        opened = await open_stores(config, stores, machine, environment)
+        server = await recover(config, stores, opened, machine, transport, environment)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server.journal.run, server)
             yield server

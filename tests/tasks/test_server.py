@@ -40,7 +40,7 @@ from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.server import Server
 from trio_raft._server.membership.bootstrap import learn
 from trio_raft._server.services import Services
-from trio_raft._server.startup import Stores
+from trio_raft._server.stores import Stores
 from trio_raft._settings.config import Limits, Timeouts
 from trio_raft._storage.memory import MemorySnapshotStore
 from trio_raft._types.configuration import Configuration

@@ -12,7 +12,8 @@ from trio_raft import MemoryLogStore, Snapshots, open_node
 from trio_raft._errors import ConfigurationError, LogCorrupt, SnapshotCorrupt
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.lifetime import MachineInfo
-from trio_raft._server.startup import TAIL_MEMORY_BYTES, Stores, recover
+from trio_raft._server.startup import recover
+from trio_raft._server.stores import TAIL_MEMORY_BYTES, Stores, open_stores
 from trio_raft._types.entry import EntryKind, LogIndex, Term, log_time, make_entry
 from trio_raft.abc import (
     Append,
@@ -62,7 +63,9 @@ CONFIG = make_config(members=(N1,))
 
 async def start(store: StoreUnderControl, snapshots: SnapshotsUnderControl, machine: MachineInfo) -> Server:
     environment = test_environment(1, latency=0.0)
-    return await recover(CONFIG, Stores(store, snapshots), machine, MemoryNetwork().transport(N1), environment)
+    stores = Stores(store, snapshots)
+    opened = await open_stores(CONFIG, stores, machine, environment)
+    return await recover(CONFIG, stores, opened, machine, MemoryNetwork().transport(N1), environment)
 
 
 # ------------------------------------------------------------------------------------------- the source of the state

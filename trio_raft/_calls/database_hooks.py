@@ -1,11 +1,12 @@
 """What a node asks only of a machine whose state is a database with transactions: ``ReplicatedSQLite``."""
 
 from abc import abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from trio_raft._types.entry import LogIndex
+from trio_raft.abc import Committed
 
 T = TypeVar("T")
 
@@ -16,6 +17,27 @@ class Owner(NamedTuple):
     cluster_id: str
     node_id: str
     incarnation: str
+
+
+class DatabaseNotes(Protocol):
+    """What the data directory knows about its database (``_server/core/notes.py``)."""
+
+    def read(self) -> list[Any]:
+        """Raises StorageError and LogCorrupt."""
+        ...
+
+    def replace(self, notes: Iterable[object]) -> int:
+        """Durably.  Raises StorageError and StorageFull."""
+        ...
+
+
+class Claim(NamedTuple):
+    """What a node that has locked its directory tells its database."""
+
+    owner: Owner
+    notes: DatabaseNotes
+    last_index: LogIndex
+    """Of its log."""
 
 
 class DatabaseRead(Protocol):
@@ -39,8 +61,23 @@ class DatabaseHooks:
     __slots__ = ()
 
     @abstractmethod
-    def _raft_claim(self, owner: Owner) -> None:
-        """The node is about to start.  Raises ConfigurationError if the database does not fit it, and StorageError."""
+    def _raft_claim(self, claim: Claim) -> None:
+        """A file that may be torn is emptied, so that the node builds it again.
+
+        Raises ConfigurationError if the database does not fit the node, DirectoryInUse, and StorageError.
+        """
+
+    @abstractmethod
+    def _raft_close(self) -> None:
+        """Idempotent."""
+
+    @abstractmethod
+    def _raft_switch(self, entry: Committed[None]) -> None:
+        """Run the migrations up to the entry's version, and ``switch_version``.  Raises what they raise."""
+
+    @abstractmethod
+    def _raft_take_second_format(self, index: LogIndex) -> None:
+        """Its rules hold after this entry.  Raises StorageError."""
 
     @abstractmethod
     def _raft_batch(self) -> AbstractContextManager[None]:

@@ -23,19 +23,29 @@ FIRST_VERSION = 1
 _SWITCH = b"version "
 """Followed by the number.  So the data is longer than that of a placeholder."""
 
+_SECOND_FORMAT = b" needs trio_raft 0.7"
+"""Follows the number if a database also takes its second format there, and with it new rules for outcomes.
+
+Release 0.6.0 cannot read that number, and stops.  It would pass over an entry of another kind."""
+
 _MIGRATIONS = b"migrations "
 """Followed by a version, and the hash of the migrations that the leader's database has run up to it."""
 
 
-def switch_to(version: int) -> bytes:
+def switch_to(version: int, *, second_format: bool = False) -> bytes:
     """The data of the entry."""
-    return _SWITCH + b"%d" % version
+    return _SWITCH + b"%d" % version + (_SECOND_FORMAT if second_format else b"")
 
 
 def switch_in(record: bytes) -> int:
     """The version to which this entry switches; 0 for any other entry."""
     data = no_op_data_in(record)
-    return int(data.removeprefix(_SWITCH)) if data.startswith(_SWITCH) else 0
+    return int(data.removeprefix(_SWITCH).removesuffix(_SECOND_FORMAT)) if data.startswith(_SWITCH) else 0
+
+
+def has_second_format(record: bytes) -> bool:
+    """Is it a switch with the second format?"""
+    return no_op_data_in(record).endswith(_SECOND_FORMAT)
 
 
 def record_of_migrations(version: int, digest: str) -> bytes:

@@ -44,7 +44,8 @@ from trio_raft._server.requests.forwarding import connect_to_leaders, finish_bef
 from trio_raft._server.requests.waiting import serve_waiters
 from trio_raft._server.round_trips import start_measuring
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
-from trio_raft._server.startup import Stores, keep_vocabularies
+from trio_raft._server.startup import keep_vocabularies
+from trio_raft._server.stores import Stores
 from trio_raft._transport.channel import Channel
 from trio_raft.events import NodeStopped
 
@@ -71,6 +72,8 @@ class Services:
     _serve_status: Callable[[Channel], Awaitable[None]] = attrs.field(default=Channel.drop, alias="serve_status")
     _machine_writes_notes: bool = attrs.field(default=False, alias="machine_writes_notes")
     """Does the machine's thread use the log store?  Then even a forced end gives it a moment to note a result."""
+    _end_machine: Callable[[], Awaitable[None]] | None = attrs.field(default=None, alias="end_machine")
+    """Closes a machine that has its own storage, while the directory is still locked.  Never raises."""
     _extra_tasks: Sequence[ExtraTask] = attrs.field(default=(), alias="extra_tasks")
     """Part of the work.  They start last, in this order."""
 
@@ -134,6 +137,8 @@ class Services:
         server.close(combined_error(failures) if failures else None)
         try:
             await self._clean_up()
+            if self._end_machine is not None:
+                await self._end_machine()
             self._close_stores(failures)
             if failures:
                 crash = combined_error(failures)

@@ -1,4 +1,4 @@
-"""Startup: recover snapshots and log from disk, and create the server from them.  Then ``listening`` binds its address.
+"""Startup: create the server from what ``stores`` has opened.  Then ``listening`` binds its address.
 
 All of this runs in the caller's task, before any task of the node starts.  So a node that cannot start raises one plain
 exception, not a group.
@@ -10,17 +10,11 @@ unfinished files, and publishes an event about each.
 import logging
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import attrs
-
-from trio_raft._calls.database_hooks import Owner
-from trio_raft._calls.versions import Switch, Versions
-from trio_raft._deprecated import open_log_store
-from trio_raft._errors import ConfigurationError, LogCorrupt, RaftError, Removed
-from trio_raft._rules.bootstrap import Bootstrap, incarnation_in
+from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
+from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.log import Log
 from trio_raft._rules.state import State
 from trio_raft._runtime.environment import Environment, Worker, random_id
@@ -37,6 +31,7 @@ from trio_raft._server.machine.lifetime import MachineInfo, ask_next_expiry
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.machine.stored_data import StoredData
 from trio_raft._server.recall import is_recalled
+from trio_raft._server.stores import Opened, Stores
 from trio_raft._settings.config import Config
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.configuration import Configuration, decode_configuration
@@ -48,41 +43,17 @@ from trio_raft.abc import (
     LogStore,
     Recovered,
     SnapshotsFound,
-    SnapshotStore,
     StateMachine,
     StoredSnapshot,
-    StoreIdentity,
     Transport,
 )
 from trio_raft.events import DataLost, MembersDiffer, SnapshotIgnored, TornTailCut
-
-TAIL_MEMORY_BYTES = 4 << 20
-"""Bytes of the newest entries that a start loads into memory.  Loading more, up to ``limits.log_memory_bytes``, would
-make every start slower, and most of it may never be needed."""
-
-
-@attrs.frozen
-class Stores:
-    """The durable storage of one server."""
-
-    log: LogStore[Any, Any, Any]
-    snapshots: SnapshotStore
-    directory: Path | None = None
-    """Absolute; None if the caller of ``open_node`` has passed a log store."""
-    keeps_snapshots: bool = True
-    """If not, none may be accepted from a leader: it would replace the log, and be gone after a restart."""
-
-    def close(self) -> None:
-        """Close both, even if one of them raises."""
-        try:
-            self.snapshots.close()
-        finally:
-            self.log.close()
 
 
 async def recover(
     config: Config,
     stores: Stores,
+    opened: Opened,
     machine: MachineInfo,
     transport: Transport,
     environment: Environment,
@@ -93,26 +64,19 @@ async def recover(
     after_restore: Callable[[], bytes] | None = None,
     check_stored: Callable[[StoredData], Awaitable[None]] | None = None,
 ) -> Server:
-    """Open the stores and create the server from their contents.
-
-    The snapshots are opened first, because the newest complete one decides how much of the log may be missing.
+    """Create the server from the contents of the stores.
 
     ``may_begin_alone``: may an empty log begin a cluster of one server (O1)?
 
     ``after_restore`` makes the command with which a restored or recovered cluster begins.
 
-    Raises the errors of ``SnapshotStore.open`` and ``LogStore.open``, SnapshotCorrupt if the log needs a snapshot that
-    is damaged, IncompatibleVersion if the machine is older than the cluster's version, and ConfigurationError if
-    the state machine does not fit the stored data.
+    Raises the errors of reading, and ConfigurationError if the state machine does not fit the stored data.
 
     Cancelled, or after an error: the caller closes the stores.
     """
-    identity = StoreIdentity(config.cluster_id, config.node_id, _new_incarnation(config, stores, environment))
     run_blocking = environment.run_blocking
-    found = await run_blocking(Worker.SNAPSHOT, stores.snapshots.open, identity)
-    _check_restore(config, machine, found.newest)
-    recovered, switches = await _open_log(config, stores, identity, found, environment)
-    versions = _recovered_versions(machine, found.newest, switches)
+    found = opened.snapshots
+    recovered = opened.log
     await _check_own_storage(config, machine, stores, recovered, found.newest, environment)
     bootstrap = _recovered_bootstrap(config, recovered)
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
@@ -165,12 +129,12 @@ async def recover(
             journal=journal,
             events=events,
         ),
-        directory=_describe_directory(stores, is_new=recovered.incarnation == identity.new_incarnation),
+        directory=_describe_directory(stores, is_new=opened.is_new),
         command_check=command_check,
         runs_in_thread=runs_in_thread,
         has_caught_up=recovered.commit_index > 0,
     )
-    server.versions = versions
+    server.versions = opened.versions
     server.log_clock.note_entry(newest_time)
     _begin_restored_cluster(server, after_restore, newest_time)
     _recover_upgrade(server, recovered, found.newest)
@@ -256,14 +220,6 @@ def _recover_upgrade(server: Server, recovered: Recovered, snapshot: StoredSnaps
     server.journal.is_upgraded = is_upgraded
 
 
-def _new_incarnation(config: Config, stores: Stores, environment: Environment) -> Incarnation:
-    """The incarnation that the data directory gets if this start creates it."""
-    number = random_id(environment.random)
-    if stores.directory is None or config.data_directory.is_absolute():
-        return Incarnation(number)
-    return incarnation_in(bytes(Path.cwd()), number)
-
-
 async def _newest_time(journal: Journal, recovered: Recovered, snapshot: StoredSnapshot | None) -> LogTime:
     """The log time of the last entry, or that of the snapshot if there is none."""
     last = recovered.last_index
@@ -307,57 +263,6 @@ def _publish_findings(
         events.publish_finding(SnapshotIgnored(name, "it was never finished"))
 
 
-async def _open_log(
-    config: Config, stores: Stores, identity: StoreIdentity, found: SnapshotsFound, environment: Environment
-) -> tuple[Recovered, list[Switch]]:
-    point = found.newest.position if found.newest is not None else None
-    memory_bytes = min(config.limits.log_memory_bytes, TAIL_MEMORY_BYTES)
-
-    def open_log() -> tuple[Recovered, list[Switch]]:
-        recovered = open_log_store(stores.log, identity, memory_bytes=memory_bytes, snapshot=point)
-        with suppress(RaftError):  # Without the notes, older code stops when it reaches the switch.
-            return recovered, [Switch(*note) for note in version_notes(stores, recovered.incarnation).read()]
-        return recovered, []
-
-    try:
-        return await environment.run_blocking(Worker.JOURNAL, open_log)
-    except LogCorrupt as error:
-        if found.damaged:
-            # Perhaps the log only lacks the entries that the damaged snapshot covers.  Then the snapshot is the cause.
-            raise found.damaged[0] from error
-        raise
-
-
-def version_notes(stores: Stores, incarnation: Incarnation) -> Notes:
-    return Notes(stores.log, "versions", incarnation)
-
-
-def _recovered_versions(machine: MachineInfo, snapshot: StoredSnapshot | None, switches: list[Switch]) -> Versions:
-    """Raises IncompatibleVersion if the cluster has switched to a later version than the machine's."""
-    versions = Versions()
-    versions.code = machine.code
-    versions.note(switches)
-    if snapshot is not None:
-        versions.note([Switch(snapshot.position.index, snapshot.meta.version_in_force)])
-    machine.code.require_version(versions.newest)
-    return versions
-
-
-def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapshot | None) -> None:
-    """Raise ConfigurationError if there is a snapshot that the state machine cannot restore.
-
-    Raises IncompatibleVersion if the cluster had switched to a later version by then.  The log is not tidied yet.
-    """
-    if snapshot is not None:
-        machine.code.require_version(snapshot.meta.version_in_force)
-    if snapshot is not None and not machine.restores:
-        raise ConfigurationError(
-            "data_directory",
-            f"{config.data_directory} holds a snapshot, but the state machine defines no restore. Define snapshot and "
-            f"restore, as in the version of the program that took the snapshot",
-        )
-
-
 async def _check_own_storage(
     config: Config,
     machine: MachineInfo,
@@ -366,15 +271,12 @@ async def _check_own_storage(
     snapshot: StoredSnapshot | None,
     environment: Environment,
 ) -> None:
-    """Raise ConfigurationError if it belongs to another node, or has entries that the log does not hold (S8)."""
-    if machine.claim_database is not None:
-        owner = Owner(config.cluster_id, config.node_id, recovered.incarnation)
-        await environment.run_blocking(Worker.MACHINE, machine.claim_database, owner)
+    """Raise ConfigurationError if it has entries that the log does not hold (S8)."""
     applied = machine.applied_index or LogIndex(0)
     last: int = recovered.last_index
     # A snapshot replaces an older state.  No other state ends at a placeholder, unless it has applied a lost entry.
     # A database does end there, but the claim has refused one from before the recovery.
-    may_be_lost = last >= PLACEHOLDERS and machine.claim_database is None
+    may_be_lost = last >= PLACEHOLDERS and not machine.is_database
     if may_be_lost and (snapshot.position.index if snapshot else 0) < applied <= last:
         plan = stores.log.plan_read(applied, applied, max_bytes=config.limits.max_batch_bytes)
         [entry] = await environment.run_blocking(Worker.READ, stores.log.execute_read, plan)

@@ -6,6 +6,7 @@ answer now.  A member of an earlier release announces the first version.
     the leader                                  and then
     finds that all announce a higher version    waits until each has answered once more
     has these answers                           appends the switch
+    has a database, and all run this release    does the same, with its second format in the switch
     knows of no committed entry                 holds commands back until all have answered, or for heartbeat_timeout
     has a database without tables               holds commands back until all have answered, however long that takes
     has run the migrations of a switch          appends their hash, at which a member with edited ones stops
@@ -22,6 +23,7 @@ import math
 from trio_raft._calls.versions import FIRST_VERSION, record_of_migrations, switch_to
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
+from trio_raft._types.messages import Feature
 
 
 class VersionSwitch:
@@ -33,6 +35,8 @@ class VersionSwitch:
         self._clock = server.environment.clock
         self._began = self._clock.now()
         self._agreed = FIRST_VERSION
+        self._has_second_format = False
+        """Has the switch?"""
         self._agreed_since = -math.inf
         self._is_appended = False
         """The switch to ``_agreed``."""
@@ -43,12 +47,14 @@ class VersionSwitch:
     def look(self) -> None:
         """Call this once per heartbeat interval."""
         server, leadership = self._server, self._leadership
-        if server.versions.code.announced == FIRST_VERSION:
+        is_database = server.versions.code.migration_hash is not None
+        if server.versions.code.announced == FIRST_VERSION and not is_database:
             return
         announced = [follower.state_version for follower in leadership.followers.values()]
-        self._note_agreed(min([server.versions.code.announced, *announced]))
+        has_second_format = is_database and not server.features.lacking(Feature.SECOND_FORMAT, leadership.followers)
+        self._note_agreed(min([server.versions.code.announced, *announced]), has_second_format=has_second_format)
         if self._is_due():
-            server.append_no_op(leadership, switch_to(self._agreed))
+            server.append_no_op(leadership, switch_to(self._agreed, second_format=self._has_second_format))
             self._is_appended = True
         self._record_migrations()
         is_late = self._clock.now() >= self._began + server.config.timeouts.heartbeat_timeout
@@ -87,16 +93,18 @@ class VersionSwitch:
                 ", ".join(silent),
             )
 
-    def _note_agreed(self, version: int) -> None:
+    def _note_agreed(self, version: int, *, has_second_format: bool) -> None:
         """0 while a follower does not answer."""
-        if version != self._agreed:
+        if (version, has_second_format) != (self._agreed, self._has_second_format):
             self._agreed = version
+            self._has_second_format = has_second_format
             self._agreed_since = self._clock.now()
             self._is_appended = False
 
     def _is_due(self) -> bool:
         leadership = self._leadership
-        if self._agreed <= FIRST_VERSION or self._is_appended or not self._may_append():
+        lowest = FIRST_VERSION if self._has_second_format else FIRST_VERSION + 1
+        if self._agreed < lowest or self._is_appended or not self._may_append():
             return False
         contacts = [follower.progress.last_contact for follower in leadership.followers.values()]
         return leadership.awaits_versions or all(contact >= self._agreed_since for contact in contacts)

@@ -3,8 +3,10 @@
 * ``machine.py``: the class, and its hooks for the node.  Only it can be imported in a Python without ``sqlite3``.
 * ``database.py``: opens and closes one member's file.
 * ``own_tables.py``: what that file says about itself, and whether a node may use it.
+* ``owned_file.py``: its lock, its checkpoints, and the proof that it is whole.
 * ``writer.py``: commands as savepoints in a shared transaction.
 * ``migrations.py``: runs the new ones, and refuses edited ones.
+* ``switching.py``: a switch of the version, and its trial.
 * ``probes.py``: ``next_expiry`` and ``status_figures``.
 * ``readers.py``: queries beside the commands.
 * ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.

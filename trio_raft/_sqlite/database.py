@@ -12,13 +12,15 @@ from typing import Any, NamedTuple
 import attrs
 
 from trio_raft._calls.arguments import CONSTANTS, copy_of
-from trio_raft._calls.database_hooks import Owner
+from trio_raft._calls.database_hooks import Claim
 from trio_raft._calls.versions import FIRST_VERSION
-from trio_raft._errors import ConfigurationError, MethodFailed
+from trio_raft._errors import ConfigurationError, MethodFailed, StorageError, error_text
 from trio_raft._sqlite import migrations, own_tables, snapshots
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.digest import DatabaseDigest
+from trio_raft._sqlite.owned_file import OwnedFile
 from trio_raft._sqlite.readers import Pin, QueryRun, ReadConnection, Readers
+from trio_raft._sqlite.switching import Hook, Switch
 from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft._sqlite.writer import Writer, reporting_faults
 from trio_raft._types.entry import LogIndex, Term
@@ -50,7 +52,7 @@ class Database:
             needed = ".".join(map(str, OLDEST_SQLITE))
             raise ConfigurationError("", f"Python has SQLite {sqlite3.sqlite_version}. Install {needed} or later")
         self._definition = definition
-        self.readers = Readers(self._connect_reader)
+        self.readers = Readers(self._connect_reader, self._require_in_place)
         self.writer = self._open_writer()
         self.connection: Connection = self.writer.db
         """What the program gets outside a query."""
@@ -60,9 +62,16 @@ class Database:
         """It had no table at the start, or after any command or restore.  Any thread may read this."""
 
     def close(self) -> None:
+        """Call this once."""
         self.readers.close()
-        self.connection.shut()
-        self.writer.db.shut()  # The last connection moves the write-ahead log into the file.
+        file = self.writer.file
+        with ExitStack() as afterwards:
+            if file is not None:
+                afterwards.callback(file.release)
+            afterwards.callback(self.writer.db.shut)  # The last connection removes the write-ahead log.
+            afterwards.callback(self.connection.shut)
+            if file is not None:
+                file.before_closing()
 
     def _open_writer(self) -> Writer:
         path = self._definition.path
@@ -86,7 +95,13 @@ class Database:
         except sqlite3.Error as error:
             raise host_error(error, path) from error
         db.set_up(self._definition.connection_opened)
+        self._require_in_place()  # It may be put back later, while this connection has another file.
         return db
+
+    def _require_in_place(self) -> None:
+        """Raises OSError."""
+        if self.writer.file is not None:
+            self.writer.file.require_in_place()
 
     # ------------------------------------------------------------------------------------ for a node
 
@@ -94,47 +109,86 @@ class Database:
         with reporting_faults(self._definition.path):
             return LogIndex(_label_of(self.writer.db).applied)
 
-    def claim(self, owner: Owner, tried: str) -> None:
-        """``tried``: the hash of the class's migrations.  Raises ConfigurationError."""
+    def claim(self, claim: Claim, tried: str, hook: Hook) -> None:
+        """``tried``: the hash of the class's migrations.  Raises ConfigurationError and DirectoryInUse."""
         name, path, scripts, _ = self._definition
         if path == IN_MEMORY:
             problem = f"a node needs {name} in a file, not in :memory:"
             raise ConfigurationError("", f"{problem}. Pass a path; to the simulator, pass the class itself")
         writer = self.writer
-        writer.db.thread = threading.get_ident()
-        with reporting_faults(path), writer.batch():
-            writer.begin()  # Members that were given one path may start at the same time.
-            label = _label_of(writer.db)
-            own_tables.require_owner(writer.db, label, owner)
-            writer.store(label.owned_by(owner))
+        with reporting_faults(path):
+            self._take_file(claim)
             done = migrations.scripts_in(writer.db)
         try:
             migrations.require_unedited(name, scripts, done)
         except ValueError as error:
             raise ConfigurationError("", f"{path} was left as it is: {error}") from None
-        if label.applied and label.tried_migrations != tried:
-            self._try_migrations(label, range(len(done) + 1, len(scripts) + 1))
+        if writer.committed and writer.label.tried_migrations != tried:
+            self._try_migrations(range(len(done) + 1, len(scripts) + 1), hook)
+        writer.label = writer.label._replace(tried_migrations=tried)
+        writer.store(writer.committed)
+        writer.commit()
         with reporting_faults(path):
-            writer.store(writer.label._replace(tried_migrations=tried))
             snapshots.remove_leftovers(path)
         self._note_tables()
 
-    def _try_migrations(self, label: own_tables.Label, numbers: range) -> None:
+    def _take_file(self, claim: Claim) -> None:
+        """Become its only user, and empty it unless it is whole.  Raises OSError and sqlite3.Error, too."""
+        writer = self.writer
+        owner = claim.owner
+        own_tables.require_owner(writer.db, _label_of(writer.db), owner)
+        file = OwnedFile(writer.db, claim.notes)
+        with ExitStack() as unless_taken:
+            unless_taken.callback(file.release)
+            # A node of an earlier release has no lock on the file, but its transaction has.
+            writer.db.run("begin immediate")
+            writer.db.run("rollback")
+            label = _label_of(writer.db)
+            own_tables.require_owner(writer.db, label, owner)
+            # The node refuses a file that is ahead of its log.  It may have the only copy of those entries.
+            if not file.is_whole(label) and label.applied <= claim.last_index:
+                label = self._empty(file, label.owned_by(owner))
+            unless_taken.pop_all()
+        writer.file = file
+        writer.db.thread = threading.get_ident()
+        writer.continue_from(label.owned_by(owner))
+        writer.store(label.applied)
+        writer.commit()
+        file.begin()
+
+    def _empty(self, file: OwnedFile, label: own_tables.Label) -> own_tables.Label:
+        logging.getLogger("trio_raft").warning(
+            "%s is missing or older than this node has left it, or does not fit its -wal. So the node builds it again "
+            "from its snapshot and its log",
+            self._definition.path,
+        )
+        label = label._replace(format=own_tables.FIRST_FORMAT, applied=0)
+        file.distrust()
+        snapshots.empty(self.writer.db, label)
+        file.trust(label.applied)
+        return label
+
+    def _try_migrations(self, numbers: range, hook: Hook) -> None:
         """So a deploy ends at its first member.  At the switch, a failure would stop all members."""
         if not numbers:
             return
-        entry = Committed(LogIndex(label.applied), Term(0), None)
+        entry = Committed(LogIndex(self.writer.committed), Term(0), None)
+        switch = Switch(self.writer, self._definition.migrations, numbers, entry, hook)
         try:
-            if not self.writer.try_migrations(entry, self._definition.migrations, numbers):
-                self._try_without_rows(entry, numbers)
-        except (migrations.MigrationFailed, sqlite3.Error) as error:
+            if not switch.try_out():
+                self._try_without_rows(switch)
+        except (StorageError, MemoryError):
+            raise
+        except Exception as error:
+            is_of_script = isinstance(error, migrations.MigrationFailed)
+            problem = str(error) if is_of_script else f"switch_version has raised {error_text(error)}"
             raise ConfigurationError(
                 "",
-                f"in a trial on {self._definition.path}, which was left as it is, {error}. Correct the migration, or "
+                f"in a trial on {self._definition.path}, which was left as it is, {problem}. Correct the migration, or "
                 f"start the earlier class and correct the data",
-            ) from None
+            ) from (None if is_of_script else error)
 
-    def _try_without_rows(self, entry: Committed[None], numbers: range) -> None:
+    def _try_without_rows(self, switch: Switch) -> None:
         """That still finds wrong syntax and wrong names.  Raises MigrationFailed."""
         logging.getLogger("trio_raft").warning(
             "the new migrations of %s take long, so they were tried only without rows", self._definition.name
@@ -145,7 +199,7 @@ class Database:
                     empty.writer.db.run(statement)
             empty.writer.db.note_schema_changed()
             try:
-                empty.writer.try_migrations(entry, self._definition.migrations, numbers)
+                attrs.evolve(switch, writer=empty.writer, hook=None).try_out()
             except migrations.MigrationFailed as error:
                 if not isinstance(error.__cause__, sqlite3.IntegrityError | None):  # These may need the rows.
                     raise
@@ -161,16 +215,25 @@ class Database:
 
     @contextmanager
     def hook(self, entry: Committed[None]) -> Iterator[None]:
-        """For ``expire`` and ``switch_version``.  The migrations of the entry's version run first."""
+        """For ``expire``."""
+        with self.writer.method(entry, "expiry"):
+            yield
+        self.writer.commit()  # The block cannot be repeated.
+
+    def switch(self, entry: Committed[None], hook: Hook | None) -> None:
+        """Run the migrations of the entry's version.  Raises as ``Switch``."""
         with reporting_faults(self._definition.path):
             due = migrations.due_at(entry.version, self.writer.db)
         if due:
-            transaction = self.writer.migrating(entry, self._definition.migrations, due)
-        else:
-            transaction = self.writer.method(entry, "expiry")
-        with transaction:
-            yield
-        self.writer.commit()  # The block cannot be repeated.
+            Switch(self.writer, self._definition.migrations, due, entry, hook).run()
+
+    def take_second_format(self, index: LogIndex) -> None:
+        writer = self.writer
+        if not writer.db.has_second_format:
+            writer.commit()  # Earlier commands must not be repeated under its rules.
+            writer.db.has_second_format = True
+            writer.store(index)
+            writer.commit()
 
     def has_tables(self) -> bool:
         with reporting_faults(self._definition.path):
@@ -200,12 +263,14 @@ class Database:
         """Raises ValueError for the snapshot of another class."""
         name, path, scripts, _ = self._definition
         writer = self.writer
-        file = file_in(state, name, scripts)
+        contents = contents_of(state, name, scripts)
+        label = writer.label._replace(format=contents.format, applied=state.index)
         with reporting_faults(path):
-            snapshots.restore(writer.db, file, writer.label._replace(applied=state.index))
-            writer.db.note_schema_changed()
-            migrations.enforce_stored_setting(writer.db)
-        writer.shorten_wal()
+            snapshots.restore(writer.db, contents.file, label)
+            writer.continue_from(label)
+            if writer.file is not None:
+                writer.file.note_committing(state.index)
+                writer.file.note_committed()
         self._note_tables()
 
     # ------------------------------------------------------------------------------------ without a node
@@ -219,9 +284,10 @@ class Database:
             self.connection.begin_method(entry.time)
             return
         migrations.require_unedited(name, scripts, migrations.scripts_in(self.writer.db))
-        self.writer.store(self.writer.label.owned_by(own_tables.NO_NODE))
-        with self.hook(Committed(entry.index, entry.term, None, entry.time, FIRST_VERSION + len(scripts))):
-            pass
+        self.writer.label = self.writer.label.owned_by(own_tables.NO_NODE)
+        self.writer.store(self.writer.committed)
+        self.switch(Committed(entry.index, entry.term, None, entry.time, FIRST_VERSION + len(scripts)), None)
+        self.writer.commit()
 
     def call_without_node(self, entry: Committed[Any], call: Callable[[], Any]) -> Any:
         """Call a command as a transaction.  Raises what it raises, and RuntimeError on a member's file."""
@@ -233,11 +299,11 @@ class Database:
             return call()
 
 
-def file_in(snapshot: Iterable[bytes], name: str, scripts: Sequence[str]) -> Iterable[bytes]:
+def contents_of(snapshot: Iterable[bytes], name: str, scripts: Sequence[str]) -> snapshots.Contents:
     """Raises ValueError unless the class with this name and these migrations can restore the snapshot."""
     contents = snapshots.contents_of(snapshot)
     migrations.require_unedited(name, scripts, contents.migrations)
-    return contents.file
+    return contents
 
 
 def _kept(entry: Committed[Any]) -> Committed[Any]:

@@ -10,7 +10,7 @@ from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
-from trio_raft._calls.database_hooks import DatabaseHooks, DatabaseRead, Owner
+from trio_raft._calls.database_hooks import Claim, DatabaseHooks, DatabaseRead
 from trio_raft._calls.database_results import DatabaseResultCodec
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._replicated.declaration import TypedMethod
@@ -150,15 +150,34 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
 
     def node_closed(self) -> None:
         """Close the database.  If you override this, call it."""
+        self._raft_close()
+
+    # ------------------------------------------------------------------------------------ for the node
+
+    def _raft_claim(self, claim: Claim) -> None:
+        tried = self._raft_migration_hash(type(self).state_version)
+        self._raft_open().claim(claim, tried, self._raft_call_switch_version)
+
+    def _raft_close(self) -> None:
         database = self._raft_database
         object.__setattr__(self, "_raft_database", None)
         if database is not None:
             database.close()
 
-    # ------------------------------------------------------------------------------------ for the node
+    def _raft_switch(self, entry: Committed[None]) -> None:
+        self._raft_open().switch(entry, self._raft_call_switch_version)
 
-    def _raft_claim(self, owner: Owner) -> None:
-        self._raft_open().claim(owner, self._raft_migration_hash(type(self).state_version))
+    def _raft_call_switch_version(self, before: int, entry: Committed[None]) -> None:
+        in_force = self.state_version
+        object.__setattr__(self, "state_version", before)
+        try:
+            with super()._raft_during(entry):
+                self.switch_version(entry)
+        finally:
+            object.__setattr__(self, "state_version", in_force)
+
+    def _raft_take_second_format(self, index: LogIndex) -> None:
+        self._raft_open().take_second_format(index)
 
     def _raft_batch(self) -> AbstractContextManager[None]:
         return self._raft_open().batch()
@@ -188,9 +207,9 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
             yield
 
     def _raft_require_readable(self, pieces: Iterable[bytes]) -> None:
-        from trio_raft._sqlite.database import file_in  # noqa: PLC0415
+        from trio_raft._sqlite.database import contents_of  # noqa: PLC0415
 
-        file_in(pieces, type(self).__name__, self.migrations)
+        contents_of(pieces, type(self).__name__, self.migrations)
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
         codec = cast("DatabaseResultCodec", typed.results)
@@ -218,7 +237,7 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
 
     def _raft_open(self) -> "Database":
         if self._raft_database is not None and self._raft_database.is_without_node:
-            ReplicatedSQLite.node_closed(self)
+            self._raft_close()
         return self._raft_database or self._raft_connect()
 
     def _raft_open_without_node(self) -> "Database":
@@ -226,7 +245,7 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
         try:
             database.use_without_node(self.entry)
         except BaseException:
-            ReplicatedSQLite.node_closed(self)
+            self._raft_close()
             raise
         return database
 

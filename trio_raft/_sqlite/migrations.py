@@ -7,7 +7,7 @@ House rule: whether foreign keys are enforced is replicated state.  Only a migra
 """
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._log_text import with_log_text
@@ -43,7 +43,7 @@ def due_at(version: int, db: Connection) -> range:
     return range(done + 1, version - FIRST_VERSION + 1)
 
 
-def run(db: WriteConnection, migrations: Sequence[str], numbers: range) -> None:
+def run(db: WriteConnection, migrations: Sequence[str], numbers: Iterable[int]) -> None:
     """In a transaction that began without foreign keys.  Raises MigrationFailed, and the errors of this host."""
     db.is_migrating = True
     try:
@@ -54,13 +54,14 @@ def run(db: WriteConnection, migrations: Sequence[str], numbers: range) -> None:
             except sqlite3.Error as error:
                 raise with_log_text(MigrationFailed(f"migration {number} failed: {error}")) from error
             db.run("insert into _trio_raft_migrations values (?, ?, ?)", (number, script, db.has_foreign_keys))
-        if db.has_foreign_keys:
-            _check_foreign_keys(db, numbers[-1])
     finally:
         db.is_migrating = False
 
 
-def _check_foreign_keys(db: WriteConnection, number: int) -> None:
+def check_foreign_keys(db: WriteConnection, number: int) -> None:
+    """After the last migration of a switch, if they are enforced.  Raises as ``run``."""
+    if not db.has_foreign_keys:
+        return
     try:
         violation = db.execute('select "table", parent from pragma_foreign_key_check').fetchone()
     except sqlite3.Error as error:

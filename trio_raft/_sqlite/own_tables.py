@@ -12,7 +12,9 @@ from trio_raft._calls.database_hooks import Owner
 from trio_raft._errors import ConfigurationError, IncompatibleVersion
 from trio_raft._sqlite.connection import Connection, code_of
 
-FORMAT = 1
+FIRST_FORMAT = 1
+SECOND_FORMAT = 2
+"""The same tables, with other rules for outcomes.  A cluster switches to it at one entry (``_calls/versions.py``)."""
 
 PAGE_BYTES = 4096
 """The same on all members, because a restore cannot change it."""
@@ -22,14 +24,16 @@ NO_NODE = Owner("", "", "")
 
 _COLUMNS = "format, applied, cluster_id, node_id, incarnation, tried_migrations"
 
-_TABLES = (
+TABLES = (
     f"create table _trio_raft (id integer primary key, {_COLUMNS})",
     "create table _trio_raft_migrations (number integer primary key, script text, foreign_keys integer)",
-    f"insert into _trio_raft (id, format, applied) values (0, {FORMAT}, 0)",
+    f"insert into _trio_raft (id, format, applied) values (0, {FIRST_FORMAT}, 0)",
 )
 
 STORE_INDEX = "replace into _trio_raft values (0, ?, ?, ?, ?, ?, ?)"
 """No update: this must reset ``last_insert_rowid()``, which would otherwise tell whether the member has restarted."""
+
+READ_INDEX = "select applied from _trio_raft"
 
 
 class Label(NamedTuple):
@@ -70,8 +74,8 @@ def read_label(db: Connection) -> Label | None:
             f"load the data by commands, so that all members get it",
         )
     [(found,)] = db.run("select format from _trio_raft")
-    if found > FORMAT:
-        raise IncompatibleVersion(f"the database {db.path}", found=found, supported=FORMAT)
+    if found > SECOND_FORMAT:
+        raise IncompatibleVersion(f"the database {db.path}", found=found, supported=SECOND_FORMAT)
     return Label(*db.run(f"select {_COLUMNS} from _trio_raft")[0])
 
 
@@ -82,7 +86,7 @@ def create_tables(db: Connection) -> None:
     db.run("pragma journal_mode = wal")
     db.run("begin immediate")
     if read_label(db) is None:  # Another process may have been faster.
-        for statement in _TABLES:
+        for statement in TABLES:
             db.run(statement)
     db.run("commit")
 

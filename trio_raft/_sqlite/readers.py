@@ -40,8 +40,10 @@ class ReadConnection(Connection):
 class Readers:
     """Any thread may use it.  The node's workers bound the number of connections."""
 
-    def __init__(self, connect: Callable[[], ReadConnection]) -> None:
+    def __init__(self, connect: Callable[[], ReadConnection], require_in_place: Callable[[], object]) -> None:
+        """``require_in_place`` raises OSError if the file is no longer the one that the commands have written."""
         self._connect = connect
+        self.require_in_place = require_in_place
         self._lock = threading.RLock()  # The garbage collector may release a pin while this thread has the lock.
         self._idle: list[ReadConnection] = []
         self._busy: set[ReadConnection] = set()
@@ -97,6 +99,10 @@ class Pin:
             raise RuntimeError(TOO_LATE)
         return self.db
 
+    def require_current(self) -> None:
+        """After reading.  Raises OSError if what was read may come from another file."""
+        self._readers.require_in_place()
+
     def release(self) -> None:
         """Idempotent."""
         if self._cursor is not None:
@@ -139,6 +145,7 @@ class QueryRun:
                 with self._lock:
                     self._running = None
                 pin.db.finish_method()
+                pin.require_current()
 
     def interrupt(self) -> None:
         with self._lock:

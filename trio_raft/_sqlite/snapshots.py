@@ -1,4 +1,4 @@
-"""A snapshot is one line of JSON, with ``HEADER`` and the migrations that have run, and then a copy of the file.
+"""A snapshot is one line of JSON, with ``NAME``, the format and the migrations that have run; then a copy of the file.
 
 Both directions go through a temporary file beside the database, and SQLite's backup.  So they take little memory, and
 queries go on.  The database itself must not be read as a plain file: closing that would release SQLite's locks.
@@ -19,11 +19,11 @@ from typing import NamedTuple
 from trio_raft._log_text import with_log_text
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.migrations import scripts_in
-from trio_raft._sqlite.own_tables import PAGE_BYTES, STORE_INDEX, Label
+from trio_raft._sqlite.own_tables import FIRST_FORMAT, PAGE_BYTES, SECOND_FORMAT, STORE_INDEX, TABLES, Label
 from trio_raft._sqlite.readers import Pin
 from trio_raft._sqlite.schema import passes
 
-HEADER = ["trio_raft.ReplicatedSQLite", 1]
+NAME = "trio_raft.ReplicatedSQLite"
 
 CHUNK_BYTES = 1 << 20
 
@@ -31,6 +31,7 @@ _PURPOSES = ("snapshot", "restore")
 
 
 class Contents(NamedTuple):
+    format: int
     migrations: list[str]
     file: Iterable[bytes]
 
@@ -41,16 +42,18 @@ def chunks_of(pin: Pin) -> Iterator[bytes]:
     with _temporary(path, "snapshot") as copy:
         try:
             with pin:
+                [(file_format,)] = pin.db.run("select format from _trio_raft")
                 migrations = scripts_in(pin.db)
                 _require_room(pin.db)
                 _require_intact(pin.db)
                 with closing(_without_journal(copy)) as target:
                     _copy(pin.db, target)
+                pin.require_current()
         except sqlite3.Error as error:
             raise with_log_text(host_error(error, path)) from error
         file = copy.open("rb")
     with file:
-        yield json.dumps([HEADER, migrations]).encode() + b"\n"
+        yield json.dumps([[NAME, file_format], migrations]).encode() + b"\n"
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
 
@@ -73,7 +76,7 @@ def _require_intact(db: Connection) -> None:
 def contents_of(chunks: Iterable[bytes]) -> Contents:
     """Reads only the first line.  Raises ValueError."""
     remaining = iter(chunks)
-    beginning = json.dumps([HEADER]).encode()[:-1]
+    beginning = json.dumps([[NAME]]).encode()[:-2]
     data = b""
     for chunk in remaining:
         data += chunk
@@ -81,7 +84,10 @@ def contents_of(chunks: Iterable[bytes]) -> Contents:
             break
         line, end, rest = data.partition(b"\n")
         if end:
-            return Contents(json.loads(line)[1], chain([rest], remaining))
+            (_, file_format), migrations = json.loads(line)
+            if file_format not in (FIRST_FORMAT, SECOND_FORMAT):
+                break
+            return Contents(file_format, migrations, chain([rest], remaining))
     raise with_log_text(ValueError("the snapshot was not written by this version of trio_raft.ReplicatedSQLite"))
 
 
@@ -93,6 +99,16 @@ def restore(db: Connection, file: Iterable[bytes], label: Label) -> None:
         with closing(_without_journal(copy)) as source:
             source.execute(STORE_INDEX, label)
             _copy(source, db)
+
+
+def empty(db: Connection, label: Label) -> None:
+    """Replace the database by a new one, in place, because its file may be a mount point.  Raises sqlite3.Error."""
+    with closing(sqlite3.Connection(":memory:", isolation_level=None)) as source:
+        source.execute(f"pragma page_size = {PAGE_BYTES}")
+        for statement in TABLES:
+            source.execute(statement)
+        source.execute(STORE_INDEX, label)
+        _copy(source, db)
 
 
 def remove_leftovers(path: Path) -> None:

@@ -7,34 +7,26 @@
     has made SQLite roll back the transaction     the commands before it run again, and are committed
     meets a fault of this host                    the transaction is rolled back, and StorageError stops the node
 
-House rule: each transaction has the index of its last entry (S8).  So no commit needs a sync: what a power failure
-undoes is applied again from the log.
+House rule: the index is stored, and undone, together with the changes of its entry (S8).  So no commit needs a sync:
+what a power failure undoes is applied again from the log.  Once a transaction is lost, a node's writer stores no more.
 """
 
 import errno
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from trio_raft._errors import Rejected, StorageError
 from trio_raft._sqlite import migrations
-from trio_raft._sqlite.connection import BUSY_SECONDS, extended_code_of, host_error
+from trio_raft._sqlite.connection import extended_code_of, host_error
 from trio_raft._sqlite.functions import Draws
-from trio_raft._sqlite.own_tables import STORE_INDEX, Label
+from trio_raft._sqlite.own_tables import FIRST_FORMAT, READ_INDEX, SECOND_FORMAT, STORE_INDEX, Label
+from trio_raft._sqlite.owned_file import OwnedFile
 from trio_raft._sqlite.schema import passes
 from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft.abc import Committed
-
-LONG_WAL_BYTES = 64 << 20
-"""SQLite begins its write-ahead log anew only at a moment without readers.  Beyond this size, writes wait for one."""
-
-WAL_BYTES_PER_MILLISECOND = 4 << 20
-"""That wait grows with the log, so that also longer queries cannot let it grow for ever by overlapping."""
-
-TRIAL_STEPS = 100_000_000
-"""Instructions of SQLite in one statement, some seconds.  A trial ends there."""
 
 
 class Writer:
@@ -43,16 +35,17 @@ class Writer:
     def __init__(self, db: WriteConnection, label: Label) -> None:
         self.db = db
         self.label = label
-        """Its ``applied`` may be out of date."""
-        self._index: int | None = None
-        """The one that was stored last; None after a rollback."""
+        """Its ``applied`` and its ``format`` may be out of date."""
+        self.file: OwnedFile | None = None
+        """Present once a node has the database."""
+        self.committed = label.applied
+        """The index that the file has.  Any thread may read this."""
+        self._applied = label.applied
+        """The index that it will have after the commit."""
         self._is_in_batch = False
         self._repeats: list[Callable[[], object]] = []
         """Each applies a command of the open transaction again."""
-        self._wal = Path(f"{db.path}-wal")
-        self._long_wal_bytes = LONG_WAL_BYTES
         db.run("pragma synchronous = normal")
-        db.run(f"pragma journal_size_limit = {LONG_WAL_BYTES // 4}")
         migrations.enforce_stored_setting(db)
 
     @contextmanager
@@ -88,7 +81,7 @@ class Writer:
                 yield
             finally:
                 self._finish_method()
-            self._keep_method()
+            self._keep_method(entry.index)
         except (StorageError, MemoryError):
             self._roll_back()
             raise
@@ -99,22 +92,40 @@ class Writer:
     def begin(self) -> None:
         if not self.db.in_transaction:
             self._run("begin immediate")
+            if self.file is not None:
+                [(stored,)] = self._run(READ_INDEX)
+                self._require_index(stored)
 
     def commit(self) -> None:
         if self.db.in_transaction:
-            self._run("commit")
-            self._note_committed()
+            with reporting_faults(self.db.path):
+                self._commit(self._applied)
 
     def reach(self, index: int) -> None:
-        """The state is that of this entry, which may have had no command."""
-        if index != self._index:
-            self.begin()
-            self._run(STORE_INDEX, self.label._replace(applied=index))
-            self._index = index
+        """The state is that of this entry, which may have changed nothing."""
+        if self.file is not None and not self.db.in_transaction:
+            self._require_index(self.committed)
+        if index != self._applied:
+            self.store(index)
 
-    def store(self, label: Label) -> None:
-        self._run(STORE_INDEX, label)
+    def store(self, index: int) -> None:
+        """Write the label, with this index."""
+        self.begin()
+        self._run(STORE_INDEX, self.label_at(index))
+        self._applied = index
+
+    def label_at(self, index: int) -> Label:
+        return self.label._replace(format=SECOND_FORMAT if self.db.has_second_format else FIRST_FORMAT, applied=index)
+
+    def continue_from(self, label: Label) -> None:
+        """Outside a transaction: the file has this label, and perhaps other contents than before."""
         self.label = label
+        self.committed = label.applied
+        self._applied = label.applied
+        self.db.has_second_format = label.format == SECOND_FORMAT
+        self.db.note_schema_changed()
+        with reporting_faults(self.db.path):
+            migrations.enforce_stored_setting(self.db)
 
     # ------------------------------------------------------------------------------------ one method
 
@@ -123,9 +134,9 @@ class Writer:
             self.commit()
             with reporting_faults(self.db.path):
                 self.db.reload()
-        self._index = None  # Storing it also resets ``last_insert_rowid()``.
-        self.reach(entry.index)
+        self.begin()
         self._run("savepoint _trio_raft")
+        self._run(STORE_INDEX, self.label_at(entry.index))  # That also resets ``last_insert_rowid()``.
         self.db.begin_entry(entry.time, Draws(entry.index, entry.time, purpose))
 
     def _finish_method(self) -> None:
@@ -153,13 +164,13 @@ class Writer:
                 self.db.run("rollback")
             return passes(self.db, "integrity_check")
 
-    def _keep_method(self) -> None:
+    def _keep_method(self, index: int) -> None:
         try:
             if self.db.may_violate_deferred_key():
-                self.db.run("commit")  # If it fails, the savepoint is still there.
-                self._note_committed()
+                self._commit(index)  # If a key is violated, the savepoint is still there.
             else:
                 self.db.run("release _trio_raft")
+                self._applied = index
         except sqlite3.IntegrityError:
             raise
         except sqlite3.Error as error:
@@ -179,6 +190,7 @@ class Writer:
         """After ``on conflict rollback``, or a trigger's ``raise(rollback)``."""
         repeats = self._repeats
         self._roll_back()
+        self._applied = self.committed
         for repeat in repeats:
             repeat()
         self.commit()  # So no command runs a third time.
@@ -194,13 +206,12 @@ class Writer:
     # ------------------------------------------------------------------------------------ migrations
 
     @contextmanager
-    def migrating(self, entry: Committed[Any], scripts: Sequence[str], numbers: range) -> Iterator[None]:
-        """Run these migrations and then the block, in a transaction of their own.  Raises MigrationFailed."""
+    def migrating(self, entry: Committed[Any]) -> Iterator[None]:
+        """The block runs migrations, in a transaction of its own, and without foreign keys."""
         self.commit()
         self._run("pragma foreign_keys = off")
         try:
             with self.method(entry, "migration"):
-                migrations.run(self.db, scripts, numbers)
                 yield
             self.commit()
         finally:
@@ -208,62 +219,37 @@ class Writer:
             with reporting_faults(self.db.path):
                 migrations.enforce_stored_setting(self.db)
 
-    def try_migrations(self, entry: Committed[Any], scripts: Sequence[str], numbers: range) -> bool:
-        """Run them, and roll them back.  False if that was cut short.  Raises MigrationFailed."""
-        is_cut_short = False
-
-        def cut_short() -> bool:
-            nonlocal is_cut_short
-            is_cut_short = True
-            return True
-
-        sqlite3.Connection.set_progress_handler(self.db, cut_short, TRIAL_STEPS)
-        try:
-            with suppress(_TrialOver), self.migrating(entry, scripts, numbers):
-                raise _TrialOver
-        except StorageError:
-            if not is_cut_short:
-                raise
-        finally:
-            sqlite3.Connection.set_progress_handler(self.db, None, 0)
-        return not is_cut_short
-
     # ------------------------------------------------------------------------------------ the transaction
 
     def _roll_back(self) -> None:
         self._repeats = []
-        self._index = None
         self.db.note_schema_changed()
         if self.db.in_transaction:
             self._run("rollback")
 
-    def _note_committed(self) -> None:
+    def _commit(self, index: int) -> None:
+        """Raises sqlite3.Error, too."""
+        if self.file is not None:
+            self.file.note_committing(index)
+        self.db.run("commit")
         self._repeats = []
-        self.shorten_wal()
+        self._applied = index
+        self.committed = index
+        if self.file is not None:
+            with reporting_faults(self.db.path):
+                self.file.note_committed()
 
-    def shorten_wal(self) -> None:
-        """Outside a transaction."""
-        try:
-            size = self._wal.stat().st_size
-        except FileNotFoundError:  # The database is in memory.
-            return
-        if size < LONG_WAL_BYTES:
-            self._long_wal_bytes = LONG_WAL_BYTES
-        elif size >= self._long_wal_bytes:
-            self._run(f"pragma busy_timeout = {size // WAL_BYTES_PER_MILLISECOND}")
-            self._run("pragma wal_checkpoint(truncate)")
-            self._run(f"pragma busy_timeout = {round(1000 * BUSY_SECONDS)}")
-            self._long_wal_bytes = size + size // 4
+    def _require_index(self, stored: int) -> None:
+        """An error that nobody has reported may have rolled a transaction back, or another program has written."""
+        if stored != self._applied:
+            problem = f"it has the state of entry {stored}, but this node has applied entry {self._applied}"
+            raise storage_error(OSError(errno.EIO, problem, str(self.db.path)))
 
-    def _run(self, sql: str, parameters: Sequence[object] = ()) -> None:
+    def _run(self, sql: str, parameters: Sequence[object] = ()) -> list[Any]:
         try:
-            self.db.run(sql, parameters)
+            return self.db.run(sql, parameters)
         except sqlite3.Error as error:
             raise storage_error(host_error(error, self.db.path)) from error
-
-
-class _TrialOver(Exception):
-    """Rolls the trial back."""
 
 
 @contextmanager
@@ -280,6 +266,8 @@ def reporting_faults(path: Path) -> Iterator[None]:
 def storage_error(error: OSError) -> StorageError:
     if error.errno == errno.ENOSPC:
         advice = "Free some space there, and in the temporary directory"
+    elif error.errno == errno.ESTALE:
+        advice = "Leave the file alone while the node runs. The next start builds it again if need be"
     else:
         advice = (
             "Check the disk, and that no other program writes to the file. If it is damaged, move it away together "

@@ -99,6 +99,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
         self._files: Files = files or OsFiles()
         self._open_files = OpenFiles(self._files, self._directory)
         self._notes = NoteFiles(self._files, self._open_files)
+        self._is_locked = False
         self._state = DurableState()
         self._old = OldSegments(self._directory, oldest=1)
         self._current: ActiveSegment | None = None
@@ -141,6 +142,13 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
                 self._open_files.close()
                 raise
 
+    def _lock(self) -> None:
+        """The first step of ``open``, for a node that reads other files of the directory before its log."""
+        if not self._is_locked:
+            with self._open_files, start_errors():
+                lock_directory(self._files, self._open_files, self._directory, needed=self._new_log_bytes)
+            self._is_locked = True
+
     def close(self) -> None:
         self._open_files.close()
 
@@ -151,7 +159,7 @@ class FileLogStore(LogStore[WritePlan, ReadPlan, Upkeep]):
 
     def _open(self, identity: StoreIdentity, memory_bytes: int, snapshot: LogPosition | None) -> Recovered:
         files, directory = self._files, self._directory
-        lock_directory(files, self._open_files, directory, needed=self._new_log_bytes)
+        self._lock()
         with storage_errors(directory, "listing"):
             numbers = segment_numbers(files, directory)
         # A snapshot may cover a gap and the segments before it.  If it does not, ``reconcile_log`` refuses the log.

@@ -136,6 +136,9 @@ class Feature(enum.IntFlag):
     CONFIRMATIONS = 128
     """Confirm."""
 
+    SECOND_FORMAT = 256
+    """The second format of databases, and the switch that begins it (``_calls/versions.py``)."""
+
 
 # ---------------------------------------------------------------------------------------------- handshake
 

@@ -14,6 +14,7 @@ import trio
 
 from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft._server.core.machine_calls import MachineCall, MachineCalls
+from trio_raft._server.core.tenancy import Tenancy
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -28,6 +29,7 @@ class MachineThread:
     def __init__(self, run_blocking: RunBlocking, calls: MachineCalls) -> None:
         self._run_blocking = run_blocking
         self._calls = calls
+        self.tenancy = Tenancy()
         self.turn = trio.StrictFIFOLock()
         self._callers: dict[trio.CancelScope, None] = {}
         """Of the callers outside the node."""
@@ -38,7 +40,7 @@ class MachineThread:
         ``name``: the machine's method that is to blame if the function hangs.
         """
         with self._calls.waiting_for(name):
-            return await self._run_blocking(Worker.MACHINE, function, *args)
+            return await self._run_blocking(Worker.MACHINE, self.tenancy.call, function, *args)
 
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         """Wait for the turn, and call the function in the thread.  Cancelled: the function may still run.

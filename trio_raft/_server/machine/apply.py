@@ -28,7 +28,7 @@ from trio_raft._calls.machine_types import latest_state_version, result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec, is_result
 from trio_raft._calls.session_table import Sessions, take_sessions
 from trio_raft._calls.tickets import Ticket
-from trio_raft._calls.versions import switch_in
+from trio_raft._calls.versions import has_second_format, switch_in
 from trio_raft._errors import (
     IncompatibleVersion,
     RaftInternalError,
@@ -45,6 +45,7 @@ from trio_raft._server.core.digests import FRESH_SECONDS, MARK
 from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
+from trio_raft._server.core.tenancy import Tenancy
 from trio_raft._server.machine.expiry import Expiry
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.hooks import hooks_of
@@ -108,12 +109,14 @@ class Applier(Generic[CommandT, ResultT]):
         history: MachineHistory | None = None,
         notes: MachineNotes | None = None,
         switch_notes: Notes | None = None,
+        tenancy: Tenancy | None = None,
     ) -> None:
         """``notes`` are present if the machine has its own storage."""
         self._server = server
         self._machine = machine
         self._history = history or MachineHistory()
         self._notes = notes
+        self._tenancy = tenancy or Tenancy()
         self._stored_through = LogIndex(0) if notes is None else notes.stored_through
         """The machine had applied the entries up to this one before the start.  They only rebuild the table of sessions
         (S8)."""
@@ -255,7 +258,8 @@ class Applier(Generic[CommandT, ResultT]):
         async with nullcontext() if thread is None else thread.turn:
             try:
                 with server.machine_calls.waiting_for("restore"):
-                    server.sessions = await work.run(Worker.RESTORE if thread is None else Worker.MACHINE, restore)
+                    worker = Worker.RESTORE if thread is None else Worker.MACHINE
+                    server.sessions = await work.run(worker, self._tenancy.call, restore)
             except (StorageError, SnapshotCorrupt):
                 # If there is a newer one, this one may have been removed, and is no longer needed.
                 if server.snapshots.newest is snapshot:
@@ -441,6 +445,8 @@ class Applier(Generic[CommandT, ResultT]):
     def _apply_no_command(self, index: LogIndex, term: Term, record: bytes, time: LogTime) -> bool:
         """False if the entry is a switch of the version, which the task must prepare first."""
         version = switch_in(record)
+        if version and has_second_format(record):
+            self._switches.take_second_format(index)
         if version <= self._switches.version:
             self._server.versions.code.require_same_migrations(record)
             self._capture_at_mark(index, record, time)

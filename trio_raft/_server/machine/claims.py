@@ -5,7 +5,6 @@ from typing import Any
 
 from trio_raft._calls.machine_types import Host
 from trio_raft._errors import ConfigurationError
-from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.machine.stored_data import require_defaults
 from trio_raft.abc import StateMachine
 
@@ -13,14 +12,13 @@ _claimed: "weakref.WeakValueDictionary[int, StateMachine[Any, Any]]" = weakref.W
 """By ``id()``: the machines that nodes have or had.  A machine may define ``__eq__``, so a set could not hold it."""
 
 
-def claim_machine(machine: StateMachine[Any, Any], info: MachineInfo) -> None:
+def claim_machine(machine: StateMachine[Any, Any]) -> None:
     """Reserve a machine for one node.  Raises ConfigurationError if a node has it, or had it before.
 
-    A node applies its whole log to an empty machine.  In a used one, every command would count twice.  Only a machine
-    that stores its state itself (``applied_index``) may be used again.
+    A node applies its whole log to an empty machine.  In a used one, every command would count twice.
     """
     for each in with_guest(machine):
-        if id(each) in _claimed and info.applied_index is None:
+        if id(each) in _claimed:
             name = type(each).__name__
             raise ConfigurationError(
                 "",
@@ -32,7 +30,7 @@ def claim_machine(machine: StateMachine[Any, Any], info: MachineInfo) -> None:
 
 
 def release_machine(machine: StateMachine[Any, Any]) -> None:
-    """The node did not start, so the machine is still empty."""
+    """Another node may have it: this one did not start, or the machine stores its state itself."""
     for each in with_guest(machine):
         _claimed.pop(id(each), None)
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import attrs
 
-from trio_raft._calls.database_hooks import DatabaseHooks, Owner
+from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.machine_types import Host
 from trio_raft._calls.versions import Code
 from trio_raft._errors import ConfigurationError, StateMachineError, StorageError, error_text
@@ -28,36 +28,23 @@ class MachineInfo:
     snapshots: bool
     """Does it define ``snapshot`` and ``restore``?"""
     applied_index: LogIndex | None
-    """``StateMachine.applied_index``: the last entry in the state that the machine itself keeps on disk, or None."""
+    """``StateMachine.applied_index``: the last entry in the state that the machine itself keeps on disk, or None.
+    It is known only once the node has its directory."""
     restores_only: bool = False
     """Does it take no snapshots, but restore those that exist?"""
     code: Code = attrs.field(factory=Code)
-    claim_database: Callable[[Owner], None] | None = None
-    """Of a ``ReplicatedSQLite``.  Runs where the machine is called."""
+    is_database: bool = False
 
     @property
     def restores(self) -> bool:
         return self.snapshots or self.restores_only
 
 
-async def ask_machine(machine: StateMachine[Any, Any], environment: Environment) -> MachineInfo:
-    """What recovery must know about the machine.  Raises what the machine raises."""
+def describe_machine(machine: StateMachine[Any, Any]) -> MachineInfo:
+    """What its class says.  Raises ConfigurationError."""
     code = code_of(machine)
-    applied = await _ask_applied_index(machine, environment)
-    claim = machine._raft_claim if isinstance(machine, DatabaseHooks) else None  # noqa: SLF001
-    return MachineInfo(defines_snapshots(machine), applied, _restores_only(machine), code, claim)
-
-
-async def _ask_applied_index(machine: StateMachine[Any, Any], environment: Environment) -> LogIndex | None:
-    if not machine.runs_in_thread:
-        return machine.applied_index()
-    try:
-        return await environment.run_blocking(Worker.MACHINE, machine.applied_index)
-    except Exception as error:
-        if not is_wrong_thread(error):
-            raise
-        # Earlier releases asked on the event loop, so a machine may use a connection from ``__init__`` just for this.
-        return machine.applied_index()
+    is_database = isinstance(machine, DatabaseHooks)
+    return MachineInfo(defines_snapshots(machine), None, _restores_only(machine), code, is_database)
 
 
 async def ask_next_expiry(machine: StateMachine[Any, Any], version: int, environment: Environment) -> float:
@@ -82,18 +69,6 @@ def next_expiry_of(machine: StateMachine[Any, Any]) -> float:
     """The machine's ``next_expiry``, with infinity for None, and for a machine without expiry."""
     time = machine.next_expiry() if hooks_of(machine).expiry else None
     return math.inf if time is None else time
-
-
-async def tell_closed(machine: StateMachine[Any, Any], environment: Environment, *, within: float) -> None:
-    """Call ``node_closed``, also if cancelled.  Waits for the machine's thread for ``within`` seconds at most."""
-    if not hooks_of(machine).node_closed:
-        return
-    if not machine.runs_in_thread:
-        machine.node_closed()
-    else:
-        with environment.clock.move_on_after(within) as scope:
-            scope.shield = True
-            await environment.run_blocking(Worker.MACHINE, machine.node_closed)
 
 
 def machine_failure(error: Exception, index: int, term: int, doing: str = "entry") -> StateMachineError:

@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.versions import FIRST_VERSION, Switch
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.environment import Worker
@@ -71,6 +72,12 @@ class Switches:
         self.version = entry.version
         self.is_just_applied = True
         return True
+
+    def take_second_format(self, index: LogIndex) -> None:
+        """Before the switch at this index is applied.  Runs where the machine is called.  Raises StorageError."""
+        machine: object = self._machine
+        if index > self._stored_through and isinstance(machine, DatabaseHooks):
+            machine._raft_take_second_format(LogIndex(index - 1))  # noqa: SLF001
 
     async def prepare(self) -> None:
         """Raises IncompatibleVersion if the machine is older than the switch that is ahead."""

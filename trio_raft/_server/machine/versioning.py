@@ -67,6 +67,9 @@ def switch_version(machine: StateMachine[Any, Any], entry: Committed[None]) -> N
     whole = cast("object", machine)
     if isinstance(whole, Host):
         whole.switch_guest(entry)
+    elif isinstance(whole, DatabaseHooks):
+        whole._raft_switch(entry)  # noqa: SLF001
+        set_version(machine, entry.version)
     elif hooks_of(machine).switch_version:
         with during(machine, entry):
             machine.switch_version(entry)

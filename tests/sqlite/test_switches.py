@@ -1,0 +1,104 @@
+"""A switch passes through each version, and brings the second format."""
+
+import pytest
+
+import trio_raft
+from tests.sqlite.machines import Sql, plain_rows, with_migrations
+from trio_raft._transport import handshake
+from trio_raft._types.messages import Feature
+from trio_raft.testing import check_machine
+
+PEOPLE = "create table people (name); create table steps (before, after)"
+GIVEN = "alter table people add column given"
+STRICTER = """
+    create table new (full_name, given not null);
+    insert into new select name, given from people;
+    drop table people;
+    alter table new rename to people;
+"""
+STEPS = Sql.rows("select * from steps")
+
+
+class First(Sql):
+    migrations = [PEOPLE]
+
+    def switch_version(self, entry):
+        assert self.entry.version == entry.version
+        self.db.execute("insert into steps values (?, ?)", (self.state_version, entry.version))
+
+
+class Third(First):
+    migrations = [PEOPLE, GIVEN, STRICTER]
+
+    def switch_version(self, entry):
+        super().switch_version(entry)
+        if self.state_version < 3 <= entry.version:
+            self.db.execute("update people set given = upper(name)")
+
+
+async def test_a_new_cluster_passes_through_each_version(one_node, path):
+    async with one_node(Third(path)) as node:
+        assert await node.query(STEPS) == [(1, 2), (2, 3), (3, 4)]
+    assert plain_rows(path, "select format from _trio_raft") == [(2,)]
+
+
+def test_check_machine_passes_through_each_version():
+    check_machine(Third, [Sql.run("insert into people values ('ada', 'ADA')")])
+
+
+async def test_a_trial_fills_the_rows_that_the_next_migration_needs(raft_cluster):
+    async with raft_cluster(First) as cluster:
+        client = cluster.client(session_lifetime=60)
+        await client.propose(Sql.run("insert into people values ('ada')"))
+        await cluster.deploy(Third)
+        assert await client.query(Sql.rows("select * from people")) == [("ada", "ADA")]
+        assert await client.query(STEPS) == [(1, 2), (2, 3), (3, 4)]
+
+
+async def test_a_hook_that_fails_in_the_trial_ends_the_deploy(one_node, path):
+    class Wrong(Third):
+        def switch_version(self, entry):
+            raise KeyError("given")
+
+    async with one_node(First(path)) as node:
+        await node.propose(Sql.run("insert into people values ('ada')"))
+    with pytest.raises(trio_raft.ConfigurationError, match="switch_version has raised KeyError"):
+        async with one_node(Wrong(path)):
+            pass
+
+
+async def test_a_hook_that_needs_the_last_tables_still_works(one_node, path, caplog):
+    class Unguarded(Third):
+        def switch_version(self, entry):
+            self.db.execute("insert into steps values (?, ?)", (self.state_version, entry.version))
+            self.db.execute("update people set given = full_name")
+
+    async with one_node(Unguarded(path)) as node:
+        assert await node.query(STEPS) == [(1, 4)]
+    assert "Guard each of its steps" in caplog.text
+
+
+async def test_the_second_format_waits_for_all_members(raft_cluster, monkeypatch):
+    machine = with_migrations(PEOPLE, GIVEN)
+    version = Sql.rows("select format from _trio_raft")
+    with monkeypatch.context() as older:
+        older.setattr(handshake, "FEATURES", handshake.FEATURES & ~Feature.SECOND_FORMAT)
+        async with raft_cluster(machine) as cluster:
+            client = cluster.client(session_lifetime=60)
+            assert await client.query(version) == [(1,)]
+            older.undo()
+            await cluster.deploy(machine)
+            await client.propose(Sql.run("select 1"))
+            await cluster.restart("n1", disk="wiped")
+            for node in cluster.nodes.values():
+                await node.barrier()
+                assert await node.query(version) == [(2,)]
+
+
+async def test_a_database_without_migrations_and_its_snapshot_have_the_second_format(one_node, path):
+    async with one_node(Sql(path)) as node:
+        await node.wait_applied(2)
+        await node.snapshot()
+    path.unlink()
+    async with one_node(Sql(path)) as node:
+        assert await node.query(Sql.rows("select format from _trio_raft")) == [(2,)]

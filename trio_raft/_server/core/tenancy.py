@@ -1,0 +1,53 @@
+"""A node's hold on a machine that has its own storage (S8).
+
+A successor reads ``applied_index`` as soon as it has the data directory.  Nothing may change the storage after that:
+neither a call that a close has abandoned, nor ``node_closed``, which may commit.
+
+House rule: the directory stays locked until the machine's last call has returned.
+"""
+
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from typing import TypeVar, TypeVarTuple
+
+import trio
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+
+class Tenancy:
+    """Any thread may use it."""
+
+    def __init__(
+        self,
+        keep_locked: Callable[[], AbstractContextManager[None]] = nullcontext,
+        close_machine: Callable[[], object] = bool,
+    ) -> None:
+        """Without arguments, it is for a machine in memory."""
+        self._keep_locked = keep_locked
+        self._close_machine = close_machine
+        self._closing = threading.Lock()
+        """Taken by the one call that closes the machine, and never released."""
+        self.is_over = False
+        """Set when the node waits no longer.  A call that still runs closes the machine when it returns."""
+
+    def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        """Call the machine from a thread.  Raises ``trio.ClosedResourceError`` if that comes too late."""
+        with self._keep_locked():  # First: the node releases the directory only after it has set ``is_over``.
+            self._require_node()
+            try:
+                return function(*args)
+            finally:
+                if self.is_over:
+                    self.close_machine()
+
+    def _require_node(self) -> None:
+        if self.is_over:
+            raise trio.ClosedResourceError("the node was closed before its state machine was called")
+
+    def close_machine(self) -> None:
+        """Idempotent."""
+        if self._closing.acquire(blocking=False):
+            self._close_machine()

@@ -1,0 +1,145 @@
+"""The first step of a start: lock the data directory, and open its snapshots and its log.
+
+House rule: the lock comes first.  Until then, a predecessor may still change all that is stored.
+"""
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from trio_raft._calls.database_hooks import Claim, Owner
+from trio_raft._calls.versions import Switch, Versions
+from trio_raft._deprecated import open_log_store
+from trio_raft._errors import ConfigurationError, LogCorrupt, RaftError
+from trio_raft._rules.bootstrap import incarnation_in
+from trio_raft._runtime.environment import Environment, Worker, random_id
+from trio_raft._server.core.notes import Notes
+from trio_raft._server.machine.lifetime import MachineInfo
+from trio_raft._settings.config import Config
+from trio_raft._types.messages import Incarnation
+from trio_raft.abc import LogStore, Recovered, SnapshotsFound, SnapshotStore, StoredSnapshot, StoreIdentity
+
+TAIL_MEMORY_BYTES = 4 << 20
+"""Bytes of the newest entries that a start loads into memory.  Loading more, up to ``limits.log_memory_bytes``, would
+make every start slower, and most of it may never be needed."""
+
+
+@attrs.frozen
+class Stores:
+    """The durable storage of one server."""
+
+    log: LogStore[Any, Any, Any]
+    snapshots: SnapshotStore
+    directory: Path | None = None
+    """Absolute; None if the caller of ``open_node`` has passed a log store."""
+    keeps_snapshots: bool = True
+    """If not, none may be accepted from a leader: it would replace the log, and be gone after a restart."""
+    lock: Callable[[], object] = bool
+    """Takes the data directory.  A log store of the user's does that only when it is opened."""
+    keep_locked: Callable[[], AbstractContextManager[None]] = nullcontext
+    """The directory stays locked during the block, also if the stores are closed meanwhile."""
+
+    def close(self) -> None:
+        """Close both, even if one of them raises."""
+        try:
+            self.snapshots.close()
+        finally:
+            self.log.close()
+
+
+@attrs.frozen
+class Opened:
+    """What the stores hold."""
+
+    snapshots: SnapshotsFound
+    log: Recovered
+    versions: Versions
+    claim: Claim
+    is_new: bool
+    """Has this start created the log?"""
+
+
+async def open_stores(config: Config, stores: Stores, machine: MachineInfo, environment: Environment) -> Opened:
+    """The snapshots are opened first, because the newest complete one decides how much of the log may be missing.
+
+    Raises the errors of ``SnapshotStore.open`` and ``LogStore.open``, SnapshotCorrupt if the log needs a snapshot that
+    is damaged, ConfigurationError if the machine cannot restore it, and IncompatibleVersion if the machine is older
+    than the cluster's version.
+
+    Cancelled, or after an error: the caller closes the stores.
+    """
+    identity = StoreIdentity(config.cluster_id, config.node_id, _new_incarnation(config, stores, environment))
+
+    def open_snapshots() -> SnapshotsFound:
+        stores.lock()
+        return stores.snapshots.open(identity)
+
+    found = await environment.run_blocking(Worker.SNAPSHOT, open_snapshots)
+    _check_restore(config, machine, found.newest)
+    recovered, switches = await _open_log(config, stores, identity, found, environment)
+    versions = _recovered_versions(machine, found.newest, switches)
+    owner = Owner(config.cluster_id, config.node_id, recovered.incarnation)
+    claim = Claim(owner, Notes(stores.log, "database", recovered.incarnation, stores.directory), recovered.last_index)
+    return Opened(found, recovered, versions, claim, is_new=recovered.incarnation == identity.new_incarnation)
+
+
+def _new_incarnation(config: Config, stores: Stores, environment: Environment) -> Incarnation:
+    """The incarnation that the data directory gets if this start creates it."""
+    number = random_id(environment.random)
+    if stores.directory is None or config.data_directory.is_absolute():
+        return Incarnation(number)
+    return incarnation_in(bytes(Path.cwd()), number)
+
+
+def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapshot | None) -> None:
+    """Raise ConfigurationError if there is a snapshot that the state machine cannot restore.
+
+    Raises IncompatibleVersion if the cluster had switched to a later version by then.  The log is not tidied yet.
+    """
+    if snapshot is not None:
+        machine.code.require_version(snapshot.meta.version_in_force)
+    if snapshot is not None and not machine.restores:
+        raise ConfigurationError(
+            "data_directory",
+            f"{config.data_directory} holds a snapshot, but the state machine defines no restore. Define snapshot and "
+            f"restore, as in the version of the program that took the snapshot",
+        )
+
+
+async def _open_log(
+    config: Config, stores: Stores, identity: StoreIdentity, found: SnapshotsFound, environment: Environment
+) -> tuple[Recovered, list[Switch]]:
+    point = found.newest.position if found.newest is not None else None
+    memory_bytes = min(config.limits.log_memory_bytes, TAIL_MEMORY_BYTES)
+
+    def open_log() -> tuple[Recovered, list[Switch]]:
+        recovered = open_log_store(stores.log, identity, memory_bytes=memory_bytes, snapshot=point)
+        with suppress(RaftError):  # Without the notes, older code stops when it reaches the switch.
+            return recovered, [Switch(*note) for note in version_notes(stores, recovered.incarnation).read()]
+        return recovered, []
+
+    try:
+        return await environment.run_blocking(Worker.JOURNAL, open_log)
+    except LogCorrupt as error:
+        if found.damaged:
+            # Perhaps the log only lacks the entries that the damaged snapshot covers.  Then the snapshot is the cause.
+            raise found.damaged[0] from error
+        raise
+
+
+def _recovered_versions(machine: MachineInfo, snapshot: StoredSnapshot | None, switches: list[Switch]) -> Versions:
+    """Raises IncompatibleVersion if the cluster has switched to a later version than the machine's."""
+    versions = Versions()
+    versions.code = machine.code
+    versions.note(switches)
+    if snapshot is not None:
+        versions.note([Switch(snapshot.position.index, snapshot.meta.version_in_force)])
+    machine.code.require_version(versions.newest)
+    return versions
+
+
+def version_notes(stores: Stores, incarnation: Incarnation) -> Notes:
+    return Notes(stores.log, "versions", incarnation)

@@ -1,0 +1,241 @@
+"""The file of a node's database: only that node uses it, and it must prove that it is whole (S8).
+
+A database is its main file together with the write-ahead log (WAL).  A checkpoint copies pages from the WAL into the
+main file.  While one is unfinished, the main file is a mix of several states, and SQLite cannot tell.  Neither can it
+tell a WAL that belongs to another copy of the main file.
+
+So only we run checkpoints, and note in the data directory between which two states the main file is.  At a start:
+
+    the main file has     it is whole if
+    a WAL                 it is between the noted states, and the WAL reaches the later one
+    none                  the noted checkpoint was finished and it is not older, or else it is later than both
+
+House rule: the note is durable before the checkpoint begins.
+"""
+
+import errno
+import os
+import sqlite3
+import threading
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from trio_raft._calls.database_hooks import DatabaseNotes
+from trio_raft._errors import DirectoryInUse, StorageError, StorageFull
+from trio_raft._runtime.forks import close_descriptor, open_descriptor
+from trio_raft._runtime.platform import lock_nowait
+from trio_raft._sqlite.connection import BUSY_SECONDS, Connection
+from trio_raft._sqlite.own_tables import PAGE_BYTES, Label
+
+LONG_WAL_BYTES = 64 << 20
+"""SQLite begins its WAL anew only at a moment without readers.  Beyond this size, writes wait for one."""
+
+WAL_BYTES_PER_MILLISECOND = 4 << 20
+"""That wait grows with the WAL, so that also longer queries cannot let it grow for ever by overlapping."""
+
+_FRAME_BYTES = PAGE_BYTES + 24
+
+
+class Stage(NamedTuple):
+    """Of a database.  Both numbers only grow.  A ``vacuum`` moves the pages and keeps the index, but not the second."""
+
+    applied: int
+    schema_version: int
+
+
+_NO_FILE_FITS = Stage(2**63 - 1, 0)
+
+
+class OwnedFile:
+    """The thread of the commands uses it.  Its methods raise OSError, sqlite3.Error and StorageError."""
+
+    def __init__(self, db: Connection, notes: DatabaseNotes) -> None:
+        """Raises DirectoryInUse if another node has the file."""
+        self._db = db
+        self._notes = notes
+        self._wal = Path(f"{db.path.resolve()}-wal")
+        self._main = db.path.stat()
+        """As it was when we last knew its pages."""
+        self._low = Stage(0, 0)
+        """The main file has no page of an earlier state."""
+        self._latest = Stage(0, 0)
+        self._is_replaced = False
+        self._changing_main = threading.Lock()
+        [(pages,)] = db.run("pragma wal_autocheckpoint")  # The program may have tuned it.
+        self._usual_wal_bytes = min(pages * _FRAME_BYTES or LONG_WAL_BYTES, LONG_WAL_BYTES)
+        self._tried_wal_bytes = 0
+        """Its size at the last checkpoint, unless it has begun anew since."""
+        db.run("pragma wal_autocheckpoint = 0")
+        db.run(f"pragma journal_size_limit = {self._usual_wal_bytes}")  # So the WAL's size says when one is due.
+        self._lock = _locked(self._wal, db.path)
+        self._locked_wal = os.fstat(self._lock)
+
+    def release(self) -> None:
+        """After the last write.  Call this once."""
+        close_descriptor(self._lock)
+
+    # ------------------------------------------------------------------------------------ at the start
+
+    def is_whole(self, label: Label) -> bool:
+        """Call this before the first write.  Reads only a few pages.  Raises LogCorrupt, too."""
+        whole = self._stage(label.applied)
+        main = self._stage_of_main(label)
+        noted = self._notes.read()
+        self._low = main or Stage(0, 0)
+        self._latest = whole
+        if not noted:  # It is new, or an earlier release has written it.
+            return True
+        low, high = map(Stage._make, noted)
+        if main is None:
+            return False
+        if main != whole or self._has_wal():
+            self._low = low
+            return _is_between(main, low, high) and whole.applied >= high.applied
+        return main.applied > high.applied or (low == high and main.applied == high.applied)
+
+    def distrust(self) -> None:
+        """Until ``trust``, each start builds the database again."""
+        with suppress(StorageFull):
+            self._notes.replace([_NO_FILE_FITS, _NO_FILE_FITS])
+
+    def trust(self, applied: int) -> None:
+        """All pages were written anew."""
+        if not self._copy_wal(wait_seconds=BUSY_SECONDS):
+            raise sqlite3.OperationalError("database is locked")
+        self._latest = self._stage(applied)
+        self._main = self._db.path.stat()
+        self._note_finished()
+
+    def begin(self) -> None:
+        """The file is whole.  The note may be missing, or older than the checkpoint of another program."""
+        self._checkpoint(wait_seconds=0)
+
+    def _stage(self, applied: int) -> Stage:
+        [(schema_version,)] = self._db.run("pragma schema_version")
+        return Stage(applied, schema_version)
+
+    def _stage_of_main(self, label: Label | None = None) -> Stage | None:
+        """Without the WAL.  None if the main file is damaged, or has the rows of another owner than this label."""
+        try:
+            with closing(sqlite3.Connection(f"{self._db.path.as_uri()}?immutable=1", uri=True)) as main:
+                main.execute("pragma writable_schema = on")  # It may be in the middle of a checkpoint.
+                [(schema_version,)] = main.execute("pragma schema_version")
+                if not schema_version:
+                    return Stage(0, 0)
+                [(applied, incarnation)] = main.execute("select applied, incarnation from _trio_raft")
+        except (sqlite3.DatabaseError, ValueError):
+            return None
+        is_foreign = applied and label is not None and incarnation != label.incarnation
+        return None if is_foreign else Stage(applied, schema_version)
+
+    def _has_wal(self) -> bool:
+        [(_, frames, _)] = self._db.run("pragma wal_checkpoint(passive)")
+        return bool(frames)
+
+    # ------------------------------------------------------------------------------------ while the node runs
+
+    def require_in_place(self) -> int:
+        """Raises OSError if somebody has replaced the file or its WAL.  Returns the WAL's size.  For any thread."""
+        try:
+            main = self._db.path.stat()
+            wal = self._wal.stat()
+        except FileNotFoundError:
+            self._is_replaced = True
+        else:
+            is_same = os.path.samestat(main, self._main) and os.path.samestat(wal, self._locked_wal)
+            if not is_same or (main.st_mtime_ns != self._main.st_mtime_ns and self._is_overwritten(main)):
+                self._is_replaced = True
+            if not self._is_replaced:
+                return wal.st_size
+        raise OSError(errno.ESTALE, "it or its -wal was removed or replaced while the node ran", str(self._db.path))
+
+    def _is_overwritten(self, found: os.stat_result) -> bool:
+        """The main file has changed.  A checkpoint of another program does no harm."""
+        if not self._changing_main.acquire(blocking=False):
+            return False  # Our own does that.
+        try:
+            main = self._stage_of_main()
+            self._main = found
+            return main is None or not _is_between(main, self._low, self._latest)
+        finally:
+            self._changing_main.release()
+
+    def note_committing(self, applied: int) -> None:
+        """Before the commit, because another program's checkpoint may follow it at once."""
+        self._latest = self._stage(applied)
+
+    def note_committed(self) -> None:
+        size = self.require_in_place()
+        if size < self._tried_wal_bytes:
+            self._tried_wal_bytes = 0
+        # Readers may keep it from beginning anew, and each attempt costs a note.
+        is_long = size > max(self._usual_wal_bytes, self._tried_wal_bytes * 5 // 4)
+        if is_long and self._low != self._latest:  # Otherwise the note would call the checkpoint finished.
+            self._tried_wal_bytes = size
+            self._shorten_wal(size)
+
+    def _shorten_wal(self, size: int) -> None:
+        if size < LONG_WAL_BYTES:
+            self._checkpoint(wait_seconds=0)
+            return
+        self._checkpoint(wait_seconds=size / WAL_BYTES_PER_MILLISECOND / 1000)
+        if self._low == self._latest:
+            self._run_checkpoint("truncate", wait_seconds=0)
+
+    def _checkpoint(self, *, wait_seconds: float) -> None:
+        """Outside a transaction.  Left out while the note cannot be written."""
+        try:
+            self._notes.replace([self._low, self._latest])
+        except StorageFull:
+            return
+        with self._changing_main:
+            is_finished = self._copy_wal(wait_seconds=wait_seconds)
+            self._main = self._db.path.stat()
+        if is_finished:
+            self._note_finished()
+
+    def before_closing(self) -> None:
+        """SQLite would run a checkpoint of its own, which also hides that the main file was overwritten."""
+        with suppress(OSError, sqlite3.Error, StorageError):
+            with suppress(OSError):
+                self.require_in_place()
+            if self._is_replaced:
+                self.distrust()
+            elif self._low != self._latest:
+                self._checkpoint(wait_seconds=0)
+
+    def _note_finished(self) -> None:
+        self._low = self._latest
+        with suppress(StorageFull):
+            self._notes.replace([self._low, self._low])
+
+    def _copy_wal(self, *, wait_seconds: float) -> bool:
+        """False if a reader has kept a part back."""
+        return self._run_checkpoint("restart" if wait_seconds else "passive", wait_seconds=wait_seconds)
+
+    def _run_checkpoint(self, mode: str, *, wait_seconds: float) -> bool:
+        self._db.run(f"pragma busy_timeout = {round(1000 * wait_seconds)}")
+        try:
+            [(_, frames, copied)] = self._db.run(f"pragma wal_checkpoint({mode})")
+        finally:
+            self._db.run(f"pragma busy_timeout = {round(1000 * BUSY_SECONDS)}")
+        return bool(0 <= frames == copied)
+
+
+def _is_between(stage: Stage, low: Stage, high: Stage) -> bool:
+    """Each number by itself, because they are on different pages."""
+    return all(least <= number <= most for number, least, most in zip(stage, low, high, strict=True))
+
+
+def _locked(wal: Path, path: Path) -> int:
+    """SQLite takes no locks on the WAL's file.  On the other two, closing a descriptor would release its locks."""
+    descriptor = open_descriptor(lambda: os.open(wal, os.O_RDWR | os.O_CLOEXEC))
+    try:
+        lock_nowait(descriptor, shared=False)
+    except OSError as error:
+        close_descriptor(descriptor)
+        if isinstance(error, BlockingIOError):
+            raise DirectoryInUse(path.parent, f"another node has the database {path.name} in it") from None
+        raise
+    return descriptor
