@@ -8,7 +8,7 @@ import trio
 
 from tests.scenarios.test_stored_machines import STORED, feed, restarted, running
 from tests.support.scenario import SavedJournal, limits_with, running_scenario
-from trio_raft import DiskFull, LeadershipLost, Snapshots, SnapshotUnavailable
+from trio_raft import DiskFull, LeadershipLost, NoLeader, Snapshots, SnapshotUnavailable, StorageFull
 from trio_raft._server.machine import machine_notes
 from trio_raft.events import DiskHasRoom, SnapshotFailed
 
@@ -60,6 +60,19 @@ async def test_rotation_waits(autojump_clock, size, operation, number):
         await cluster.crash(name)
         await cluster.start(name)
         await cluster.converged()
+
+
+async def test_refusals_name_the_cause(autojump_clock):
+    async with running_scenario(1) as cluster:
+        node = await cluster.elected()
+        await trio.sleep(1)
+        take_descriptors(cluster, "n1")
+        await write(cluster, node, 20, size=15_000)
+        await cluster.until(lambda: cluster.seen("n1", DiskFull))
+        with pytest.raises((NoLeader, StorageFull), match="too many open files") as refusal:
+            await node.propose(b"refused")
+        assert "space" not in str(refusal.value)
+        cluster.disks["n1"].mend()
 
 
 async def test_short_lack_costs_no_election(autojump_clock):

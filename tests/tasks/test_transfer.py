@@ -77,7 +77,7 @@ async def test_order_to_a_server_that_cannot_lead(autojump_clock: MockClock) -> 
     assert refusal(server) == "it has not applied all committed entries yet"
     server.state.last_applied = LogIndex(1)
     server.closed = True
-    assert refusal(server) == "it is closing, or its disk is full or stalled"
+    assert refusal(server) == "it is closing, it lacks file descriptors, or its disk is full or stalled"
 
 
 async def test_order_is_obeyed_after_the_vote_is_durable(autojump_clock: MockClock, nursery: trio.Nursery) -> None:

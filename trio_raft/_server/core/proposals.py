@@ -20,7 +20,7 @@ import trio
 from trio_raft._calls.command_encoder import QUICK_BYTES
 from trio_raft._calls.session_table import Sessions
 from trio_raft._calls.tickets import ADMITTED_AT_ONCE, Ticket, WaitingCommand
-from trio_raft._errors import NotLeader, SessionExpired, StorageFull
+from trio_raft._errors import NotLeader, SessionExpired, twin_of
 from trio_raft._rules.state import State
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._runtime.environment import Environment
@@ -129,7 +129,7 @@ class Proposals:
         if server.journal.full is not None:
             # A follower could not apply the command either.
             server.counts.failed_proposals += 1
-            raise StorageFull(server.journal.full.path, server.journal.full.needed)
+            raise twin_of(server.journal.full)
         if leadership is not None:
             return self._submit(leadership, data, kind)
         return link.submit_if_possible(data, kind, urgent) if link is not None else None

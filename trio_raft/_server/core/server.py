@@ -29,7 +29,7 @@ import trio
 from trio_raft._calls.session_table import Sessions
 from trio_raft._calls.tickets import EndedCalls
 from trio_raft._calls.versions import FIRST_VERSION, Versions
-from trio_raft._errors import ConfigurationChangeInProgress, LeadershipLost, NotLeader, StorageFull
+from trio_raft._errors import ConfigurationChangeInProgress, LeadershipLost, NotLeader, twin_of
 from trio_raft._log_text import log_text
 from trio_raft._rules import append_entries, commit, divergence, membership, request_vote
 from trio_raft._rules.bootstrap import Bootstrap
@@ -436,7 +436,7 @@ class Server:
         if leadership.transfer is not None:
             raise ConfigurationChangeInProgress("another server is taking over the leadership")
         if self.journal.full is not None:
-            raise StorageFull(self.journal.full.path, self.journal.full.needed)
+            raise twin_of(self.journal.full)
         configuration = attrs.evolve(configuration, index=LogIndex(state.log.last_index + 1))
         self.append(leadership, EntryKind.CONFIGURATION, encode_configuration(configuration))
         state.append_configuration(configuration)

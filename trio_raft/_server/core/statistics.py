@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 import attrs
 
+from trio_raft._errors import is_about_descriptors
 from trio_raft._rules.state import Role
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.journal import JournalStatistics
@@ -127,7 +128,7 @@ class Statistics:
     """The earliest expiry in this server's certificate chain, in seconds since 1970.  None without TLS."""
     cluster_id: str = ""
     disk_full: bool = False
-    """True while the disk has no free space for the log."""
+    """True while the disk has no free space for the log, or the node waits for file descriptors."""
     disk_stalled: bool = False
     """Has a read or write of the log taken longer than ``disk_stall_timeout``, and not ended?"""
     closed: bool = False
@@ -252,7 +253,8 @@ def _why_no_leader(server: Server) -> str:
     if server.standing.lost_data:
         return "this server lost entries that it had acknowledged, and may not vote until a leader has repaired it"
     if journal.full is not None:
-        return f"this server may not campaign: {journal.full.problem}; free some space"
+        remedy = "raise the limit of open files" if is_about_descriptors(journal.full) else "free some space"
+        return f"this server may not campaign: {journal.full.problem}; {remedy}"
     if journal.overdue(server.environment.clock.now()):
         return "this server may not campaign: the disk of its log is stalled"
     if state.role is Role.CANDIDATE:

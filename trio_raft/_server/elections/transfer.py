@@ -293,7 +293,7 @@ def _why_not_campaign(server: Server, order: TimeoutNow) -> str:
     if not server.state.may_campaign:
         return "it is no voter"
     if not server.may_campaign():
-        return "it is closing, or its disk is full or stalled"
+        return "it is closing, it lacks file descriptors, or its disk is full or stalled"
     if server.is_behind:
         return "it has not applied all committed entries yet"
     return ""

@@ -13,7 +13,7 @@ House rule: every change of the voters goes through ``append_change``.
 from collections.abc import Callable
 
 from trio_raft._calls.versions import FIRST_VERSION
-from trio_raft._errors import ConfigurationChangeInProgress, MembershipRefused, StorageFull
+from trio_raft._errors import ConfigurationChangeInProgress, MembershipRefused, twin_of
 from trio_raft._rules import membership
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
@@ -65,7 +65,7 @@ async def _confirm_quorum(server: Server, leadership: Leadership, configuration:
     # First the entries that exist, so that attempts in vain do not fill the log.
     await _wait_for_quorum(server, leadership, configuration, server.state.log.last_index)
     if server.journal.full is not None:
-        raise StorageFull(server.journal.full.path, server.journal.full.needed)
+        raise twin_of(server.journal.full)
     # A server whose disk is full or hangs still answers heartbeats.
     index = server.append_no_op(leadership)
     await _wait_for_quorum(server, leadership, configuration, index)

@@ -34,7 +34,7 @@ from trio_raft._calls.leader_calls import (
 )
 from trio_raft._calls.leader_outcomes import TRANSFERABLE, OutcomePart, Result, encode_error, encode_result
 from trio_raft._calls.tickets import Ticket, WaitingCommand
-from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError, Rejected, StorageFull
+from trio_raft._errors import IncarnationRefused, NotLeader, ProtocolError, Rejected, twin_of
 from trio_raft._server.core.digests import MARK
 from trio_raft._server.core.leader_link import MOST_CALLS, MOST_UNANSWERED
 from trio_raft._server.core.leadership import Leadership
@@ -108,7 +108,7 @@ async def _mark_for_digest(server: Server) -> LogIndex:
         await server.change_lot.park()  # The successor must have every entry (T1, T2).
         server.check_open()
     if server.journal.full is not None:
-        raise StorageFull(server.journal.full.path, server.journal.full.needed)
+        raise twin_of(server.journal.full)
     server.knows_log_time(leadership)
     index = server.append_no_op(leadership, MARK)
     await confirm_own_entry(server, index)
