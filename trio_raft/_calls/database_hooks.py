@@ -80,6 +80,10 @@ class DatabaseHooks:
         """Its rules hold after this entry.  Raises StorageError."""
 
     @abstractmethod
+    def _raft_patiently(self, call: Callable[[], None]) -> None:
+        """Repeat this call of ``expire`` while it lacks file descriptors.  Raises what else it raises."""
+
+    @abstractmethod
     def _raft_batch(self) -> AbstractContextManager[None]:
         """The entries that the block applies share a transaction.  Its end raises StorageError."""
 

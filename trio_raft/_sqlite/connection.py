@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from trio_raft._replicated.failures import is_of_this_host
 from trio_raft._sqlite import functions
+from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.permissions import NO_SETTINGS, NO_TRANSACTIONS
 from trio_raft._sqlite.scripts import statements_in
 
@@ -54,8 +55,11 @@ def _is_callers_mistake(error: BaseException) -> bool:
 
 
 def host_error(error: sqlite3.Error, path: Path) -> OSError:
-    number = errno.ENOSPC if code_of(error) == sqlite3.SQLITE_FULL else errno.EIO
-    failure = OSError(number, str(error), str(path))
+    if lacks_descriptors(error, path):
+        failure = OSError(errno.EMFILE, f"{error}, probably because of too many open files", str(path))
+    else:
+        number = errno.ENOSPC if code_of(error) == sqlite3.SQLITE_FULL else errno.EIO
+        failure = OSError(number, str(error), str(path))
     failure.__cause__ = error
     return failure
 

@@ -17,6 +17,7 @@ from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._errors import ConfigurationError, MethodFailed, StorageError, error_text
 from trio_raft._sqlite import migrations, own_tables, snapshots
 from trio_raft._sqlite.connection import Connection, host_error
+from trio_raft._sqlite.descriptors import lacks_descriptors, patiently
 from trio_raft._sqlite.digest import DatabaseDigest
 from trio_raft._sqlite.owned_file import OwnedFile
 from trio_raft._sqlite.readers import Pin, QueryRun, ReadConnection, Readers
@@ -94,7 +95,12 @@ class Database:
             db = ReadConnection(path, f"{path.as_uri()}?mode=ro")
         except sqlite3.Error as error:
             raise host_error(error, path) from error
-        db.set_up(self._definition.connection_opened)
+        try:
+            db.set_up(self._definition.connection_opened)
+        except sqlite3.Error as error:
+            if lacks_descriptors(error, path):
+                raise host_error(error, path) from error
+            raise
         self._require_in_place()  # It may be put back later, while this connection has another file.
         return db
 
@@ -206,8 +212,9 @@ class Database:
 
     def apply(self, entry: Committed[Any], call: Callable[[Committed[Any]], Any]) -> Any:
         """Raises what ``call`` raises, and MethodFailed."""
+        kept = _kept(entry)
         try:
-            result = self.writer.command(entry, partial(call, entry), partial(call, _kept(entry)))
+            result = self.writer.command(entry, partial(call, entry), lambda: call(_kept(kept)))
         except sqlite3.Error as error:
             raise MethodFailed(type(entry.command).__name__, type(error).__name__, str(error)) from error
         self._note_tables()
@@ -225,7 +232,7 @@ class Database:
         with reporting_faults(self._definition.path):
             due = migrations.due_at(entry.version, self.writer.db)
         if due:
-            Switch(self.writer, self._definition.migrations, due, entry, hook).run()
+            patiently(Switch(self.writer, self._definition.migrations, due, entry, hook).run)
 
     def take_second_format(self, index: LogIndex) -> None:
         writer = self.writer

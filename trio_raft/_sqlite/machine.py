@@ -179,6 +179,11 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
     def _raft_take_second_format(self, index: LogIndex) -> None:
         self._raft_open().take_second_format(index)
 
+    def _raft_patiently(self, call: Callable[[], None]) -> None:
+        from trio_raft._sqlite.descriptors import patiently  # noqa: PLC0415
+
+        patiently(call)
+
     def _raft_batch(self) -> AbstractContextManager[None]:
         return self._raft_open().batch()
 

@@ -25,7 +25,8 @@ from trio_raft._calls.database_hooks import DatabaseNotes
 from trio_raft._errors import DirectoryInUse, StorageError, StorageFull
 from trio_raft._runtime.forks import close_descriptor, open_descriptor
 from trio_raft._runtime.platform import lock_nowait
-from trio_raft._sqlite.connection import BUSY_SECONDS, Connection
+from trio_raft._sqlite.connection import BUSY_SECONDS, Connection, host_error
+from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.own_tables import PAGE_BYTES, Label
 
 LONG_WAL_BYTES = 64 << 20
@@ -124,7 +125,9 @@ class OwnedFile:
                 if not schema_version:
                     return Stage(0, 0)
                 [(applied, incarnation)] = main.execute("select applied, incarnation from _trio_raft")
-        except (sqlite3.DatabaseError, ValueError):
+        except (sqlite3.DatabaseError, ValueError) as error:
+            if isinstance(error, sqlite3.Error) and lacks_descriptors(error, self._db.path):
+                raise host_error(error, self._db.path) from error
             return None
         is_foreign = applied and label is not None and incarnation != label.incarnation
         return None if is_foreign else Stage(applied, schema_version)

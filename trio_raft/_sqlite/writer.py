@@ -5,6 +5,7 @@
     may have violated a deferred foreign key      the transaction is committed at once, because only that tells
     raises                                        its savepoint is rolled back
     has made SQLite roll back the transaction     the commands before it run again, and are committed
+    lacks a file descriptor                       the commands before it run again; then it does (``patiently``)
     meets a fault of this host                    the transaction is rolled back, and StorageError stops the node
 
 House rule: the index is stored, and undone, together with the changes of its entry (S8).  So no commit needs a sync:
@@ -15,12 +16,14 @@ import errno
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from trio_raft._errors import Rejected, StorageError
+from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, StorageError
 from trio_raft._sqlite import migrations
 from trio_raft._sqlite.connection import extended_code_of, host_error
+from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.functions import Draws
 from trio_raft._sqlite.own_tables import FIRST_FORMAT, READ_INDEX, SECOND_FORMAT, STORE_INDEX, Label
 from trio_raft._sqlite.owned_file import OwnedFile
@@ -63,14 +66,20 @@ class Writer:
     def command(self, entry: Committed[Any], call: Callable[[], Any], repeat: Callable[[], object]) -> Any:
         """Return what ``call`` returns.  ``repeat`` must do the same.  Raises as ``method``."""
         try:
-            with self.method(entry, "command"):
-                result = call()
+            try:
+                result = self._call(entry, call)
+            except NoTemporaryFile:
+                result = patiently(partial(self._call, entry, repeat))
             if self.db.in_transaction:
                 self._repeats.append(lambda: self._repeat(entry, repeat))
             return result
         finally:
             if not self._is_in_batch:
                 self.commit()
+
+    def _call(self, entry: Committed[Any], call: Callable[[], Any]) -> Any:
+        with self.method(entry, "command"):
+            return call()
 
     @contextmanager
     def method(self, entry: Committed[Any], purpose: str) -> Iterator[None]:
@@ -82,6 +91,9 @@ class Writer:
             finally:
                 self._finish_method()
             self._keep_method(entry.index)
+        except NoTemporaryFile:
+            self._repeat_lost_commands()
+            raise
         except (StorageError, MemoryError):
             self._roll_back()
             raise
@@ -148,7 +160,7 @@ class Writer:
                 raise
             if self._is_only_stale_index(cause):
                 raise cause from None
-            raise storage_error(error) from error
+            raise _error_of_method(error) from error
 
     def _is_only_stale_index(self, error: sqlite3.Error) -> bool:
         """For ``order by rank`` on a full-text index that is out of date, SQLite reports a damaged file.
@@ -174,7 +186,7 @@ class Writer:
         except sqlite3.IntegrityError:
             raise
         except sqlite3.Error as error:
-            raise storage_error(host_error(error, self.db.path)) from error
+            raise _error_of_method(host_error(error, self.db.path)) from error
 
     def _undo_method(self) -> None:
         if not self.db.in_transaction:
@@ -187,18 +199,17 @@ class Writer:
             self.commit()  # That ends the pragma.
 
     def _repeat_lost_commands(self) -> None:
-        """After ``on conflict rollback``, or a trigger's ``raise(rollback)``."""
+        """After ``on conflict rollback``, a trigger's ``raise(rollback)``, or NoTemporaryFile."""
         repeats = self._repeats
         self._roll_back()
         self._applied = self.committed
         for repeat in repeats:
-            repeat()
-        self.commit()  # So no command runs a third time.
+            patiently(repeat)
+            self.commit()  # So it is not lost again.
 
     def _repeat(self, entry: Committed[Any], call: Callable[[], object]) -> None:
         try:
-            with self.method(entry, "command"):
-                call()
+            self._call(entry, call)
         except (Rejected, sqlite3.Error) as error:
             problem = f"the command of entry {entry.index} is not deterministic: it failed when it ran again"
             raise RuntimeError(problem) from error
@@ -263,9 +274,16 @@ def reporting_faults(path: Path) -> Iterator[None]:
         raise storage_error(OSError(error.errno, error.strerror, error.filename or str(path))) from error
 
 
-def storage_error(error: OSError) -> StorageError:
+def _error_of_method(error: OSError) -> StorageError:
+    """For an error before the method's commit."""
+    return storage_error(error, NoTemporaryFile if error.errno in DESCRIPTOR_ADVICE else StorageError)
+
+
+def storage_error(error: OSError, kind: type[StorageError] = StorageError) -> StorageError:
     if error.errno == errno.ENOSPC:
         advice = "Free some space there, and in the temporary directory"
+    elif error.errno in DESCRIPTOR_ADVICE:
+        advice = DESCRIPTOR_ADVICE[error.errno]
     elif error.errno == errno.ESTALE:
         advice = "Leave the file alone while the node runs. The next start builds it again if need be"
     else:
@@ -273,4 +291,4 @@ def storage_error(error: OSError) -> StorageError:
             "Check the disk, and that no other program writes to the file. If it is damaged, move it away together "
             "with its -wal and -shm, and the node builds it again"
         )
-    return StorageError(Path(error.filename), "use", str(error.strerror), advice=advice)
+    return kind(Path(error.filename), "use", str(error.strerror), advice=advice)

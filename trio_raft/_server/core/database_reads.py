@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 import trio
 
 from trio_raft._calls.database_hooks import DatabaseHooks
-from trio_raft._errors import NotYet
+from trio_raft._errors import DESCRIPTOR_ADVICE, NotYet
 from trio_raft._rules.state import State
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.core.log_time import LogClock
@@ -20,6 +20,9 @@ from trio_raft._server.core.waiters import Waiter, Waiters
 from trio_raft._types.entry import seconds_of
 
 T = TypeVar("T")
+
+DESCRIPTOR_PAUSES = (0.05, 0.1, 0.25, 0.5, 1.0, 1.0, 1.0, 1.0)
+"""Seconds between the attempts of a read that lacks file descriptors.  After the last, its caller gets the OSError."""
 
 _CLOSED = "the node was closed before the database answered"
 
@@ -61,7 +64,7 @@ class DatabaseReads:
             while True:
                 applied = state.last_applied
                 try:
-                    return await self._call_once(function)
+                    return await self._call_patiently(function)
                 except NotYet as wait:
                     if state.last_applied == applied or waiters.is_quiet(listener, wait.topics):
                         raise
@@ -70,6 +73,17 @@ class DatabaseReads:
                     waiters.add(listener)
         finally:
             waiters.remove(listener)
+
+    async def _call_patiently(self, function: Callable[[Any], T]) -> T:
+        """A new connection and a large sort need file descriptors."""
+        for pause in DESCRIPTOR_PAUSES:
+            try:
+                return await self._call_once(function)
+            except OSError as error:
+                if error.errno not in DESCRIPTOR_ADVICE:
+                    raise
+            await self._environment.clock.sleep(pause)
+        return await self._call_once(function)
 
     async def _call_once(self, function: Callable[[Any], T]) -> T:
         if self._is_closed:

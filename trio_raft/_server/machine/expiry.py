@@ -8,8 +8,10 @@ switch still to come, and then crashed, would lose that command or that migratio
 """
 
 import math
+from functools import partial
 from typing import Any
 
+from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.versions import switch_in
 from trio_raft._errors import Rejected, StateMachineError, StorageError, StorageFull, is_about_descriptors
 from trio_raft._server.machine.history import ExpiryPlace, MachineHistory
@@ -92,8 +94,13 @@ class Expiry:
         if self._notes is not None:
             self._notes.note_expiry(place, arguments, self._changed_at)
         self._history.note_expiry(place, arguments)
+        machine: object = self._machine
+        expire = partial(self._expire, time, covered.index, covered.term)
         try:
-            self._expire(time, covered.index, covered.term)
+            if isinstance(machine, DatabaseHooks):
+                machine._raft_patiently(expire)  # noqa: SLF001
+            else:
+                expire()
         except Exception as error:
             if is_fault_of_database(self._machine, error):
                 raise
