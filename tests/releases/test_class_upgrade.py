@@ -51,10 +51,30 @@ async def upgrade_all_but_n3(cluster, machine, old):
 
 
 async def test_database_is_upgraded(cluster, old):
-    """Every acknowledged insert is there once, and all members have the same rows."""
+    """Every acknowledged insert is there once, and all members have the same rows.
+
+    The second format and its rules begin after the last member.  The old release then stops, and harms nothing.
+    """
     await upgrade_all_but_n3(cluster, "Database", old)
     assert await cluster.call_all("database_format") == [1, 1, 1]
+
     await cluster.restart("n3", NEW)
+    for name in FOUNDERS:
+        await cluster.call(name, "wait_database_format", 2)
+    assert not await cluster.call("n3", "keeps_misfit", "after the upgrade")
+    await check_equal(cluster)
+
+    await cluster.kill("n3")
+    assert "IncompatibleVersion" in await cluster.failure_of("n3", old)
+    # Without the file, it replays the log up to the entry that has changed the format.
+    for path in cluster.root.glob("n3.db*"):
+        path.unlink()
+    assert "needs trio_raft 0.7" in await cluster.failure_of("n3", old)
+    await cluster.start("n3", NEW)
+    await check_equal(cluster)
+
+    await return_by_snapshot(cluster, "n1", NEW, leader="n2")
+    assert await cluster.call_all("database_format") == [2, 2, 2]
     await check_equal(cluster)
     await cluster.check_nothing_is_lost()
 
