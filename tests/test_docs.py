@@ -181,10 +181,12 @@ def test_nothing_installs_the_package_from_pypi() -> None:
 
 def test_only_one_table_has_commits() -> None:
     """The manual and the package name releases by their numbers; the table of upgrading.md gives each one's commit."""
+    known = "|".join(releases().values())  # One of digits alone looks like any number.
+    pattern = rf"\b(?:{known}|(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{{7,8}})\b"
     found = [
         (file.name, commit)
         for file in [*PAGES, *PACKAGE.rglob("*.py")]
-        for commit in re.findall(r"\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,8}\b", file.read_text(encoding="utf-8"))
+        for commit in re.findall(pattern, file.read_text(encoding="utf-8"))
     ]
     assert found == [("upgrading.md", commit) for commit in releases().values()]
     assert found
