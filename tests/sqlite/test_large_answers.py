@@ -12,7 +12,7 @@ import trio_raft
 import trio_raft.aio
 import trio_raft.sync
 from trio_raft import command, query
-from trio_raft._calls.method_results import MethodResult
+from trio_raft._calls.method_results import MethodResult, ResultCodec
 from trio_raft._values import stepwise
 
 MANY = 100
@@ -103,6 +103,26 @@ def test_steps_give_what_one_call_gives(plain):
     assert msgpack.unpackb(data, strict_map_key=False) == stepwise.unpacked(data)
     with pytest.raises(ValueError, match="more data"):
         stepwise.unpacked(data + b"\0")
+
+
+@pytest.mark.parametrize(
+    ("kind", "row", "odd_rows"),
+    [
+        (tuple[int, float, str | None], (1, 1.5, None), [(1, 2, "a"), (True, 1.5, "a"), (1, 1.5), [1, 1.5, "a"]]),
+        (tuple, (1, "a"), [(), (2**64,), ("\ud800",), (b"a",), ([1],), None]),
+        (dict[str, int], {"a": 1}, [{}, {1: 1}, {"a": None}, {"a": -(2**70)}]),
+    ],
+)
+def test_many_rows_are_encoded_like_few(kind, row, odd_rows):
+    codec = ResultCodec(list[kind], "it")
+    for last in (row, *odd_rows):
+        few = codec.prepare([row, last])
+        many = codec.prepare([row] * 250 + [last])
+        if isinstance(few, str):
+            assert few == many
+        else:
+            [first, second] = msgpack.unpackb(few)
+            assert msgpack.packb([first] * 250 + [second]) == many
 
 
 def test_a_large_set_keeps_its_order():

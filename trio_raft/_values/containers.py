@@ -1,12 +1,15 @@
 """The shapes of collections and unions."""
 
 from contextlib import suppress
+from functools import partial
+from itertools import chain
 from typing import Any, NamedTuple
 
 import msgpack
 
 from trio_raft._values.library import STORED_AS
 from trio_raft._values.plain import (
+    BULK,
     OTHER_PROGRAM,
     PRIMITIVES,
     UPGRADE,
@@ -18,8 +21,10 @@ from trio_raft._values.plain import (
     weightless,
 )
 from trio_raft._values.records import Misfit
-from trio_raft._values.stepwise import sorted_by_bytes
+from trio_raft._values.stepwise import ITEMS_AT_ONCE, sorted_by_bytes
 from trio_raft._values.strict import require
+
+_ROWS_AT_ONCE = 100
 
 
 def sequence_shape(kind: Any, item: Shape) -> Shape:
@@ -29,13 +34,13 @@ def sequence_shape(kind: Any, item: Shape) -> Shape:
 
     def encode(value: Any, budget: Budget) -> Any:
         require(value, kind)
+        if kind is list and budget.is_lenient and len(value) > BULK and _is_own_plain_data(value, item):
+            budget.steps -= sum(map(len, value))
+            return value
         if is_set:
             budget.spend(0, 2 * len(value))
         plain = value if budget.spend_on(value, primitives) else [encode_item(each, budget) for each in value]
-        if not is_set:
-            return plain
-        # Sorted, so that equal sets have equal bytes; their own order is arbitrary.
-        return sorted_by_bytes(plain) if budget.is_lenient else sorted(plain, key=msgpack.Packer().pack)
+        return _in_order(plain, budget) if is_set else plain
 
     def structure(value: Any, _: Any) -> Any:
         if value.__class__ is not list:
@@ -52,7 +57,38 @@ def sequence_shape(kind: Any, item: Shape) -> Shape:
                 for each in plain:
                     item.weigh(each, budget)
 
-    return Shape(encode, structure, weigh=weigh, listed=primitives if kind is list else frozenset())
+    are_flat = None if is_set else partial(_iterate_over, kind, primitives)
+    listed = primitives if kind is list else frozenset[type]()
+    return Shape(encode, structure, weigh=weigh, listed=listed, are_flat=are_flat)
+
+
+def _in_order(items: Any, budget: Budget) -> list[Any]:
+    """So that equal sets have equal bytes; their own order is arbitrary."""
+    return sorted_by_bytes(items) if budget.is_lenient else sorted(items, key=msgpack.Packer().pack)
+
+
+def _is_own_plain_data(rows: list[Any], row: Shape) -> bool:
+    """A result may have a million rows.  Checking them by columns is several times as fast as encoding each."""
+    if row.are_flat is None:
+        return False
+    for start in range(0, len(rows), _ROWS_AT_ONCE):
+        some = rows[start : start + _ROWS_AT_ONCE]
+        if not row.are_flat(some):
+            return False
+        try:
+            msgpack.packb(some)
+        except (OverflowError, ValueError):
+            return False  # The usual way says why.
+    return True
+
+
+def _iterate_over(kind: type, primitives: frozenset[type], rows: list[Any]) -> bool:
+    """Are all rows of this class, and does iterating over them give only these primitives?"""
+    return _are_short(rows, kind) and primitives.issuperset(map(type, chain.from_iterable(rows)))
+
+
+def _are_short(rows: list[Any], kind: type) -> bool:
+    return {kind}.issuperset(map(type, rows)) and max(map(len, rows)) <= ITEMS_AT_ONCE // _ROWS_AT_ONCE
 
 
 def tuple_shape(parts: list[Shape]) -> Shape:
@@ -77,7 +113,13 @@ def tuple_shape(parts: list[Shape]) -> Shape:
             for part, item in zip(parts, plain, strict=False):
                 part.weigh(item, budget)
 
-    return Shape(encode, structure, weigh=weigh)
+    def are_flat(rows: list[Any]) -> bool:
+        if not _are_short(rows, tuple) or set(map(len, rows)) != {len(parts)}:
+            return False
+        columns = zip(*rows, strict=True)
+        return all(part.primitives.issuperset(map(type, each)) for part, each in zip(parts, columns, strict=True))
+
+    return Shape(encode, structure, weigh=weigh, are_flat=are_flat)
 
 
 def mapping_shape(keys: Shape, items: Shape) -> Shape:
@@ -105,7 +147,11 @@ def mapping_shape(keys: Shape, items: Shape) -> Shape:
                 keys.weigh(key, budget)
                 items.weigh(item, budget)
 
-    return Shape(encode, structure, weigh=weigh)
+    def are_flat(rows: list[Any]) -> bool:
+        values = chain.from_iterable(row.values() for row in rows)
+        return _iterate_over(dict, keys.primitives, rows) and items.primitives.issuperset(map(type, values))
+
+    return Shape(encode, structure, weigh=weigh, are_flat=are_flat)
 
 
 class Alternative(NamedTuple):

@@ -136,6 +136,8 @@ class Shape:
     what does not fit the type, which ``structure`` refuses."""
     listed: frozenset[type] = frozenset()
     """A list of values of these types is its own plain data, which a union only puts behind its name."""
+    are_flat: Callable[[list[Any]], bool] | None = None
+    """For a row of a table: do all these values hold only primitives of the declared types?"""
 
 
 CONVERTER = strict_converter(_NUMBERS, detailed=True)
