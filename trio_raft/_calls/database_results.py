@@ -16,6 +16,8 @@ LONG_INTEGER = b"\xc1int"
 ODD_TEXT = b"\xc1txt"
 """Before the UTF-8 of a result that is a str with a lone surrogate."""
 
+_BEYOND_MSGPACK = (LONG_INTEGER, ODD_TEXT)
+
 
 class DatabaseResultCodec(ResultCodec):
     """Of one method.  Raises TypeError for a type that cannot be encoded."""
@@ -39,8 +41,10 @@ class DatabaseResultCodec(ResultCodec):
         """The encoded result; None if it needs no encoding.  Raises TypeError, with the same text on all members."""
         if result.__class__ in self._primitives:
             return _beyond_msgpack(result)
-        with suppress(TypeError, ValueError):
+        try:
             return self._first_format.encode(result)
+        except (TypeError, ValueError):
+            pass  # Not ``suppress``, because this runs for each command.
         try:
             return self._codec.encode(result)
         except ValueError as error:
@@ -51,11 +55,11 @@ class DatabaseResultCodec(ResultCodec):
         return None if result.__class__ in self._primitives else self._encode(self._first_format, result)
 
     def decode(self, data: bytes | str) -> Any:
-        if isinstance(data, bytes) and data.startswith(LONG_INTEGER):
+        if isinstance(data, str) or not data.startswith(_BEYOND_MSGPACK):
+            return ResultCodec.decode(self, data)
+        if data.startswith(LONG_INTEGER):
             return int(data.removeprefix(LONG_INTEGER), 16)
-        if isinstance(data, bytes) and data.startswith(ODD_TEXT):
-            return data.removeprefix(ODD_TEXT).decode(errors="surrogatepass")
-        return super().decode(data)
+        return data.removeprefix(ODD_TEXT).decode(errors="surrogatepass")
 
 
 def _beyond_msgpack(result: Any) -> bytes | None:

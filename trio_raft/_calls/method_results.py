@@ -56,7 +56,7 @@ class ResultCodec:
         if isinstance(data, str):
             raise TypeError(f"{self._subject} does not have the declared type: {data}")
         try:
-            return self._codec.decode(data if data.startswith(PREFIXES) else PLAIN + data)
+            return self._codec.decode(data if data[:4] in PREFIXES else PLAIN + data)
         except ValueError as error:
             raise TypeError(f"{self._subject} cannot be read here: {error}. {OTHER_VERSION}") from error
 

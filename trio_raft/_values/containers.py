@@ -95,10 +95,11 @@ def tuple_shape(parts: list[Shape]) -> Shape:
     """A tuple of fixed length."""
 
     def paired(value: Any, kind: type) -> "zip[tuple[Shape, Any]]":
-        require(value, kind)
+        if type(value) is not kind:
+            require(value, kind)
         if len(value) != len(parts):
             raise ValueError(f"expected {len(parts)} items, got {len(value)}")
-        return zip(parts, value, strict=True)
+        return zip(parts, value)  # noqa: B905  # The lengths are equal, and a keyword would slow down each row.
 
     def encode(value: Any, budget: Budget) -> Any:
         budget.spend(len(parts), len(parts) + 2)
