@@ -10,6 +10,7 @@
 * ``probes.py``: ``next_expiry`` and ``status_figures``.
 * ``readers.py``: queries beside the commands.
 * ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.
+* ``integrity.py``: tells damage from SQLite's other complaints.
 
 What a method gets as ``self.db``:
 
@@ -17,6 +18,7 @@ What a method gets as ``self.db``:
 * ``write_connection.py``: keeps a command's SQL deterministic.
 * ``permissions.py``: the statements that are refused.
 * ``functions.py``: the clock and the random numbers of SQL.
+* ``callbacks.py``: the program's functions and aggregates.
 * ``schema.py``: the tables that need care.
 * ``scripts.py``: the text of SQL.
 """

@@ -4,6 +4,7 @@
     its SQL or its data              SQLite's error                 it goes on
     a refusal (``permissions.py``)   ``NotSupportedError``          it goes on
     this host, such as a full disk   ``OSError``, ``MemoryError``   it fails all the same (``failure``)
+    an exception in a collation      that exception                 a query goes on, and a command fails
 
 House rule: nothing that a method leaves on the connection reaches the next method.
 """
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from trio_raft._replicated.failures import is_of_this_host
 from trio_raft._sqlite import functions
+from trio_raft._sqlite.callbacks import reporting, reporting_aggregate
 from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.permissions import NO_SETTINGS, NO_TRANSACTIONS
 from trio_raft._sqlite.scripts import statements_in
@@ -39,6 +41,8 @@ _CALLERS_MISTAKES = frozenset(
     }
 )
 
+_BINDING_ERRORS = (OverflowError, ValueError, BufferError, MemoryError, sqlite3.ProgrammingError)
+
 
 def code_of(error: BaseException) -> int:
     """SQLite's primary result code.  An error of Python's module counts as one of SQL."""
@@ -49,9 +53,22 @@ def extended_code_of(error: BaseException) -> int:
     return int(getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR))
 
 
-def _is_callers_mistake(error: BaseException) -> bool:
+def is_callers_mistake(error: BaseException) -> bool:
     """The second code says that SQL has let a full-text index and its content differ.  A damaged page has another."""
     return code_of(error) in _CALLERS_MISTAKES or extended_code_of(error) == sqlite3.SQLITE_CORRUPT_VTAB
+
+
+def is_from_module(error: BaseException) -> bool:
+    """Has ``sqlite3`` itself raised it to the frame that has caught it, and not an adapter or a generator?"""
+    return error.__traceback__ is not None and error.__traceback__.tb_next is None
+
+
+def _unmasked(error: Exception) -> Exception:
+    """If a cached statement cannot take its first parameter, Python raises whatever SQLite has reported last."""
+    context = error.__context__
+    if is_from_module(error) and isinstance(context, _BINDING_ERRORS) and context.__traceback__ is None:
+        return context
+    return error
 
 
 def host_error(error: sqlite3.Error, path: Path) -> OSError:
@@ -78,9 +95,13 @@ class Connection(sqlite3.Connection):
         """What ``'now'`` means, in seconds since 1970."""
         self.statement = 0
         """The hash of the text of the one that is being executed."""
+        self.has_second_format = True
+        """False while the entries keep the rules of release 0.6.0."""
         self.is_in_method = False
         self.failure: Exception | None = None
         """The running method must fail with it."""
+        self.collation_error: Exception | None = None
+        """SQLite cannot be told of it, and goes on with a wrong order.  The method gets it in place of the rows."""
         self._refusal = ""
         """Why the running statement was refused.  SQLite passes on no text."""
         self._is_trusted = True
@@ -109,6 +130,8 @@ class Connection(sqlite3.Connection):
         self.time = time
         self.is_in_method = True
         self.failure = None
+        self.collation_error = None
+        self._refusal = ""
 
     def finish_method(self) -> None:
         """Raises the ``failure``."""
@@ -178,19 +201,47 @@ class Connection(sqlite3.Connection):
     def executescript(self, script: str, /) -> "Cursor":
         return self.cursor().executescript(script)
 
-    def begin_statement(self, sql: str) -> None:
+    def begin_statement(self, sql: str) -> str:
+        """Returns the text to execute."""
         if not self.is_in_method:
             self.failure = None
         if self.failure is not None:
             raise self.failure
         self.turn_to(hash(sql))
+        return sql
 
     def turn_to(self, statement: int) -> None:
         self.statement = statement
         self._dates.clear()
 
     def end_statement(self) -> None:
-        """It has not failed."""
+        """SQLite has reported no error."""
+        self.raise_collation_error()
+
+    def raise_collation_error(self) -> None:
+        error = self.collation_error
+        self.collation_error = None
+        if error is not None:
+            raise error
+
+    def check_before_rows(self, sql: str) -> None:
+        """``executemany`` is about to run it."""
+
+    def error_of_statement(self, sql: str, error: Exception) -> Exception:
+        """What executing it would have raised if Python had no cache of statements."""
+        if not self.has_second_format:
+            return error
+        error = _unmasked(error)
+        if self.failure is None and not hasattr(error, "sqlite_errorcode"):
+            try:
+                self.prepare(sql)  # SQLite has not run it, and so has not noticed if its table is gone.
+            except sqlite3.Error as earlier:
+                return earlier
+        return error
+
+    def prepare(self, sql: str) -> None:
+        """Past Python's cache.  Raises sqlite3.Error."""
+        self(sql)
 
     def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
         """Raise what the method gets for this error of a statement."""
@@ -201,9 +252,10 @@ class Connection(sqlite3.Connection):
             raise error
         if self.failure is not None:
             raise self.failure
+        self.raise_collation_error()
         if refusal:
             raise sqlite3.NotSupportedError(refusal) from None
-        if _is_callers_mistake(error):
+        if is_callers_mistake(error):
             raise error
         self.failure = host_error(error, self.path)
         raise self.failure
@@ -240,24 +292,51 @@ class Connection(sqlite3.Connection):
 
     def _evaluate_date(self, name: str, arguments: tuple[Any, ...]) -> Any:
         if functions.asks_for_present(name, arguments):
-            return self._builtins.call(name, functions.with_present(name, arguments, self._builtins.moment(self.time)))
+            return self._builtins.call(name, functions.with_present(name, arguments, self._now()))
         return self._builtins.call(name, arguments)
 
     def _present(self, name: str) -> Any:
         if (name,) not in self._dates:
-            self._dates[name,] = self._builtins.call(name, [self._builtins.moment(self.time)])
+            self._dates[name,] = self._builtins.call(name, [self._now()])
         return self._dates[name,]
 
-    def create_function(self, name: str, narg: int, func: Any, *, deterministic: bool = False) -> None:
-        def call(*arguments: Any) -> Any:
-            try:
-                return func(*arguments)
-            except Exception as error:
-                if is_of_this_host(error):  # SQLite would report it like any mistake in SQL.
-                    self.failure = error
-                raise
+    def _now(self) -> str:
+        return self._builtins.moment(self.time)
 
+    # ------------------------------------------------------------------------------------ the program's callbacks
+
+    def create_function(self, name: str, narg: int, func: Any, *, deterministic: bool = False) -> None:
+        call = reporting(func, self._note_callback_failed)
         _only_if_trusted("create_function")(self, name, narg, call, deterministic=deterministic)
+
+    def create_aggregate(self, name: str, n_arg: int, aggregate_class: Any) -> None:
+        factory = reporting_aggregate(aggregate_class, self._note_callback_failed)
+        _only_if_trusted("create_aggregate")(self, name, n_arg, factory)
+
+    def create_window_function(self, name: str, num_params: int, aggregate_class: Any, /) -> None:
+        factory = None if aggregate_class is None else reporting_aggregate(aggregate_class, self._note_callback_failed)
+        _only_if_trusted("create_window_function")(self, name, num_params, factory)
+
+    def create_collation(self, name: str, callback: Any, /) -> None:
+        def compare(one: str, other: str) -> Any:
+            try:
+                return callback(one, other)
+            except Exception as error:
+                self._note_callback_failed(error)
+                if not self.has_second_format:
+                    raise
+                self._note_collation_failed(error)
+                return 0  # Python would run further callbacks while the exception is pending, and may lose it.
+
+        _only_if_trusted("create_collation")(self, name, compare if callable(callback) else callback)
+
+    def _note_callback_failed(self, error: Exception) -> None:
+        if is_of_this_host(error):  # SQLite would report it like any mistake in SQL, or not at all.
+            self.failure = error
+
+    def _note_collation_failed(self, error: Exception) -> None:
+        if self.collation_error is None:
+            self.collation_error = error
 
     # ------------------------------------------------------------------------------------ what a method must not call
 
@@ -295,8 +374,8 @@ for _name in ("isolation_level", "autocommit"):
         setattr(Connection, _name, property(getattr(sqlite3.Connection, _name).__get__, _never(_name)))
 
 for _name in (
-    *("create_aggregate", "create_window_function", "create_collation"),
-    *("enable_load_extension", "load_extension", "set_progress_handler", "set_trace_callback", "setlimit", "setconfig"),
+    *("enable_load_extension", "load_extension"),
+    *("set_progress_handler", "set_trace_callback", "setlimit", "setconfig"),
 ):
     setattr(Connection, _name, _only_if_trusted(_name))
 
@@ -304,10 +383,18 @@ for _name in (
 def _watched(fetch: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(fetch)
     def call(self: "Cursor", /, *arguments: Any, **named: Any) -> Any:
+        connection = self.connection
         try:
             return fetch(self, *arguments, **named)
         except (sqlite3.Error, MemoryError) as error:
-            self.connection.fail(error)
+            connection.fail(error)
+        except SystemError as error:
+            if error.__cause__ is None or not is_from_module(error):
+                raise
+            raise error.__cause__ from None  # Python has returned a row although it could not call a collation.
+        finally:
+            if connection.collation_error is not None:
+                connection.raise_collation_error()
 
     return call
 
@@ -330,7 +417,7 @@ class Cursor(sqlite3.Cursor):
         return self._execute(sqlite3.Cursor.execute, sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
-        return self._execute(sqlite3.Cursor.executemany, sql, parameters)
+        return self._execute(sqlite3.Cursor.executemany, sql, parameters, is_many=True)
 
     def executescript(self, script: str, /) -> Self:
         for statement in statements_in(script):
@@ -338,12 +425,17 @@ class Cursor(sqlite3.Cursor):
                 pass
         return self
 
-    def _execute(self, method: Callable[..., object], sql: str, parameters: Any) -> Self:
+    def _execute(self, method: Callable[..., object], sql: str, parameters: Any, *, is_many: bool = False) -> Self:
         connection = self.connection
         outer = connection.statement  # The generator of an ``executemany`` may run statements, too.
         try:
-            connection.begin_statement(sql)
-            method(self, sql, parameters)
+            sql = connection.begin_statement(sql)
+            try:
+                if is_many:
+                    connection.check_before_rows(sql)
+                method(self, sql, parameters)
+            except Exception as error:
+                raise connection.error_of_statement(sql, error)  # noqa: B904  # Mostly the same one.
         except (sqlite3.Error, MemoryError) as error:
             connection.fail(error)
         else:

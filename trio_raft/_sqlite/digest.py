@@ -1,6 +1,6 @@
 """The hash of a pinned database: the names in its schema, and its rows.  The files of equal members differ.
 
-House rule: members compare this hash, so any change to it needs a new ``RULES`` in ``_values/digest.py``.
+House rule: members compare this hash, so any change to it needs a new ``DatabaseDigest.rules``.
 """
 
 import sqlite3
@@ -12,7 +12,7 @@ import msgpack
 
 from trio_raft._sqlite.connection import Connection
 from trio_raft._sqlite.readers import Pin
-from trio_raft._sqlite.schema import SchemaRow, schema_rows
+from trio_raft._sqlite.schema import RTREE_MODULES, RTREE_SUFFIXES, SchemaRow, rowid_name, schema_rows
 from trio_raft._sqlite.scripts import quoted
 from trio_raft._values.digest import StateOnDisk, Steps
 
@@ -22,11 +22,24 @@ STEP_BYTES = 2 << 20
 ROW_BYTES = 500
 """A row counts as this much more, because reading it takes as long."""
 
-_SEARCH_INDEXES = ("data", "idx", "segdir", "segments", "stat")
-"""The last words in the names of full-text indexes.  They depend on which commands have shared a transaction."""
+MOST_COLUMNS = 1000
+"""In one statement.  The widest table of SQLite leaves no room for its rowid in a result."""
+
+_FTS3_INDEXES = ("_segdir", "_segments", "_stat")
+
+_INDEXES = {
+    **dict.fromkeys(RTREE_MODULES, RTREE_SUFFIXES),
+    "fts3": _FTS3_INDEXES,
+    "fts4": _FTS3_INDEXES,
+    "fts5": ("_data", "_idx"),
+}
+"""By module, the suffixes of the tables that hold its index.  They depend on the version of SQLite, and on which
+commands have shared a transaction."""
 
 
 class DatabaseDigest(StateOnDisk):
+    rules = 3
+
     def __init__(self, pin: Pin) -> None:
         self._pin = pin
 
@@ -45,29 +58,52 @@ class DatabaseDigest(StateOnDisk):
 
 def _packed_rows(db: Connection) -> Generator[bytes, None, None]:
     pack = msgpack.Packer().pack
-    items = [each for each in schema_rows(db) if not each.name.startswith("sqlite_stat")]
+    items = schema_rows(db)
+    indexes = {each.name + suffix for each in items for suffix in _INDEXES.get(each.module, ())}
     text_factory = db.text_factory
     db.text_factory = bytes  # SQLite accepts text that is not UTF-8.
     try:
         for item in items:
+            if item.name.startswith("sqlite_stat") or item.table in indexes:
+                continue
             yield pack((item.kind, item.name))
-            if _has_replicated_rows(item, items):
+            for query in _queries_of(db, item):
                 with closing(sqlite3.Cursor(db)) as cursor:
-                    yield from map(pack, cursor.execute(_all_rows(db, item)))
+                    yield from map(pack, cursor.execute(query))
     finally:
         db.text_factory = text_factory
 
 
-def _has_replicated_rows(item: SchemaRow, items: list[SchemaRow]) -> bool:
+def _queries_of(db: Connection, item: SchemaRow) -> list[str]:
+    """They read its replicated rows in the order in which they are stored, so SQLite sorts nothing."""
+    if item.module in RTREE_MODULES:
+        return [_query_of_rtree(db, item)]
     if not item.is_stored_table or item.name == "_trio_raft":
-        return False
-    owner, _, suffix = item.name.rpartition("_")
-    return suffix not in _SEARCH_INDEXES or not any(each.is_virtual and each.name == owner for each in items)
+        return []
+    columns = _stored_columns(db, item.name)
+    if not item.has_rowid:
+        key = db.run('select name, coll, "desc" from pragma_index_xinfo(?) where key order by seqno', [item.name])
+        terms = [f"{quoted(name)} collate {quoted(order)} {'desc' if falls else 'asc'}" for name, order, falls in key]
+        clause = f"order by {', '.join(terms)}"
+    elif rowid := rowid_name(db, item.name):
+        columns.insert(0, rowid)
+        clause = f"order by {rowid}"
+    else:
+        clause = "not indexed"
+    parts = [columns[start : start + MOST_COLUMNS] for start in range(0, len(columns), MOST_COLUMNS)]
+    return [f"select {', '.join(part)} from {quoted(item.name)} {clause}" for part in parts]
 
 
-def _all_rows(db: Connection, table: SchemaRow) -> str:
-    """Without generated columns, which may call the functions of the program."""
-    described = db.run("select name, pk from pragma_table_info(?) order by pk, cid", [table.name])
-    columns = [quoted(name) for name, _ in described]
-    key = ["_rowid_"] if table.has_rowid else [quoted(name) for name, is_key in described if is_key]
-    return f"select {', '.join(key + columns)} from {quoted(table.name)} order by {', '.join(key)}"
+def _query_of_rtree(db: Connection, tree: SchemaRow) -> str:
+    rowids = f"{tree.name}_rowid"
+    if tree.module == "geopoly":  # That table has its shapes, too.
+        rowid, _node, *values = _stored_columns(db, rowids)
+        return f"select {', '.join([rowid, *values])} from {quoted(rowids)} order by 1"
+    key = _stored_columns(db, tree.name)[0]
+    tables = f"{quoted(rowids)} as ids cross join {quoted(tree.name)} as tree on tree.{key} = ids.rowid"
+    return f"select tree.* from {tables} order by ids.rowid"
+
+
+def _stored_columns(db: Connection, table: str) -> list[str]:
+    """Quoted.  Without generated columns, which may call the functions of the program."""
+    return [quoted(name) for (name,) in db.run("select name from pragma_table_info(?) order by cid", [table])]

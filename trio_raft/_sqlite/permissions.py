@@ -17,6 +17,10 @@ NO_TRANSACTIONS = (
 )
 NO_WRITES = "a query must not change the database. Use @trio_raft.command"
 NO_SETTINGS = "would change the connection of this member alone. Do that in connection_opened"
+NO_WRITES_IN_PROBES = (
+    "next_expiry and status_figures must not change the database, because each member calls them at other times. "
+    "Do that in expire, or in a command"
+)
 
 WRITES = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
 
@@ -28,6 +32,7 @@ _PRAGMAS_WITH_ARGUMENTS = frozenset(
     }
 )
 _PRAGMAS_OF_COMMANDS = frozenset({"foreign_keys", "defer_foreign_keys", *_PRAGMAS_WITH_ARGUMENTS})
+_WRITING_PRAGMAS_OF_COMMANDS = frozenset({"user_version", "application_id", "defer_foreign_keys"})
 _READ_PRAGMAS_OF_COMMANDS = frozenset({"page_size", "data_version", "encoding"})
 """The modules for full-text search and R-trees read the first two."""
 
@@ -67,6 +72,21 @@ def refusal_in_command(action: int, first: str, second: str) -> str:
     if _uses_own_name(action, first, second):
         return f"names that begin with {OWN_PREFIX} belong to trio_raft. Leave them alone"
     return _refusal_anywhere(action, first)
+
+
+def refusal_in_probe(action: int, first: str, second: str) -> str:
+    """Beyond ``refusal_in_command``.  See ``probes.py``."""
+    if action == sqlite3.SQLITE_FUNCTION and second in ("changes", "last_insert_rowid"):
+        return f"outside a command, {second}() differs between members. Read it from a table"
+    if action == sqlite3.SQLITE_FUNCTION:
+        is_write = second == "optimize"  # Of FTS3 and FTS4.
+    elif action == sqlite3.SQLITE_PRAGMA:
+        is_write = first in _WRITING_PRAGMAS_OF_COMMANDS and bool(second)
+    elif action == sqlite3.SQLITE_UPDATE:
+        is_write = first != "sqlite_master"  # The first use of a virtual table looks like an update of it.
+    else:
+        is_write = action not in (sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_RECURSIVE)
+    return NO_WRITES_IN_PROBES if is_write else ""
 
 
 def refusal_in_query(action: int, first: str, second: str) -> str:

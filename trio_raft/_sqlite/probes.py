@@ -1,17 +1,38 @@
-"""``next_expiry`` and ``status_figures``: the hooks that use the connection of the commands outside an entry."""
+"""``next_expiry`` and ``status_figures``: the hooks that use the connection of the commands outside an entry.
+
+Each member calls them at other times, and a different number of times.
+
+    their SQL                                 in ``next_expiry``    in ``status_figures``
+    a write                                   is refused            is refused
+    ``changes()``, ``last_insert_rowid()``    is refused            is refused
+    ``'now'``, ``current_timestamp``          is refused            is its argument ``time``
+    ``random()``                              gives the same numbers in each call
+
+House rule: a probe finds nothing on the connection that an earlier method has left, and leaves nothing there.
+"""
 
 import inspect
-from functools import wraps
-from typing import Any
+import threading
+from collections.abc import Callable, Iterator
+from functools import partial, wraps
+from itertools import islice
+from typing import TYPE_CHECKING, Any, cast
+
+if TYPE_CHECKING:
+    from trio_raft._sqlite.database import Database
+    from trio_raft._sqlite.write_connection import WriteConnection
+
+MOST_ITEMS = 1000
+"""That are taken from a generator of figures.  A node uses far fewer."""
 
 
 def guard_probes(cls: type, base: type) -> None:
     """Wrap those that a subclass of ``base`` defines."""
-    _wait_for_tables(cls, base, "next_expiry", meanwhile=None)
-    _wait_for_tables(cls, base, "status_figures", meanwhile=())
+    _guard(cls, base, "next_expiry", _next_expiry, without_tables=None)
+    _guard(cls, base, "status_figures", _status_figures, without_tables=())
 
 
-def _wait_for_tables(cls: type, base: type, hook: str, *, meanwhile: object) -> None:
+def _guard(cls: type, base: type, hook: str, probe: Callable[..., Any], *, without_tables: object) -> None:
     """A node calls these hooks from its start on, but a new database gets its tables at an entry."""
     method = getattr(cls, hook)
     if method is getattr(base, hook) or not inspect.isfunction(method):
@@ -19,7 +40,44 @@ def _wait_for_tables(cls: type, base: type, hook: str, *, meanwhile: object) -> 
 
     @wraps(method)
     def call(self: Any, *arguments: Any, **named: Any) -> Any:
-        database = self._raft_database
-        return method(self, *arguments, **named) if database is None or database.has_tables() else meanwhile
+        if self._raft_pin is not None:  # A query has called it.
+            return method(self, *arguments, **named)
+        database: Database = self._raft_database or self._raft_open_without_node()
+        db = database.writer.db
+        if db.thread not in (None, threading.get_ident()):  # Its statements are refused.
+            return method(self, *arguments, **named)
+        if not db.has_known_tables() and not database.has_tables():
+            return without_tables
+        if database.connection.is_in_method:
+            return method(self, *arguments, **named)
+        return probe(db, partial(method, self, *arguments, **named))
 
     setattr(cls, hook, call)
+
+
+def _next_expiry(db: "WriteConnection", call: "partial[Any]") -> Any:
+    return db.probe(call, None) if db.has_second_format else call()
+
+
+def _status_figures(db: "WriteConnection", call: "partial[Any]") -> Any:
+    _self, *arguments = call.args
+    time = arguments[0] if arguments else call.keywords.get("time")
+    return db.probe(lambda: _read_ahead(call()), time)
+
+
+def _read_ahead(figures: object) -> object:
+    """A generator must run its SQL now.  The figures before an exception still count."""
+    if not isinstance(figures, Iterator):
+        return figures
+    found: list[object] = []
+    try:
+        for figure in islice(cast("Iterator[object]", figures), MOST_ITEMS):
+            found.append(figure)  # noqa: PERF402
+    except Exception as error:
+        return _ending_with(found, error)
+    return iter(found)
+
+
+def _ending_with(figures: list[object], error: Exception) -> Iterator[object]:
+    yield from figures
+    raise error

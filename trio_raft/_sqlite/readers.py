@@ -23,10 +23,10 @@ _PIN = "select count(*) from _trio_raft_migrations union all select 0"
 
 
 class ReadConnection(Connection):
-    def begin_statement(self, sql: str) -> None:
+    def begin_statement(self, sql: str) -> str:
         if not self.is_in_method and not self._is_trusted:
             raise RuntimeError(TOO_LATE)  # It would keep an old state for the next query on this connection.
-        super().begin_statement(sql)
+        return super().begin_statement(sql)
 
     def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
         if code_of(error) == sqlite3.SQLITE_READONLY:

@@ -1,15 +1,19 @@
 """What the connection of the commands must know about the tables."""
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from trio_raft._sqlite.connection import Connection
 from trio_raft._sqlite.functions import TIME_ARGUMENTS
 from trio_raft._sqlite.permissions import OWN_PREFIX
-from trio_raft._sqlite.scripts import quoted, without_comments
+from trio_raft._sqlite.scripts import module_in, quoted, without_comments
 
 HIGHEST_ROWID = 2**63 - 1
+
+RTREE_MODULES = ("rtree", "rtree_i32", "geopoly")
+RTREE_SUFFIXES = ("_node", "_parent", "_rowid")
+"""Of the tables behind an R-tree."""
 
 _DATE_CALL = re.compile(rf"""\b({"|".join(TIME_ARGUMENTS)})["`\]]?\s*\(""", re.IGNORECASE)
 _GENERATED_COLUMN = re.compile(r"\bas\s*\(", re.IGNORECASE)
@@ -24,7 +28,7 @@ _SEQUENCE_CHECK = f"select 1 from sqlite_sequence where cast(seq as integer) = {
 _ROWS = """
     select type, name, tbl_name, type = 'table' and not rootpage,
         type = 'table' and rootpage and not exists (select 1 from pragma_index_info(item.name)), ifnull(sql, '')
-    from sqlite_master as item order by name
+    from sqlite_master as item order by name, type
 """
 
 
@@ -43,32 +47,45 @@ class SchemaRow(NamedTuple):
     def is_stored_table(self) -> bool:
         return self.kind == "table" and not self.is_virtual
 
+    @property
+    def module(self) -> str:
+        """Empty unless it is a virtual table."""
+        return module_in(self.sql) if self.is_virtual else ""
+
 
 def schema_rows(db: Connection) -> list[SchemaRow]:
     rows = map(SchemaRow._make, db.run(_ROWS))
     return [row._replace(sql=without_comments(row.sql)) for row in rows]
 
 
-def passes(db: Connection, check: str) -> bool:
-    """Run ``quick_check`` or ``integrity_check``, but not on virtual tables.  Raises sqlite3.Error.
-
-    SQL can leave a full-text index out of date, and that is so on all members.
-    """
-    tables = ["sqlite_master", *(each.name for each in schema_rows(db) if each.is_stored_table)]
-    return all(db.run(f"pragma {check}({quoted(table)})") == [("ok",)] for table in tables)
+def rowid_name(db: Connection, table: str) -> str | None:
+    """For use in SQL.  Columns may hide all three of SQLite's names; then only an integer primary key is left."""
+    columns = db.run("select name, pk from pragma_table_xinfo(?)", [table])
+    taken = {name.lower() for name, _ in columns}
+    for name in ("_rowid_", "rowid", "oid"):
+        if name not in taken:
+            return name
+    if db.run("select 1 from pragma_index_list(?) where origin = 'pk'", [table]):
+        return None
+    return next((quoted(name) for name, is_key in columns if is_key), None)
 
 
 class Schema:
     """Names are in lower case.  It may take a table for more delicate than it is; that is the same on every member."""
 
-    def __init__(self, rows: Collection[SchemaRow]) -> None:
+    def __init__(self, rows: Collection[SchemaRow], db: Connection) -> None:
         tables = [each for each in rows if each.is_stored_table]
         indexes = [each for each in rows if each.kind == "index"]
         self.is_empty = all(each.name.startswith(OWN_PREFIX) for each in rows)
         self.has_virtual_tables = any(each.is_virtual for each in rows)
         self.has_deferred_keys = any(_DEFERRED.search(each.sql) for each in tables)
-        self.rowid_checks = _rowid_checks(rows)
-        """For each table, a query that has a row if the table has used the highest rowid."""
+        hidden = {each.name: rowid_name(db, each.name) for each in tables if "_rowid_" in each.sql.lower()}
+        self.rowid_checks = {False: _rowid_checks(rows, {}), True: _rowid_checks(rows, hidden)}
+        """For each table, a query that has a row if the table has used the highest rowid.
+
+        By ``has_second_format``: release 0.6.0 took a column named ``_rowid_`` for the rowid."""
+        rtrees = [each.name.lower() for each in rows if each.module in RTREE_MODULES]
+        self.rtree_parts = {name + suffix for name in rtrees for suffix in RTREE_SUFFIXES}
         indexed = {each.table for each in indexes}
         generating = [each for each in tables if each.name in indexed and _GENERATED_COLUMN.search(each.sql)]
         self.indexed_dates = {
@@ -77,9 +94,14 @@ class Schema:
         """Pairs of a table and a date function whose results may be in an index of it."""
 
 
-def _rowid_checks(rows: Collection[SchemaRow]) -> dict[str, str]:
+def _rowid_checks(rows: Collection[SchemaRow], other_names: Mapping[str, str | None]) -> dict[str, str]:
+    """``other_names``: of the rowids of some tables.  SQL cannot set one that has no name."""
     has_sequence = any(each.name == "sqlite_sequence" for each in rows)
-    checks = {each.name.lower(): _rowid_check(each, has_sequence) for each in rows if each.has_rowid}
+    checks = {
+        each.name.lower(): _rowid_check(each, rowid, has_sequence)
+        for each in rows
+        if each.has_rowid and (rowid := other_names.get(each.name, "_rowid_"))
+    }
     for table in rows:
         if table.is_virtual:
             holders = [name for suffix in _HOLDERS_OF_ROWIDS if (name := table.name.lower() + suffix) in checks]
@@ -88,9 +110,9 @@ def _rowid_checks(rows: Collection[SchemaRow]) -> dict[str, str]:
     return checks
 
 
-def _rowid_check(table: SchemaRow, has_sequence: bool) -> str:
+def _rowid_check(table: SchemaRow, rowid: str, has_sequence: bool) -> str:
     if table.name == "sqlite_sequence":
         return _SEQUENCE_CHECK
-    check = f"select 1 from {quoted(table.name)} where _rowid_ = {HIGHEST_ROWID}"
+    check = f"select 1 from {quoted(table.name)} where {rowid} = {HIGHEST_ROWID}"
     # An insert that is ignored moves the sequence all the same.
     return f"{check} union all {_SEQUENCE_CHECK}" if _AUTOINCREMENT.search(table.sql) and has_sequence else check

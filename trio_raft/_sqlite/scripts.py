@@ -6,6 +6,10 @@ from collections.abc import Iterator
 
 _QUOTE_COMMENT_OR_SEMICOLON = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
 
+_QUOTE_OR_MODULE = re.compile(
+    r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|(?<![\w$])using\b\s*['"`[]?(?P<module>\w+)""", re.IGNORECASE
+)
+
 
 def statements_in(script: str) -> Iterator[str]:
     """For ``executescript``, because Python's commits first.  The last one may be only a comment."""
@@ -23,6 +27,11 @@ def statements_in(script: str) -> Iterator[str]:
 
 def without_comments(sql: str) -> str:
     return _QUOTE_COMMENT_OR_SEMICOLON.sub(lambda token: " " if token.group()[0] in "-/" else token.group(), sql)
+
+
+def module_in(sql: str) -> str:
+    """That of a ``create virtual table`` without comments, in lower case."""
+    return next((token["module"].lower() for token in _QUOTE_OR_MODULE.finditer(sql) if token["module"]), "")
 
 
 def quoted(name: str) -> str:

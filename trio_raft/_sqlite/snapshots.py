@@ -18,10 +18,10 @@ from typing import NamedTuple
 
 from trio_raft._log_text import with_log_text
 from trio_raft._sqlite.connection import Connection, host_error
+from trio_raft._sqlite.integrity import passes
 from trio_raft._sqlite.migrations import scripts_in
 from trio_raft._sqlite.own_tables import FIRST_FORMAT, PAGE_BYTES, SECOND_FORMAT, STORE_INDEX, TABLES, Label
 from trio_raft._sqlite.readers import Pin
-from trio_raft._sqlite.schema import passes
 
 NAME = "trio_raft.ReplicatedSQLite"
 

@@ -8,24 +8,36 @@ Beside the refusals in ``permissions.py``, it prevents these:
     use the highest rowid                         choose random ones, or report a full disk
     go on after ``insert or rollback`` failed     commit each further statement at once
     roll back ``analyze``, or a setting of FTS    keep it in memory, unlike a member that has restarted
+    run ``analyze``                               leave the old statistics in the connections of the queries
+    go on after a collation has raised            keep an index in the wrong order
 """
 
 import sqlite3
 import threading
 from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
+from trio_raft._errors import text_of
 from trio_raft._sqlite import functions
-from trio_raft._sqlite.connection import Connection, code_of
-from trio_raft._sqlite.permissions import refusal_in_command
+from trio_raft._sqlite.connection import Connection, code_of, host_error, is_from_module
+from trio_raft._sqlite.permissions import WRITES, refusal_in_command, refusal_in_probe
 from trio_raft._sqlite.schema import HIGHEST_ROWID, Schema, schema_rows
+
+T = TypeVar("T")
 
 MOST_STATEMENTS = 1000
 """Whose tables are remembered."""
 
 _NO_HIGHEST_ROWID = f"the rowid {HIGHEST_ROWID} is refused, because SQLite would choose random ones after it"
 _FOREIGN_KEYS_ADVICE = "all members must change pragma foreign_keys at one entry. Put it into a migration"
+_NO_PRESENT = (
+    "next_expiry must depend only on the rows, so it has no present time. Store the time in a command or in expire, "
+    "and read it here"
+)
+
+_PROBE_MARK = "/* trio_raft probe */ "
+"""With it, a probe finds no statement of a command in Python's cache, which would pass unjudged."""
 
 
 class WriteConnection(Connection):
@@ -35,8 +47,6 @@ class WriteConnection(Connection):
         super().__init__(path, address)
         self.thread: int | None = None
         """The only one that may run statements, once a node has the database."""
-        self.has_second_format = True
-        """False while the entries keep the rules of release 0.6.0."""
         self.has_foreign_keys = False
         """Are they enforced after the running method?"""
         self.is_migrating = False
@@ -44,11 +54,16 @@ class WriteConnection(Connection):
         """Has the running method put off the check of foreign keys until the commit?"""
         self.needs_reload = False
         """May what SQLite has in memory differ from what it would read from the file?"""
+        self._has_new_statistics = False
+        self._is_in_probe = False
+        self._probe_time: float | None = None
         self._draws = functions.Draws(0, 0.0, "")
-        self._schema = Schema([])
+        self._schema = Schema([], self)
         self._is_schema_stale = True
         self._tables_by_statement: dict[int, set[str]] = {}
         """Those that it writes, also by triggers.  The key is the hash of its text."""
+        self._checked_statements: set[int] = set()
+        """Those of ``executemany`` that fit the present schema."""
         self._builds_index = False
         self._changes_before = 0
         sqlite3.Connection.create_function(self, "random", 0, self._random)
@@ -67,6 +82,32 @@ class WriteConnection(Connection):
         self._draws = draws
         self._changes_before = super().total_changes
 
+    def finish_method(self) -> None:
+        super().finish_method()
+        if self._has_new_statistics:
+            self._announce_statistics()
+
+    def _announce_statistics(self) -> None:
+        """Other connections read them again only after a change of the schema."""
+        self._has_new_statistics = False
+        try:
+            if self.in_transaction:
+                self.run("create view _trio_raft_statistics as select 1")
+                self.run("drop view _trio_raft_statistics")
+        except sqlite3.Error as error:
+            raise host_error(error, self.path) from error
+
+    def probe(self, call: Callable[[], T], time: float | None) -> T:
+        """Call a hook that only reads (``probes.py``).  ``time``: what ``'now'`` means, or None to refuse it."""
+        self.begin_entry(self.time, functions.Draws(0, 0.0, "probe"))
+        self._is_in_probe = True
+        self._probe_time = time
+        try:
+            return call()
+        finally:
+            self._is_in_probe = False
+            Connection.finish_method(self)
+
     @property
     def total_changes(self) -> int:
         """Since the running method began."""
@@ -80,11 +121,16 @@ class WriteConnection(Connection):
 
     def current_schema(self) -> Schema:
         if self._is_schema_stale or len(self._tables_by_statement) > MOST_STATEMENTS:
-            self._schema = Schema(schema_rows(self))
+            self._schema = Schema(schema_rows(self), self)
             self._is_schema_stale = False
             self._tables_by_statement.clear()
+            self._checked_statements.clear()
             self._watch_statements()
         return self._schema
+
+    def has_known_tables(self) -> bool:
+        """False if only the file can tell.  It cannot fail, and is cheap enough for each ``next_expiry``."""
+        return not self._is_schema_stale and not self._schema.is_empty
 
     def note_schema_changed(self) -> None:
         self._is_schema_stale = True
@@ -104,12 +150,32 @@ class WriteConnection(Connection):
 
     # ------------------------------------------------------------------------------------ a method's statements
 
-    def begin_statement(self, sql: str) -> None:
+    def begin_statement(self, sql: str) -> str:
         if self.thread is not None and self.thread != threading.get_ident():
             raise RuntimeError("a node runs this database. Read it with node.query or node.read")
+        if self._is_in_probe:
+            sql = _PROBE_MARK + sql
         super().begin_statement(sql)
         self.current_schema()
         self._builds_index = False
+        return sql
+
+    def check_before_rows(self, sql: str) -> None:
+        """Without a row, SQLite would not notice that the table of a cached statement is gone."""
+        if self.has_second_format and self.statement not in self._checked_statements:
+            self.prepare(sql)
+            if len(self._checked_statements) < MOST_STATEMENTS:
+                self._checked_statements.add(self.statement)
+
+    def error_of_statement(self, sql: str, error: Exception) -> Exception:
+        if not self.has_second_format:
+            return error
+        if isinstance(error, UnicodeDecodeError) and is_from_module(error):  # Of a text for a collation.
+            self._note_collation_failed(error)
+        error = super().error_of_statement(sql, error)
+        if not isinstance(error, sqlite3.Error | MemoryError):  # ``fail`` sees the others.
+            self.end_statement()
+        return error
 
     def end_statement(self) -> None:
         self._check_tables()
@@ -122,7 +188,7 @@ class WriteConnection(Connection):
         try:
             super().fail(error)
         except sqlite3.Error as mistake:
-            if self.is_in_method and not self.in_transaction:
+            if self.is_in_method and not self._is_in_probe and not self.in_transaction:
                 self.failure = mistake
             elif self.failure is None:
                 self.end_statement()  # ``executemany`` and ``insert or fail`` keep their first rows.
@@ -133,8 +199,9 @@ class WriteConnection(Connection):
         tables = list(self._tables_of_statement())
         if any(table.startswith("sqlite_stat") for table in tables):
             self.needs_reload = True
+            self._has_new_statistics = True
         try:
-            checks = self.current_schema().rowid_checks if tables else {}
+            checks = self.current_schema().rowid_checks[self.has_second_format] if tables else {}
             if any(self.run(checks[table]) for table in tables if table in checks):
                 self.failure = sqlite3.DataError(_NO_HIGHEST_ROWID)
         except sqlite3.Error as error:
@@ -144,6 +211,10 @@ class WriteConnection(Connection):
         return self._tables_by_statement.get(self.statement, ())
 
     def _judge(self, action: int, first: str, second: str) -> str:
+        if self._is_in_probe and (refusal := self._judge_in_probe(action, first, second)):
+            return refusal
+        if action == sqlite3.SQLITE_ANALYZE:
+            self._has_new_statistics = True
         if _changes_schema(action, first):
             self.note_schema_changed()
         elif _is_watched_write(action, first):
@@ -155,6 +226,11 @@ class WriteConnection(Connection):
         elif action == sqlite3.SQLITE_PRAGMA and first == "foreign_keys" and second:
             return self._set_foreign_keys(second in ("on", "yes", "true", "1"))
         return refusal_in_command(action, first, second)
+
+    def _judge_in_probe(self, action: int, first: str, second: str) -> str:
+        if action in WRITES and first in self._schema.rtree_parts:  # An R-tree prepares its writes at its first use.
+            return ""
+        return refusal_in_probe(action, first, second)
 
     def _set_foreign_keys(self, are_wanted: bool) -> str:
         """In a transaction, SQLite itself ignores this pragma."""
@@ -170,6 +246,18 @@ class WriteConnection(Connection):
         if self._is_indexed(name) and functions.asks_for_present(name, arguments):
             self._refuse(f"an index may hold the results of {name}(), so it cannot take 'now'. Use current_timestamp")
         return super()._evaluate_date(name, arguments)
+
+    def _now(self) -> str:
+        if not self._is_in_probe:
+            return super()._now()
+        if self._probe_time is None:
+            self._refuse(_NO_PRESENT)
+        return self._builtins.moment(self._probe_time)
+
+    def _note_collation_failed(self, error: Exception) -> None:
+        if self.failure is None:
+            self.failure = sqlite3.OperationalError(f"a collation has raised {type(error).__name__}: {text_of(error)}")
+            self.failure.__cause__ = error
 
     def _is_indexed(self, function: str) -> bool:
         """A function is not told who calls it.  So this holds for all of the running statement."""

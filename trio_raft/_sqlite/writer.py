@@ -25,9 +25,9 @@ from trio_raft._sqlite import migrations
 from trio_raft._sqlite.connection import extended_code_of, host_error
 from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.functions import Draws
+from trio_raft._sqlite.integrity import passes
 from trio_raft._sqlite.own_tables import FIRST_FORMAT, READ_INDEX, SECOND_FORMAT, STORE_INDEX, Label
 from trio_raft._sqlite.owned_file import OwnedFile
-from trio_raft._sqlite.schema import passes
 from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft.abc import Committed
 

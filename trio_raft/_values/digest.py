@@ -22,7 +22,7 @@ from fractions import Fraction
 from hashlib import blake2b
 from itertools import repeat
 from pathlib import PurePath
-from typing import Any, cast
+from typing import Any, ClassVar, cast
 
 import attrs
 
@@ -55,6 +55,9 @@ _ABSENT = enum.Enum("absent", "field").field  # type: ignore[attr-defined]
 
 class StateOnDisk(abc.ABC):
     """A state that hashes itself.  Its steps block, so a node runs them in a thread."""
+
+    rules: ClassVar[int]
+    """The version of its hash, apart from ``RULES``: other machines go on comparing when it changes."""
 
     @abc.abstractmethod
     def steps(self) -> Steps:

@@ -71,11 +71,15 @@ class Verifier:
                 await self._clock.sleep(took * (1 / HASHING_SHARE - 1))
         if isinstance(outcome, bytes):
             digests.failure = ""
-            digests.note(index, f"{self._state_version}:{outcome.hex()}")
+            digests.note(index, f"{self._scheme_of(state)}:{outcome.hex()}")
         else:
             digests.failure = foreign_log_text(outcome)
             del digests.by_index[index]
             self._server.events.publish_problem(DigestFailed(digests.failure), host=self._server.node_id)
+
+    def _scheme_of(self, state: object) -> str:
+        """The text before a digest's colon.  All releases compare only digests that have the same."""
+        return f"{self._state_version}/{state.rules}" if isinstance(state, StateOnDisk) else str(self._state_version)
 
     def _step(self, steps: Steps) -> tuple[bytes | Exception | None, float]:
         """The outcome, if this step was the last, and the seconds that it took."""
