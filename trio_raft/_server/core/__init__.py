@@ -5,6 +5,7 @@ Reading order: ``server``, ``proposals``, ``standing``, ``journal``, ``leadershi
 ``machine_thread``, ``change_lot``, ``waiters``, ``roster``, ``reply_queue``, ``snapshot_state``, ``log_sizes``,
 ``snapshot_io``, ``peers``, ``addresses``, ``member_facts`` with ``features``, ``member_limits`` and
 ``member_vocabularies``, ``rivals``, ``quarantine``, ``notes``, ``candidacy``, ``digests``, ``counts``, ``statistics``,
-``machine_calls``, ``slow_links``, ``confirmations``; for a database ``database_reads``; and for a store ``blocks``,
+``machine_calls``, ``tenancy``,
+``slow_links``, ``confirmations``; for a database ``database_reads``; and for a store ``blocks``,
 ``housekeeping`` and ``calendar_watch``.
 """

@@ -1,5 +1,5 @@
 """Committed entries reach the program.
 
-Reading order: ``apply``, ``expiry``, ``hooks``, ``lifetime``, ``claims``, ``stored_data``, ``versioning``,
+Reading order: ``apply``, ``expiry``, ``hooks``, ``lifetime``, ``claims``, ``tenant``, ``stored_data``, ``versioning``,
 ``switches``, ``machine_notes``, ``changes``, ``history``.
 """
