@@ -1,16 +1,19 @@
 """A large answer is decoded outside every event loop, and converted in short calls into C (K1)."""
 
 import asyncio
+import itertools
 import sys
 import threading
 
 import attrs
 import msgpack
 import pytest
+import trio
 
 import trio_raft
 import trio_raft.aio
 import trio_raft.sync
+from tests.support.scenario import running_scenario
 from trio_raft import command, query
 from trio_raft._calls.method_results import MethodResult, ResultCodec
 from trio_raft._values import stepwise
@@ -58,6 +61,33 @@ async def test_only_a_large_answer_is_decoded_in_a_thread(one_node, config, path
             assert orders(1) == await caller.query(Shop.export(1))
             assert orders(MANY) == await caller.query(Shop.export(MANY))
     assert [thread is threading.current_thread() for thread in decoders] == [True, False] * 2
+
+
+async def test_only_a_large_result_is_decoded_in_a_thread(one_node, config, path, decoders):
+    async with (
+        one_node(Shop(path)) as node,
+        node.session() as session,
+        trio_raft.open_client(config.members, "test", Shop) as client,
+    ):
+        for count in (1, MANY):
+            decoders.clear()
+            for caller in (node, session, client):
+                assert orders(count) == await caller.propose(Shop.archive(count))
+            for ticket in (await node.submit(Shop.archive(count)), node.submit_nowait(Shop.archive(count))):
+                assert orders(count) == await ticket.wait()
+            assert orders(count) == await session.propose(Shop.archive(count), key=await session.new_key())
+            assert [thread is threading.current_thread() for thread in decoders] == [count == 1] * 6
+
+
+async def test_a_large_result_outlasts_its_simulated_node(tmp_path, autojump_clock):
+    numbers = itertools.count()
+    async with running_scenario(machine=lambda: Shop(tmp_path / f"{next(numbers)}.db")) as cluster:
+        node = await cluster.elected()
+        ticket = await node.submit(Shop.archive(MANY))
+        await node.wait_applied(ticket.index)
+        await cluster.kill(node.node_id)
+        with trio.fail_after(1):
+            assert orders(MANY) == await ticket.wait()
 
 
 def test_asyncio_decodes_on_neither_loop(config, path, decoders):

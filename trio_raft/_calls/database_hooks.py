@@ -104,5 +104,9 @@ class DatabaseHooks:
         """Has it had no table of the program since the node started?  Any thread may ask.  Never waits."""
 
     @abstractmethod
+    def _raft_checking(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        """The bound command or query with this name.  If no node has the instance, it checks its result."""
+
+    @abstractmethod
     def _raft_as_transaction(self, command: Callable[..., Any]) -> Callable[..., Any]:
         """What a program gets for a command that it calls on the instance, as in a unit test."""

@@ -83,7 +83,7 @@ def is_large(result: object) -> bool:
 
 async def for_caller_in_thread(result: T, run_blocking: RunBlocking) -> T:
     """``for_caller``, if the result ``is_large``.  Cancelled: the thread finishes, and its value is dropped."""
-    return await run_blocking(Worker.QUERY, for_caller, result)
+    return await run_blocking(Worker.DECODE, for_caller, result)
 
 
 def for_caller(result: T) -> T:

@@ -18,6 +18,7 @@ import attrs
 import trio
 
 from trio_raft._calls.command_key import ORIGIN_DIGITS, CommandKey
+from trio_raft._calls.method_results import is_large
 from trio_raft._calls.session_table import MOST_IN_FLIGHT, encode_lifetime
 from trio_raft._calls.tickets import ADMITTED_AT_ONCE, Ticket
 from trio_raft._errors import (
@@ -30,7 +31,7 @@ from trio_raft._errors import (
     note_in_doubt,
     twin_of,
 )
-from trio_raft._runtime.environment import Clock
+from trio_raft._runtime.environment import Clock, RunBlocking
 from trio_raft._types.entry import OPEN_SESSION, CommandId, EntryKind, encode_command_id, in_session
 from trio_raft._values.method_calls import Command
 
@@ -110,6 +111,7 @@ class Session(Generic[CommandT, ResultT]):
         outcome_timeout: float = math.inf,
         give_up_if_late: Callable[[float, Exception], None] = _give_up_at_once,
         keeps_order: bool = False,
+        run_blocking: RunBlocking | None = None,
     ) -> None:
         """``encode`` may leave a command to ``encode_in_turn``.  ``check_result_type`` may refuse it.
 
@@ -117,6 +119,8 @@ class Session(Generic[CommandT, ResultT]):
 
         ``keeps_order``: commands that have waited for the session to open go on one by one, because Trio runs the tasks
         of one turn in any order.
+
+        ``run_blocking`` decodes large results.
         """
         _check_lifetime(lifetime)
         self._cluster_id = cluster_id
@@ -127,6 +131,7 @@ class Session(Generic[CommandT, ResultT]):
         self._encode_in_turn = cast("Callable[[CommandT], Awaitable[bytes]]", encode_in_turn)
         self._check_result_type = check_result_type
         self._clock = clock
+        self._run_blocking = run_blocking
         self._lifetime = lifetime
         self._outcome_timeout = outcome_timeout
         self._times_first_copy = outcome_timeout < SESSION_LIFETIME
@@ -220,7 +225,8 @@ class Session(Generic[CommandT, ResultT]):
                     note_in_doubt(cancelled)
                     raise
                 try:
-                    return ticket.outcome()
+                    if not is_large(ticket._result):  # noqa: SLF001
+                        return ticket.outcome()
                 except Exception:
                     pass  # ``_repeat`` gets the same error from the ticket.
             with self._in_time(began, ticket) as call:
@@ -371,6 +377,8 @@ class Session(Generic[CommandT, ResultT]):
                     acknowledged = max(number - 1, 0) if has_key else self._acknowledged_through
                     copy = in_session(CommandId(session[0], session[1], number, acknowledged), data)
                     call.ticket = await self._submit(copy, _KIND)
+                if self._run_blocking is not None:
+                    call.ticket._run_blocking = self._run_blocking  # noqa: SLF001
                 return cast("ResultT", await call.ticket.wait_alone())
             except OutcomeUnknown as error:
                 if self._clock.now() >= call.began + self._lifetime:

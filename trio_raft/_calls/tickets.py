@@ -78,8 +78,14 @@ class Ticket(Generic[ResultT]):
                 self._more_waiters = trio.lowlevel.ParkingLot()
             await self._more_waiters.park()
         if self._run_blocking is not None and is_large(self._result):
-            return await for_caller_in_thread(cast("ResultT", self._result), self._run_blocking)
+            return await self._large_result(self._run_blocking)
         return self.outcome()
+
+    async def _large_result(self, run_blocking: RunBlocking) -> ResultT:
+        """Shielded, because the outcome is known: no timeout and no close may turn it into an error."""
+        with trio.CancelScope(shield=True):
+            return cast("ResultT", await for_caller_in_thread(self._result, run_blocking))
+        raise AssertionError("nobody cancels this scope")
 
     async def wait_alone(self) -> ResultT:
         """``wait``, if no other task will ever wait.

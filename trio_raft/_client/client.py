@@ -87,6 +87,7 @@ class Client(Generic[MachineT_co]):
                 outcome_timeout=members.timeouts.outcome_timeout,
                 give_up_if_late=partial(members.give_up_if_late, COMMAND),
                 keeps_order=urgent,
+                run_blocking=members.run_blocking,
             )
 
         # Two, because a session limits how far its commands may get ahead of its oldest one.

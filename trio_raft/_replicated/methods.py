@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 import attrs
 
@@ -80,7 +80,7 @@ class Method:
     def _bound(self, instance: object, owner: type | None) -> Any:
         bound = self.function.__get__(instance, owner)
         if isinstance(instance, DatabaseHooks):
-            return cast("Any", instance)._raft_checking(self.name, bound)  # noqa: SLF001
+            return instance._raft_checking(self.name, bound)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
         return bound
 
 

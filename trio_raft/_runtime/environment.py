@@ -25,7 +25,10 @@ Ts = TypeVarTuple("Ts")
 
 
 class Worker(enum.Enum):
-    """A queue for blocking work.  All but ``QUERY`` run one call at a time.  Workers never wait for each other."""
+    """A queue for blocking work.  Workers never wait for each other.
+
+    All but ``QUERY`` and ``DECODE`` run one call at a time.
+    """
 
     JOURNAL = "journal"
     """Writes and syncs of the log."""
@@ -53,6 +56,9 @@ class Worker(enum.Enum):
 
     QUERY = "query"
     """Reads of a database beside its commands, up to ``QUERIES_AT_ONCE``."""
+
+    DECODE = "decode"
+    """Decoding large results for their callers, as many at once.  It needs no file, and may outlast the node."""
 
 
 QUERIES_AT_ONCE = 8

@@ -2,7 +2,7 @@
 
 Each *worker* runs one call at a time, in order of arrival, independent of the other workers and of the application's
 threads.  Trio's shared thread limiter would not do: forty busy threads of the application delayed a log write by more
-than a second.  Only ``Worker.QUERY`` runs several calls at once.
+than a second.  Only ``Worker.QUERY`` and ``Worker.DECODE`` run several calls at once.
 
 Every batch of every node passes here on its way to the disk, so this path is short: one thread for each worker waits at
 a queue, and wakes the event loop through a socket pair.  That takes about half the CPU time of
@@ -47,7 +47,7 @@ QUICK_SECONDS = 0.0005
 
 Other machines may need the loop meanwhile, for ``trio.from_thread``."""
 
-USER_CODE = frozenset({Worker.SNAPSHOT, Worker.MACHINE, Worker.RESTORE, Worker.QUERY})
+USER_CODE = frozenset({Worker.SNAPSHOT, Worker.MACHINE, Worker.RESTORE, Worker.QUERY, Worker.DECODE})
 """Workers that run code of the state machine."""
 
 _FROM_THREAD: Any = getattr(sys.modules.get("trio._threads"), "PARENT_TASK_DATA", threading.local())
@@ -67,6 +67,7 @@ class WorkerThreads:
         self._machine = machine
         self._limiters = {worker: trio.CapacityLimiter(1) for worker in USER_CODE}
         self._limiters[Worker.QUERY].total_tokens = QUERIES_AT_ONCE
+        self._limiters[Worker.DECODE].total_tokens = QUERIES_AT_ONCE
         self._threads: dict[Worker, _WorkerThread] = {}
         try:
             for worker in Worker:

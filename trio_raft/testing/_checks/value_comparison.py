@@ -19,6 +19,8 @@ from functools import lru_cache
 from types import BuiltinFunctionType, FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any
 
+from trio_raft._values.sql_rows import is_row_class
+
 Parts = Mapping[str, str]
 """The description of each part of a value, by its place."""
 
@@ -67,7 +69,7 @@ def _look_into(value: Any) -> tuple[str, Iterator[tuple[str, Any]]]:
     cls = _class_of(value)
     if issubclass(cls, Mapping):
         return _count(value), ((f"[{_as_text(key)}]", item) for key, item in list(value.items()))
-    if issubclass(cls, list | tuple | deque):
+    if issubclass(cls, list | tuple | deque) or is_row_class(cls):
         return _count(value), ((f"[{number}]", item) for number, item in enumerate(value))
     if issubclass(cls, set | frozenset):
         return _count(value), ((f"{{{_as_text(item)}}}", True) for item in list(value))

@@ -289,6 +289,9 @@ class SimulatedWorkers:
         self._frozen = True
 
     async def __call__(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        if worker is Worker.DECODE:  # It is the caller's work, so no fault of the node may hold it up.
+            await trio.lowlevel.checkpoint()
+            return function(*args)
         turn = self._turns[worker]
         try:
             turn.acquire_nowait()
