@@ -25,7 +25,8 @@ USE_REAL_FILES = (
     # No simulation has a control socket, runs backup or lock, or copies the files of a user's machine.
     *("_control/address.py", "_cli/cluster/backup.py", "_cli/store/lock.py", "testing/_world/machine_files.py"),
     "_cli/worker/processes/",  # Pipes and /proc.
-    *("_sqlite/database.py", "_sqlite/snapshots.py"),  # SQLite's files are real, also in a simulation.
+    # SQLite's files are real, also in a simulation.
+    *("_sqlite/database.py", "_sqlite/snapshots.py", "_sqlite/owned_file.py", "_sqlite/descriptors.py"),
 )
 READ_REAL_FILES = ("_settings/config.py", "_transport/credentials.py", "monitoring/_application.py")
 

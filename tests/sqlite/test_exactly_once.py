@@ -362,9 +362,9 @@ async def test_a_file_that_is_replaced_answers_nothing_and_loses_nothing(one_nod
                 await node.query(Ledger.balance())
             with pytest.raises(trio_raft.SnapshotUnavailable):
                 await node.snapshot()
-            node.submit_nowait(Ledger.deposit())
+            node.submit_nowait(Ledger.scan())
             await trio.sleep_forever()
-    assert await balance_after_start(one_node, path) == 3
+    assert await balance_after_start(one_node, path) == 2
 
 
 async def test_a_checkpoint_of_another_program_stops_nothing(one_node, path):

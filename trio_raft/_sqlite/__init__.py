@@ -5,6 +5,8 @@
 * ``own_tables.py``: what that file says about itself, and whether a node may use it.
 * ``owned_file.py``: its lock, its checkpoints, and the proof that it is whole.
 * ``writer.py``: commands as savepoints in a shared transaction.
+* ``results.py``: a result must fit its annotation.
+* ``descriptors.py``: waits when SQLite cannot open a temporary file.
 * ``migrations.py``: runs the new ones, and refuses edited ones.
 * ``switching.py``: a switch of the version, and its trial.
 * ``probes.py``: ``next_expiry`` and ``status_figures``.

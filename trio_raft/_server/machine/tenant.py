@@ -7,6 +7,7 @@ from typing import Any
 from trio_raft._calls.database_hooks import Claim, DatabaseHooks
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.core.tenancy import Tenancy
+from trio_raft._server.machine.claims import release_machine
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import is_wrong_thread
 from trio_raft._types.entry import LogIndex
@@ -39,6 +40,12 @@ class Tenant:
         self.is_opened = True
         if isinstance(machine, DatabaseHooks):
             await self._in_thread(machine._raft_claim, claim)  # noqa: SLF001
+        index = await self._ask_applied_index()
+        if index is not None:
+            release_machine(self._machine)
+        return index
+
+    async def _ask_applied_index(self) -> LogIndex | None:
         if not self._machine.runs_in_thread:
             return self._machine.applied_index()
         try:
