@@ -245,11 +245,31 @@ def test_a_probe_may_be_the_first_to_read_a_virtual_table(path, probe, table):
 
 
 @pytest.mark.parametrize("expression", ["date('now')", "date()", "current_date"])
-def test_only_the_figures_have_a_present_time(expression):
+def test_the_present_time_of_a_probe_without_a_node(expression):
     machine = probing(lambda db: db.execute(f"select {expression}").fetchone()[0])(":memory:")
     assert list(machine.status_figures(86400.0)) == ["1970-01-02"]
-    with pytest.raises(sqlite3.NotSupportedError, match="no present time"):
-        machine.next_expiry()
+    machine.entry = trio_raft.Committed(1, 1, None, 2 * 86400.0)
+    assert machine.next_expiry() == "1970-01-03"
+
+
+async def test_next_expiry_has_the_time_of_the_state_after_a_restart_and_a_restore(raft_cluster):
+    class Periodic(with_migrations("create table ticks (at)")):
+        def next_expiry(self):
+            return self.db.execute("select (strftime('%s', 'now') / 10 + 1) * 10").fetchone()[0]
+
+        def expire(self, time):
+            self.db.execute("insert into ticks values (?)", (int(time) // 10,))
+
+    async with raft_cluster(Periodic) as cluster:
+        await cluster.wait_leader()
+        for options in ({}, {"disk": "wiped"}):
+            await trio.sleep(20)
+            await cluster.nodes["n1"].snapshot()
+            await cluster.restart("n1", **options)
+        await trio.sleep(20)
+        ticks = [at for (at,) in await cluster.nodes["n1"].query(Sql.rows("select at from ticks"))]
+        assert len(ticks) >= 6
+        assert ticks == list(range(ticks[0], ticks[-1] + 1))
 
 
 @PROBES

@@ -76,7 +76,7 @@ class DatabaseHooks:
         """Run the migrations up to the entry's version, and ``switch_version``.  Raises what they raise."""
 
     @abstractmethod
-    def _raft_take_second_format(self, index: LogIndex) -> None:
+    def _raft_take_second_format(self, entry: Committed[None]) -> None:
         """Its rules hold after this entry.  Raises StorageError."""
 
     @abstractmethod

@@ -234,12 +234,13 @@ class Database:
         if due:
             patiently(Switch(self.writer, self._definition.migrations, due, entry, hook).run)
 
-    def take_second_format(self, index: LogIndex) -> None:
+    def take_second_format(self, entry: Committed[None]) -> None:
         writer = self.writer
         if not writer.db.has_second_format:
             writer.commit()  # Earlier commands must not be repeated under its rules.
             writer.db.has_second_format = True
-            writer.store(index)
+            with writer.method(entry, "format"):
+                pass
             writer.commit()
 
     def has_tables(self) -> bool:

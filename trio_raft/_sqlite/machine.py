@@ -176,8 +176,8 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
         finally:
             object.__setattr__(self, "state_version", in_force)
 
-    def _raft_take_second_format(self, index: LogIndex) -> None:
-        self._raft_open().take_second_format(index)
+    def _raft_take_second_format(self, entry: Committed[None]) -> None:
+        self._raft_open().take_second_format(entry)
 
     def _raft_patiently(self, call: Callable[[], None]) -> None:
         from trio_raft._sqlite.descriptors import patiently  # noqa: PLC0415

@@ -14,7 +14,7 @@ from trio_raft._sqlite.connection import Connection, code_of
 
 FIRST_FORMAT = 1
 SECOND_FORMAT = 2
-"""The same tables, with other rules for outcomes.  A cluster switches to it at one entry (``_calls/versions.py``)."""
+"""It has the column ``time``, and other rules for outcomes.  A switch brings it (``_calls/versions.py``)."""
 
 PAGE_BYTES = 4096
 """The same on all members, because a restore cannot change it."""
@@ -30,8 +30,14 @@ TABLES = (
     f"insert into _trio_raft (id, format, applied) values (0, {FIRST_FORMAT}, 0)",
 )
 
-STORE_INDEX = "replace into _trio_raft values (0, ?, ?, ?, ?, ?, ?)"
-"""No update: this must reset ``last_insert_rowid()``, which would otherwise tell whether the member has restarted."""
+STORE_INDEX = f"replace into _trio_raft (id, {_COLUMNS}) values (0, ?, ?, ?, ?, ?, ?)"
+"""Before a method.  No update: this must reset ``last_insert_rowid()``, which would tell whether the member has
+restarted."""
+
+STORE_TIME = "update _trio_raft set time = ?"
+"""After that, in the second format."""
+
+STORE_LABEL = f"update _trio_raft set ({_COLUMNS}) = (?, ?, ?, ?, ?, ?)"
 
 READ_INDEX = "select applied from _trio_raft"
 
@@ -89,6 +95,22 @@ def create_tables(db: Connection) -> None:
         for statement in TABLES:
             db.run(statement)
     db.run("commit")
+
+
+def add_time(db: Connection) -> None:
+    """Unless the column is there.  Raises sqlite3.Error."""
+    if not _has_time(db):
+        db.run("alter table _trio_raft add column time")
+
+
+def time_of_state(db: Connection) -> float:
+    """The log time of the last method that was not rolled back.  Raises sqlite3.Error."""
+    [(time,)] = db.run("select time from _trio_raft") if _has_time(db) else [(None,)]
+    return float(time or 0)
+
+
+def _has_time(db: Connection) -> bool:
+    return bool(db.run("select 1 from pragma_table_info('_trio_raft') where name = 'time'"))
 
 
 def require_owner(db: Connection, label: Label, owner: Owner) -> None:

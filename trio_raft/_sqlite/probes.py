@@ -5,8 +5,10 @@ Each member calls them at other times, and a different number of times.
     their SQL                                 in ``next_expiry``    in ``status_figures``
     a write                                   is refused            is refused
     ``changes()``, ``last_insert_rowid()``    is refused            is refused
-    ``'now'``, ``current_timestamp``          is refused            is its argument ``time``
+    ``'now'``, ``current_timestamp``          is the state's time   is its argument ``time``
     ``random()``                              gives the same numbers in each call
+
+The state's time is that of the last command, expiry or switch that was not rolled back.  It is stored with the rows.
 
 House rule: a probe finds nothing on the connection that an earlier method has left, and leaves nothing there.
 """
@@ -56,7 +58,10 @@ def _guard(cls: type, base: type, hook: str, probe: Callable[..., Any], *, witho
 
 
 def _next_expiry(db: "WriteConnection", call: "partial[Any]") -> Any:
-    return db.probe(call, None) if db.has_second_format else call()
+    if not db.has_second_format:
+        return call()
+    machine = call.args[0]
+    return db.probe(call, machine.entry.time if machine._raft_database.is_without_node else None)  # noqa: SLF001
 
 
 def _status_figures(db: "WriteConnection", call: "partial[Any]") -> Any:

@@ -20,7 +20,7 @@ from trio_raft._log_text import with_log_text
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.integrity import passes
 from trio_raft._sqlite.migrations import scripts_in
-from trio_raft._sqlite.own_tables import FIRST_FORMAT, PAGE_BYTES, SECOND_FORMAT, STORE_INDEX, TABLES, Label
+from trio_raft._sqlite.own_tables import FIRST_FORMAT, PAGE_BYTES, SECOND_FORMAT, STORE_LABEL, TABLES, Label
 from trio_raft._sqlite.readers import Pin
 
 NAME = "trio_raft.ReplicatedSQLite"
@@ -97,7 +97,7 @@ def restore(db: Connection, file: Iterable[bytes], label: Label) -> None:
         with copy.open("wb") as output:
             output.writelines(file)
         with closing(_without_journal(copy)) as source:
-            source.execute(STORE_INDEX, label)
+            source.execute(STORE_LABEL, label)
             _copy(source, db)
 
 
@@ -107,7 +107,7 @@ def empty(db: Connection, label: Label) -> None:
         source.execute(f"pragma page_size = {PAGE_BYTES}")
         for statement in TABLES:
             source.execute(statement)
-        source.execute(STORE_INDEX, label)
+        source.execute(STORE_LABEL, label)
         _copy(source, db)
 
 

@@ -21,6 +21,7 @@ from typing import Any, NoReturn, TypeVar
 from trio_raft._errors import text_of
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.connection import Connection, code_of, host_error, is_from_module
+from trio_raft._sqlite.own_tables import time_of_state
 from trio_raft._sqlite.permissions import WRITES, refusal_in_command, refusal_in_probe
 from trio_raft._sqlite.schema import HIGHEST_ROWID, Schema, schema_rows
 
@@ -31,10 +32,6 @@ MOST_STATEMENTS = 1000
 
 _NO_HIGHEST_ROWID = f"the rowid {HIGHEST_ROWID} is refused, because SQLite would choose random ones after it"
 _FOREIGN_KEYS_ADVICE = "all members must change pragma foreign_keys at one entry. Put it into a migration"
-_NO_PRESENT = (
-    "next_expiry must depend only on the rows, so it has no present time. Store the time in a command or in expire, "
-    "and read it here"
-)
 
 _PROBE_MARK = "/* trio_raft probe */ "
 """With it, a probe finds no statement of a command in Python's cache, which would pass unjudged."""
@@ -98,7 +95,7 @@ class WriteConnection(Connection):
             raise host_error(error, self.path) from error
 
     def probe(self, call: Callable[[], T], time: float | None) -> T:
-        """Call a hook that only reads (``probes.py``).  ``time``: what ``'now'`` means, or None to refuse it."""
+        """Call a hook that only reads (``probes.py``).  ``time``: what ``'now'`` means; None for the state's time."""
         self.begin_entry(self.time, functions.Draws(0, 0.0, "probe"))
         self._is_in_probe = True
         self._probe_time = time
@@ -251,8 +248,15 @@ class WriteConnection(Connection):
         if not self._is_in_probe:
             return super()._now()
         if self._probe_time is None:
-            self._refuse(_NO_PRESENT)
+            self._probe_time = self._time_of_state()
         return self._builtins.moment(self._probe_time)
+
+    def _time_of_state(self) -> float:
+        try:
+            return time_of_state(self)
+        except sqlite3.Error as error:
+            self.failure = host_error(error, self.path)  # SQLite would report it like any mistake in SQL.
+            raise
 
     def _note_collation_failed(self, error: Exception) -> None:
         if self.failure is None:

@@ -26,7 +26,16 @@ from trio_raft._sqlite.connection import extended_code_of, host_error
 from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.functions import Draws
 from trio_raft._sqlite.integrity import passes
-from trio_raft._sqlite.own_tables import FIRST_FORMAT, READ_INDEX, SECOND_FORMAT, STORE_INDEX, Label
+from trio_raft._sqlite.own_tables import (
+    FIRST_FORMAT,
+    READ_INDEX,
+    SECOND_FORMAT,
+    STORE_INDEX,
+    STORE_LABEL,
+    STORE_TIME,
+    Label,
+    add_time,
+)
 from trio_raft._sqlite.owned_file import OwnedFile
 from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft.abc import Committed
@@ -45,6 +54,8 @@ class Writer:
         """The index that the file has.  Any thread may read this."""
         self._applied = label.applied
         """The index that it will have after the commit."""
+        self._has_time = False
+        """Is it certain that the label has that column?"""
         self._is_in_batch = False
         self._repeats: list[Callable[[], object]] = []
         """Each applies a command of the open transaction again."""
@@ -123,7 +134,7 @@ class Writer:
     def store(self, index: int) -> None:
         """Write the label, with this index."""
         self.begin()
-        self._run(STORE_INDEX, self.label_at(index))
+        self._run(STORE_LABEL, self.label_at(index))
         self._applied = index
 
     def label_at(self, index: int) -> Label:
@@ -134,6 +145,7 @@ class Writer:
         self.label = label
         self.committed = label.applied
         self._applied = label.applied
+        self._has_time = False
         self.db.has_second_format = label.format == SECOND_FORMAT
         self.db.note_schema_changed()
         with reporting_faults(self.db.path):
@@ -142,6 +154,11 @@ class Writer:
     # ------------------------------------------------------------------------------------ one method
 
     def _begin_method(self, entry: Committed[Any], purpose: str) -> None:
+        if self.db.has_second_format and not self._has_time:
+            self.commit()
+            with reporting_faults(self.db.path):
+                add_time(self.db)
+            self._has_time = True
         if self.db.needs_reload:
             self.commit()
             with reporting_faults(self.db.path):
@@ -149,6 +166,8 @@ class Writer:
         self.begin()
         self._run("savepoint _trio_raft")
         self._run(STORE_INDEX, self.label_at(entry.index))  # That also resets ``last_insert_rowid()``.
+        if self.db.has_second_format:
+            self._run(STORE_TIME, [entry.time])
         self.db.begin_entry(entry.time, Draws(entry.index, entry.time, purpose))
 
     def _finish_method(self) -> None:

@@ -446,7 +446,7 @@ class Applier(Generic[CommandT, ResultT]):
         """False if the entry is a switch of the version, which the task must prepare first."""
         version = switch_in(record)
         if version and has_second_format(record):
-            self._switches.take_second_format(index)
+            self._switches.take_second_format(index, term, self._seconds)
         if version <= self._switches.version:
             self._server.versions.code.require_same_migrations(record)
             self._capture_at_mark(index, record, time)

@@ -21,7 +21,7 @@ from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.lifetime import migrate
 from trio_raft._server.machine.versioning import set_version
-from trio_raft._types.entry import LogIndex
+from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed, SnapshotMeta, StateMachine
 
 FOUNDING_ENTRIES = 2
@@ -73,11 +73,11 @@ class Switches:
         self.is_just_applied = True
         return True
 
-    def take_second_format(self, index: LogIndex) -> None:
+    def take_second_format(self, index: LogIndex, term: Term, time: float) -> None:
         """Before the switch at this index is applied.  Runs where the machine is called.  Raises StorageError."""
         machine: object = self._machine
         if index > self._stored_through and isinstance(machine, DatabaseHooks):
-            machine._raft_take_second_format(LogIndex(index - 1))  # noqa: SLF001
+            machine._raft_take_second_format(Committed(LogIndex(index - 1), term, None, time))  # noqa: SLF001
 
     async def prepare(self) -> None:
         """Raises IncompatibleVersion if the machine is older than the switch that is ahead."""
