@@ -2,6 +2,8 @@
 
 import inspect
 from collections.abc import Callable
+from functools import wraps
+from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 import attrs
@@ -43,6 +45,7 @@ class Method:
         self.call_class = self._make_call_class()
         self._by_place = [each.name for each in self.parameters if each.kind is not each.KEYWORD_ONLY]
         self._by_name = [each.name for each in self.parameters if each.kind is each.KEYWORD_ONLY]
+        self._checking = self._make_checking()
         self.__doc__ = function.__doc__
 
     def _make_call_class(self) -> type[Any]:
@@ -79,9 +82,20 @@ class Method:
 
     def _bound(self, instance: object, owner: type | None) -> Any:
         bound = self.function.__get__(instance, owner)
-        if isinstance(instance, DatabaseHooks):
-            return instance._raft_checking(self.name, bound)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
-        return bound
+        if not isinstance(instance, DatabaseHooks) or instance._raft_checking(self.name, bound) is bound:  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+            return bound
+        return MethodType(self._checking, instance)
+
+    def _make_checking(self) -> Callable[..., Any]:
+        """It asks again at each call, because a program may keep a bound method until a node has the instance."""
+
+        @wraps(self.function)
+        def call(machine: DatabaseHooks, /, *arguments: Any, **named: Any) -> Any:
+            bound = self.function.__get__(machine, type(machine))
+            checking = machine._raft_checking(self.name, bound)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+            return checking(*arguments, **named)
+
+        return call
 
 
 class CommandMethod(Method, Generic[P, ResultT]):

@@ -143,6 +143,18 @@ class Connection(sqlite3.Connection):
         if failure is not None:
             raise failure
 
+    @contextmanager
+    def _apart(self) -> Iterator[None]:
+        """Keep the present cursors and factories, as those of a unit test, from a method that ends in the block."""
+        cursors = self._cursors
+        factories = self.row_factory, self.text_factory
+        self._cursors = weakref.WeakSet[Cursor]()
+        try:
+            yield
+        finally:
+            self._cursors = cursors
+            self.row_factory, self.text_factory = factories
+
     def shut(self) -> None:
         """Close it.  Idempotent."""
         self._builtins.close()
@@ -310,11 +322,11 @@ class Connection(sqlite3.Connection):
         _only_if_trusted("create_function")(self, name, narg, call, deterministic=deterministic)
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Any) -> None:
-        factory = reporting_aggregate(aggregate_class, self._note_callback_failed)
+        factory = reporting_aggregate(aggregate_class, self._note_aggregate_failed)
         _only_if_trusted("create_aggregate")(self, name, n_arg, factory)
 
     def create_window_function(self, name: str, num_params: int, aggregate_class: Any, /) -> None:
-        factory = None if aggregate_class is None else reporting_aggregate(aggregate_class, self._note_callback_failed)
+        factory = None if aggregate_class is None else reporting_aggregate(aggregate_class, self._note_aggregate_failed)
         _only_if_trusted("create_window_function")(self, name, num_params, factory)
 
     def create_collation(self, name: str, callback: Any, /) -> None:
@@ -322,9 +334,9 @@ class Connection(sqlite3.Connection):
             try:
                 return callback(one, other)
             except Exception as error:
-                self._note_callback_failed(error)
                 if not self.has_second_format:
                     raise
+                self._note_callback_failed(error)
                 self._note_collation_failed(error)
                 return 0  # Python would run further callbacks while the exception is pending, and may lose it.
 
@@ -333,6 +345,10 @@ class Connection(sqlite3.Connection):
     def _note_callback_failed(self, error: Exception) -> None:
         if is_of_this_host(error):  # SQLite would report it like any mistake in SQL, or not at all.
             self.failure = error
+
+    def _note_aggregate_failed(self, error: Exception) -> None:
+        if self.has_second_format:  # Release 0.6.0 went on, and its log may have an entry that always raises this.
+            self._note_callback_failed(error)
 
     def _note_collation_failed(self, error: Exception) -> None:
         if self.collation_error is None:

@@ -8,7 +8,7 @@ import inspect
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import wraps
-from typing import Any
+from typing import Any, cast
 
 from trio_raft._calls.database_results import DatabaseResultCodec
 from trio_raft._log_text import with_log_text
@@ -30,12 +30,12 @@ def prepared(codec: DatabaseResultCodec, result: object) -> bytes | None:
 
 
 def checking(machine: object, method: Callable[..., Any], codec: DatabaseResultCodec) -> Callable[..., Any]:
-    """For a bound method of an instance that no node has.  Its outermost call raises TypeError for a misfit."""
+    """For one call of a bound method of an instance that no node has.  The outermost raises TypeError for a misfit."""
+    if _running.get() is machine:
+        return method
 
     @wraps(method)
     def call(*arguments: Any, **named: Any) -> Any:
-        if _running.get() is machine:
-            return method(*arguments, **named)
         token = _running.set(machine)
         try:
             result = method(*arguments, **named)
@@ -50,10 +50,24 @@ def checking(machine: object, method: Callable[..., Any], codec: DatabaseResultC
 def mark_hooks(cls: type, base: type) -> None:
     """Wrap those that a subclass of ``base`` defines, because a unit test may call them too."""
     for name in _HOOKS:
-        hook = inspect.getattr_static(cls, name)
-        is_plain = inspect.isfunction(hook) and not inspect.iscoroutinefunction(hook)
-        if is_plain and hook is not getattr(base, name):
+        owner = next(each for each in cls.__mro__ if name in vars(each))
+        hook = vars(owner)[name]
+        if not inspect.isfunction(hook) or inspect.iscoroutinefunction(hook) or hook is getattr(base, name):
+            continue
+        if owner is cls:
             setattr(cls, name, _marked(hook))
+        elif not issubclass(owner, base):  # A mixin, which other classes may share.
+            setattr(cls, name, _marked(_inherited(cls, name, hook)))
+
+
+def _inherited(cls: Any, name: str, hook: Callable[..., Any]) -> Callable[..., Any]:
+    """A copy of the hook in ``cls`` would hide the overrides of its siblings from a class that derives from both."""
+
+    @wraps(hook)
+    def call(self: Any, /, *arguments: Any, **named: Any) -> Any:
+        return getattr(cast("object", super(cls, self)), name)(*arguments, **named)
+
+    return call
 
 
 def _marked(hook: Callable[..., Any]) -> Callable[..., Any]:

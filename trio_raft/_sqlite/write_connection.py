@@ -100,10 +100,13 @@ class WriteConnection(Connection):
         self._is_in_probe = True
         self._probe_time = time
         try:
-            return call()
+            with self._apart():
+                try:
+                    return call()
+                finally:
+                    Connection.finish_method(self)
         finally:
             self._is_in_probe = False
-            Connection.finish_method(self)
 
     @property
     def total_changes(self) -> int:
