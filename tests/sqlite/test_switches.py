@@ -78,6 +78,23 @@ async def test_a_hook_that_needs_the_last_tables_still_works(one_node, path, cap
     assert "Guard each of its steps" in caplog.text
 
 
+@pytest.mark.parametrize("mistake", ["update people set gven = name", "insert into people values (1, 2, 3)"])
+@pytest.mark.parametrize("is_due", [lambda before, after: after == 3, lambda before, after: before < 3 <= after])
+async def test_the_old_way_hides_no_mistake_of_a_step(one_node, path, mistake, is_due):
+    class Wrong(First):
+        migrations = [PEOPLE, GIVEN, ""]
+
+        def switch_version(self, entry):
+            if is_due(self.state_version, entry.version):
+                self.db.execute(mistake)
+
+    async with one_node(First(path)) as node:
+        await node.propose(Sql.run("insert into people values ('ada')"))
+    with pytest.raises(trio_raft.ConfigurationError, match="switch_version has raised OperationalError"):
+        async with one_node(Wrong(path)):
+            pass
+
+
 async def test_the_second_format_waits_for_all_members(raft_cluster, monkeypatch):
     machine = with_migrations(PEOPLE, GIVEN)
     version = Sql.rows("select format from _trio_raft")

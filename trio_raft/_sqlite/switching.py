@@ -4,7 +4,9 @@ A switch is one transaction.  It passes through each version: first that version
 So each of them finds the tables and the rows that it was written for.
 
 Before the second format, all migrations run first, and ``switch_version`` once.  A class may have been written for
-that.  So if it fails one version at a time, the switch is rolled back, and made in that way.
+that, and its SQL then fails one version at a time.  Such a switch is rolled back, and made in the old way.
+
+House rule: the old way counts only if it runs every statement that the new one has tried.  So it hides no failure.
 """
 
 import logging
@@ -16,7 +18,6 @@ import attrs
 
 from trio_raft._errors import StorageError
 from trio_raft._log_text import foreign_log_text
-from trio_raft._replicated.failures import is_of_this_host
 from trio_raft._sqlite import migrations
 from trio_raft._sqlite.writer import Writer
 from trio_raft.abc import Committed
@@ -39,34 +40,38 @@ class Switch:
     entry: Committed[None]
     hook: Hook | None
     """None for a database without rows, which the machine does not have."""
+    is_trial: bool = False
 
     def run(self) -> None:
-        self._run(self._call_hook, is_stepwise=self.writer.db.has_second_format)
+        if len(self.numbers) == 1 or not (self.is_trial or self.writer.db.has_second_format):
+            with self._all_migrations():
+                self._finish(self.numbers.start)
+            return
+        try:
+            with self.writer.db.recording() as tried:
+                self._run_stepwise()
+        except (sqlite3.Error, migrations.MigrationFailed) as failure:
+            if not self._run_in_old_way(tried):
+                raise
+            logging.getLogger("trio_raft").warning(
+                "switching to version %d one version at a time has raised %s. So all migrations have run first, and "
+                "switch_version once. Guard each of its steps with self.state_version < N <= entry.version",
+                self.numbers.stop,
+                foreign_log_text(failure),
+            )
 
     def try_out(self) -> bool:
         """Run the migrations, and roll them back.  False if that was cut short."""
         with _bounded(self.writer.db) as was_cut_short:
             try:
-                with suppress(_TrialOver):
-                    self._run(_end_trial, is_stepwise=True)
+                with suppress(_Undo):
+                    attrs.evolve(self, is_trial=True).run()
             except StorageError:
                 if not was_cut_short():
                     raise
         return not was_cut_short()
 
-    def _run(self, finish: Callable[[int, int], None], *, is_stepwise: bool) -> None:
-        """``finish`` follows the last migration."""
-        if not is_stepwise or len(self.numbers) == 1:
-            self._at_once(finish)
-            return
-        try:
-            self._stepwise(finish)
-        except Exception as error:
-            if not _is_programs_own(error):
-                raise
-            self._at_once_after(error, finish)
-
-    def _stepwise(self, finish: Callable[[int, int], None]) -> None:
+    def _run_stepwise(self) -> None:
         *earlier, last = self.numbers
         with self.writer.migrating(self.entry):
             for number in earlier:
@@ -74,46 +79,43 @@ class Switch:
                 self._call_hook(number, number + 1)
             migrations.run(self.writer.db, self.scripts, [last])
             migrations.check_foreign_keys(self.writer.db, last)
-            finish(last, last + 1)
+            self._finish(last)
 
-    def _at_once(self, finish: Callable[[int, int], None]) -> None:
+    def _run_in_old_way(self, tried: set[int]) -> bool:
+        """False, and without an effect, if SQL fails again, or one of these statements is left out."""
+        try:
+            with self.writer.db.recording() as done, self._all_migrations():
+                self._call_hook(self.numbers.start, self.numbers.stop)
+                if not tried <= done:
+                    raise migrations.MigrationFailed("a statement was left out")
+                self._end_if_trial()
+        except (sqlite3.Error, migrations.MigrationFailed):
+            return False
+        return True
+
+    @contextmanager
+    def _all_migrations(self) -> Iterator[None]:
+        """The block follows them, in their transaction."""
         with self.writer.migrating(self.entry):
             migrations.run(self.writer.db, self.scripts, self.numbers)
             migrations.check_foreign_keys(self.writer.db, self.numbers[-1])
-            finish(self.numbers.start, self.numbers.stop)
+            yield
 
-    def _at_once_after(self, failure: Exception, finish: Callable[[int, int], None]) -> None:
-        """If the class fails in this way too, the first failure is the one to correct."""
-        try:
-            self._at_once(finish)
-        except Exception as error:
-            if not _is_programs_own(error):
-                raise
-            raise failure from failure.__cause__
-        logging.getLogger("trio_raft").warning(
-            "switching to version %d one version at a time has raised %s. So all migrations have run first, and "
-            "switch_version once. Guard each of its steps with self.state_version < N <= entry.version",
-            self.numbers.stop,
-            foreign_log_text(failure),
-        )
+    def _finish(self, before: int) -> None:
+        self._end_if_trial()  # No migration needs the last call of the hook.
+        self._call_hook(before, self.numbers.stop)
+
+    def _end_if_trial(self) -> None:
+        if self.is_trial:
+            raise _Undo
 
     def _call_hook(self, before: int, after: int) -> None:
         if self.hook is not None:
             self.hook(before, attrs.evolve(self.entry, version=after))
 
 
-class _TrialOver(BaseException):
-    """Rolls the trial back."""
-
-
-def _end_trial(_before: int, _after: int) -> None:
-    """No migration needs the last call of the hook."""
-    raise _TrialOver
-
-
-def _is_programs_own(error: Exception) -> bool:
-    """Then every member has it."""
-    return not isinstance(error, StorageError) and not is_of_this_host(error)
+class _Undo(BaseException):
+    """Rolls a trial back."""
 
 
 @contextmanager

@@ -14,7 +14,8 @@ Beside the refusals in ``permissions.py``, it prevents these:
 
 import sqlite3
 import threading
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
@@ -61,6 +62,7 @@ class WriteConnection(Connection):
         """Those that it writes, also by triggers.  The key is the hash of its text."""
         self._checked_statements: set[int] = set()
         """Those of ``executemany`` that fit the present schema."""
+        self._recorded: set[int] | None = None
         self._builds_index = False
         self._changes_before = 0
         sqlite3.Connection.create_function(self, "random", 0, self._random)
@@ -156,9 +158,20 @@ class WriteConnection(Connection):
         if self._is_in_probe:
             sql = _PROBE_MARK + sql
         super().begin_statement(sql)
+        if self._recorded is not None and len(self._recorded) < MOST_STATEMENTS and not self.is_migrating:
+            self._recorded.add(self.statement)
         self.current_schema()
         self._builds_index = False
         return sql
+
+    @contextmanager
+    def recording(self) -> Iterator[set[int]]:
+        """Yields the hashes of the first statements that the block begins, other than those of migrations."""
+        self._recorded = set()
+        try:
+            yield self._recorded
+        finally:
+            self._recorded = None
 
     def check_before_rows(self, sql: str) -> None:
         """Without a row, SQLite would not notice that the table of a cached statement is gone."""
