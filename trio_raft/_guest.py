@@ -9,6 +9,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+import trio
+
 from trio_raft._calls.arguments import copy_of
 from trio_raft._calls.machine_types import (
     Answers,
@@ -23,7 +25,7 @@ from trio_raft._calls.machine_types import (
     query_types,
     result_type,
 )
-from trio_raft._calls.method_results import for_caller
+from trio_raft._calls.method_results import for_caller, for_caller_in_thread, is_large
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._client.client import Client, take_command, take_question
@@ -47,7 +49,6 @@ __all__ = [
     "Host",
     "StoreHooks",
     "declarations",
-    "for_caller",
 ]
 
 GuestT = TypeVar("GuestT")
@@ -113,8 +114,17 @@ class GuestCalls(_Outcomes):
         self.take_question: Callable[[Any], Any]
         if isinstance(source, Client):
             self.take_command, self.take_question = partial(take_command, source), partial(take_question, source)
+            self._run_blocking = source._members.run_blocking  # noqa: SLF001
         else:
             self.take_command, self.take_question = source._encoder.take, copy_of  # noqa: SLF001
+            self._run_blocking = source._run_blocking  # noqa: SLF001
+
+    async def for_caller(self, result: Any) -> Any:
+        """A cancel waits for the decoding of a large result, because the outcome is known."""
+        if not is_large(result):
+            return for_caller(result)
+        with trio.CancelScope(shield=True):
+            return await for_caller_in_thread(result, self._run_blocking)
 
     @classmethod
     def of(cls, source: "Node[Any] | Client[Any]") -> "GuestCalls | None":

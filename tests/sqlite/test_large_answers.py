@@ -12,6 +12,7 @@ import trio
 
 import trio_raft
 import trio_raft.aio
+import trio_raft.store
 import trio_raft.sync
 from tests.support.scenario import running_scenario
 from trio_raft import command, query
@@ -77,6 +78,23 @@ async def test_only_a_large_result_is_decoded_in_a_thread(one_node, config, path
                 assert orders(count) == await ticket.wait()
             assert orders(count) == await session.propose(Shop.archive(count), key=await session.new_key())
             assert [thread is threading.current_thread() for thread in decoders] == [count == 1] * 6
+
+
+async def test_a_machine_beside_the_store_has_its_large_results_decoded_in_a_thread(config, decoders):
+    class Guest(trio_raft.Replicated):
+        @query
+        def export(self, count: int) -> list[Order]:
+            return orders(count)
+
+        @command
+        def archive(self, count: int) -> list[Order]:
+            return orders(count)
+
+    async with trio_raft.store.open_store(config, machine=Guest()) as store:
+        for count in (1, MANY):
+            assert orders(count) == await store.propose(Guest.archive(count))
+            assert orders(count) == await store.query(Guest.export(count))
+    assert [thread is threading.current_thread() for thread in decoders] == [True, True, False, False]
 
 
 async def test_a_large_result_outlasts_its_simulated_node(tmp_path, autojump_clock):

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 import trio_raft
 from trio_raft import Client
-from trio_raft._guest import Answers, GuestCalls, for_caller
+from trio_raft._guest import Answers, GuestCalls
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._client.refusals import is_unknown_class
 from trio_raft.store._format.own import LocalQuery, OwnMachineCommand, OwnMachineQuery
@@ -55,7 +55,7 @@ class OwnCalls:
         async def propose() -> Any:
             with _name_missing_machine():
                 [outcome] = await self._calls.propose_as_is(taken)
-            return for_caller(guest.results.decode(outcome))
+            return await guest.for_caller(guest.results.decode(outcome))
 
         return propose
 
@@ -67,6 +67,6 @@ class OwnCalls:
         async def ask() -> Any:
             with _name_missing_machine():
                 answer = await self._calls.query_as_is(taken)
-            return for_caller(answer if is_local else guest.answers.decode(answer[0]))
+            return await guest.for_caller(answer if is_local else guest.answers.decode(answer[0]))
 
         return ask
