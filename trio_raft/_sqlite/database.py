@@ -53,7 +53,7 @@ class Database:
             needed = ".".join(map(str, OLDEST_SQLITE))
             raise ConfigurationError("", f"Python has SQLite {sqlite3.sqlite_version}. Install {needed} or later")
         self._definition = definition
-        self.readers = Readers(self._connect_reader, self._require_in_place)
+        self.readers = Readers(self._connect_reader, self._require_in_place, self._least_index)
         self.writer = self._open_writer()
         self.connection: Connection = self.writer.db
         """What the program gets outside a query."""
@@ -109,6 +109,10 @@ class Database:
         if self.writer.file is not None:
             self.writer.file.require_in_place()
 
+    def _least_index(self) -> int:
+        """Without a node, the file may belong to somebody else."""
+        return 0 if self.writer.file is None else self.writer.committed
+
     # ------------------------------------------------------------------------------------ for a node
 
     def applied_index(self) -> LogIndex:
@@ -160,7 +164,7 @@ class Database:
         writer.continue_from(label.owned_by(owner))
         writer.store(label.applied)
         writer.commit()
-        file.begin()
+        file.begin(writer.label)
 
     def _empty(self, file: OwnedFile, label: own_tables.Label) -> own_tables.Label:
         logging.getLogger("trio_raft").warning(
@@ -277,8 +281,7 @@ class Database:
             snapshots.restore(writer.db, contents.file, label)
             writer.continue_from(label)
             if writer.file is not None:
-                writer.file.note_committing(state.index)
-                writer.file.note_committed()
+                writer.file.note_restored(state.index)
         self._note_tables()
 
     # ------------------------------------------------------------------------------------ without a node

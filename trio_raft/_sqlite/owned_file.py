@@ -17,7 +17,8 @@ import errno
 import os
 import sqlite3
 import threading
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -61,7 +62,11 @@ class OwnedFile:
         self._low = Stage(0, 0)
         """The main file has no page of an earlier state."""
         self._latest = Stage(0, 0)
+        self._incarnation: str | None = None
+        """Of the owner."""
         self._is_replaced = False
+        self._is_past_note = False
+        """Another program has run a checkpoint.  Until our next one, a start would not believe the main file."""
         self._changing_main = threading.Lock()
         [(pages,)] = db.run("pragma wal_autocheckpoint")  # The program may have tuned it.
         self._usual_wal_bytes = min(pages * _FRAME_BYTES or LONG_WAL_BYTES, LONG_WAL_BYTES)
@@ -81,7 +86,8 @@ class OwnedFile:
     def is_whole(self, label: Label) -> bool:
         """Call this before the first write.  Reads only a few pages.  Raises LogCorrupt, too."""
         whole = self._stage(label.applied)
-        main = self._stage_of_main(label)
+        self._incarnation = label.incarnation
+        main = self._stage_of_main()
         noted = self._notes.read()
         self._low = main or Stage(0, 0)
         self._latest = whole
@@ -108,16 +114,17 @@ class OwnedFile:
         self._main = self._db.path.stat()
         self._note_finished()
 
-    def begin(self) -> None:
+    def begin(self, label: Label) -> None:
         """The file is whole.  The note may be missing, or older than the checkpoint of another program."""
+        self._incarnation = label.incarnation
         self._checkpoint(wait_seconds=0)
 
     def _stage(self, applied: int) -> Stage:
         [(schema_version,)] = self._db.run("pragma schema_version")
         return Stage(applied, schema_version)
 
-    def _stage_of_main(self, label: Label | None = None) -> Stage | None:
-        """Without the WAL.  None if the main file is damaged, or has the rows of another owner than this label."""
+    def _stage_of_main(self) -> Stage | None:
+        """Without the WAL.  None if the main file is damaged, or has the rows of another owner."""
         try:
             with closing(sqlite3.Connection(f"{self._db.path.as_uri()}?immutable=1", uri=True)) as main:
                 main.execute("pragma writable_schema = on")  # It may be in the middle of a checkpoint.
@@ -129,11 +136,11 @@ class OwnedFile:
             if isinstance(error, sqlite3.Error) and lacks_descriptors(error, self._db.path):
                 raise host_error(error, self._db.path) from error
             return None
-        is_foreign = applied and label is not None and incarnation != label.incarnation
+        is_foreign = applied and incarnation != self._incarnation
         return None if is_foreign else Stage(applied, schema_version)
 
     def _has_wal(self) -> bool:
-        [(_, frames, _)] = self._db.run("pragma wal_checkpoint(passive)")
+        [(_, frames, _)] = self._db.run("pragma main.wal_checkpoint(passive)")
         return bool(frames)
 
     # ------------------------------------------------------------------------------------ while the node runs
@@ -151,7 +158,7 @@ class OwnedFile:
                 self._is_replaced = True
             if not self._is_replaced:
                 return wal.st_size
-        raise OSError(errno.ESTALE, "it or its -wal was removed or replaced while the node ran", str(self._db.path))
+        raise replaced(self._db.path)
 
     def _is_overwritten(self, found: os.stat_result) -> bool:
         """The main file has changed.  A checkpoint of another program does no harm."""
@@ -160,13 +167,25 @@ class OwnedFile:
         try:
             main = self._stage_of_main()
             self._main = found
+            self._is_past_note = True
             return main is None or not _is_between(main, self._low, self._latest)
         finally:
             self._changing_main.release()
 
-    def note_committing(self, applied: int) -> None:
-        """Before the commit, because another program's checkpoint may follow it at once."""
+    @contextmanager
+    def committing(self, applied: int) -> Iterator[None]:
+        """The new state counts before the block commits, because another program's checkpoint may follow at once."""
+        before = self._latest
         self._latest = self._stage(applied)
+        try:
+            yield
+        except sqlite3.Error:
+            self._latest = before
+            raise
+
+    def note_restored(self, applied: int) -> None:
+        self._latest = self._stage(applied)
+        self.note_committed()
 
     def note_committed(self) -> None:
         size = self.require_in_place()
@@ -174,9 +193,13 @@ class OwnedFile:
             self._tried_wal_bytes = 0
         # Readers may keep it from beginning anew, and each attempt costs a note.
         is_long = size > max(self._usual_wal_bytes, self._tried_wal_bytes * 5 // 4)
-        if is_long and self._low != self._latest:  # Otherwise the note would call the checkpoint finished.
+        if self._low == self._latest:
+            return  # The note would call the checkpoint finished.
+        if is_long:
             self._tried_wal_bytes = size
             self._shorten_wal(size)
+        elif self._is_past_note:
+            self._checkpoint(wait_seconds=0)
 
     def _shorten_wal(self, size: int) -> None:
         if size < LONG_WAL_BYTES:
@@ -195,6 +218,7 @@ class OwnedFile:
         with self._changing_main:
             is_finished = self._copy_wal(wait_seconds=wait_seconds)
             self._main = self._db.path.stat()
+            self._is_past_note = False
         if is_finished:
             self._note_finished()
 
@@ -206,6 +230,8 @@ class OwnedFile:
             if self._is_replaced:
                 self.distrust()
             elif self._low != self._latest:
+                if self._db.in_transaction:  # A commit that fails may leave it open.
+                    self._db.run("rollback")
                 self._checkpoint(wait_seconds=0)
 
     def _note_finished(self) -> None:
@@ -218,12 +244,17 @@ class OwnedFile:
         return self._run_checkpoint("restart" if wait_seconds else "passive", wait_seconds=wait_seconds)
 
     def _run_checkpoint(self, mode: str, *, wait_seconds: float) -> bool:
+        [(usual_milliseconds,)] = self._db.run("pragma busy_timeout")  # The program may have set it.
         self._db.run(f"pragma busy_timeout = {round(1000 * wait_seconds)}")
         try:
-            [(_, frames, copied)] = self._db.run(f"pragma wal_checkpoint({mode})")
+            [(_, frames, copied)] = self._db.run(f"pragma main.wal_checkpoint({mode})")
         finally:
-            self._db.run(f"pragma busy_timeout = {round(1000 * BUSY_SECONDS)}")
+            self._db.run(f"pragma busy_timeout = {usual_milliseconds}")
         return bool(0 <= frames == copied)
+
+
+def replaced(path: Path) -> OSError:
+    return OSError(errno.ESTALE, "it or its -wal was removed or replaced while the node ran", str(path))
 
 
 def _is_between(stage: Stage, low: Stage, high: Stage) -> bool:

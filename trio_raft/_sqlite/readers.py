@@ -13,13 +13,14 @@ from typing import Any, NoReturn, Self, TypeVar
 
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._sqlite.connection import Connection, code_of, host_error
+from trio_raft._sqlite.owned_file import replaced
 from trio_raft._sqlite.permissions import NO_WRITES, refusal_in_query
 
 T = TypeVar("T")
 
 TOO_LATE = "the query has ended, and so has its use of self.db. Return a list, not a generator or a cursor"
 
-_PIN = "select count(*) from _trio_raft_migrations union all select 0"
+_PIN = "select count(*), (select applied from _trio_raft) from _trio_raft_migrations union all select 0, 0"
 
 
 class ReadConnection(Connection):
@@ -40,10 +41,19 @@ class ReadConnection(Connection):
 class Readers:
     """Any thread may use it.  The node's workers bound the number of connections."""
 
-    def __init__(self, connect: Callable[[], ReadConnection], require_in_place: Callable[[], object]) -> None:
-        """``require_in_place`` raises OSError if the file is no longer the one that the commands have written."""
+    def __init__(
+        self,
+        connect: Callable[[], ReadConnection],
+        require_in_place: Callable[[], object],
+        least_index: Callable[[], int],
+    ) -> None:
+        """``require_in_place`` raises OSError if the file is no longer the one that the commands have written.
+
+        ``least_index`` returns the index that they have committed.
+        """
         self._connect = connect
         self.require_in_place = require_in_place
+        self.least_index = least_index
         self._lock = threading.RLock()  # The garbage collector may release a pin while this thread has the lock.
         self._idle: list[ReadConnection] = []
         self._busy: set[ReadConnection] = set()
@@ -84,13 +94,17 @@ class Pin:
     def __init__(self, readers: Readers) -> None:
         """Raises OSError, and what ``connection_opened`` raises."""
         self._readers = readers
+        least_index = readers.least_index()
         self.db = readers.take()
         self._cursor = sqlite3.Cursor(self.db)
         try:
-            [migrations] = self._cursor.execute(_PIN).fetchone()
+            [migrations, applied] = self._cursor.execute(_PIN).fetchone()
         except sqlite3.Error as error:
             self.release()
             raise host_error(error, self.db.path) from error
+        if applied < least_index:  # Such as by ``.restore`` in the shell, which keeps both files in place.
+            self.release()
+            raise replaced(self.db.path)
         self.version: int = FIRST_VERSION + migrations
 
     def db_for_query(self) -> ReadConnection:

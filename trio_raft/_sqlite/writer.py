@@ -15,7 +15,7 @@ what a power failure undoes is applied again from the log.  Once a transaction i
 import errno
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -259,9 +259,8 @@ class Writer:
 
     def _commit(self, index: int) -> None:
         """Raises sqlite3.Error, too."""
-        if self.file is not None:
-            self.file.note_committing(index)
-        self.db.run("commit")
+        with nullcontext() if self.file is None else self.file.committing(index):
+            self.db.run("commit")
         self._repeats = []
         self._applied = index
         self.committed = index
