@@ -233,7 +233,7 @@ async def test_a_copy_of_the_directory_does_not_get_the_file_of_a_running_node(o
     assert await balance_after_start(one_node, path) == 0
     copy = attrs.evolve(config, data_directory=shutil.copytree(config.data_directory, tmp_path / "copy"))
     async with one_node(Ledger(path)):
-        with pytest.raises(trio_raft.DirectoryInUse, match=r"another node has the database n1\.db"):
+        with pytest.raises(trio_raft.DirectoryInUse, match=r"another node has opened n1\.db"):
             async with trio_raft.open_node(copy, Ledger(path)):
                 pass
 
@@ -275,7 +275,13 @@ def cut_wal(path):
         file.truncate(32 + 4120)
 
 
+def look_at_older_file(path):
+    shutil.copy(f"{path}.old", path)
+    plain_rows(path, "select * from balance")
+
+
 MISHAPS = {
+    "an older file that a shell has merged with the wal": look_at_older_file,
     "no wal": lambda path: wal_of(path).unlink(),
     "an empty wal": lambda path: wal_of(path).write_bytes(b""),
     "a short wal": cut_wal,
@@ -301,6 +307,17 @@ async def test_a_restart_after_a_kill_builds_nothing_again(one_node, path, kille
             assert await node.query(Ledger.balance()) == 2
             await kill.take(node)
         kill.go_back()
+    assert REBUILT not in caplog.text
+
+
+async def test_a_refused_start_and_an_instance_leave_a_killed_file_whole(one_node, config, path, killed, caplog):
+    machine = Ledger(path)
+    assert machine.balance() == 2
+    machine.node_closed()
+    with pytest.raises(trio_raft.ConfigurationError, match="another data directory"):
+        async with trio_raft.open_node(attrs.evolve(config, data_directory=path.parent / "wrong"), Ledger(path)):
+            pass
+    assert await balance_after_start(one_node, path) == 2
     assert REBUILT not in caplog.text
 
 

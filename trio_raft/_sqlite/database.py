@@ -4,7 +4,7 @@ import logging
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -19,7 +19,7 @@ from trio_raft._sqlite import migrations, own_tables, snapshots
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.descriptors import lacks_descriptors, patiently
 from trio_raft._sqlite.digest import DatabaseDigest
-from trio_raft._sqlite.owned_file import OwnedFile
+from trio_raft._sqlite.owned_file import OwnedFile, keeping_wal
 from trio_raft._sqlite.readers import Pin, QueryRun, ReadConnection, Readers
 from trio_raft._sqlite.switching import Hook, Switch
 from trio_raft._sqlite.write_connection import WriteConnection
@@ -67,12 +67,20 @@ class Database:
         self.readers.close()
         file = self.writer.file
         with ExitStack() as afterwards:
+            afterwards.callback(self.writer.db.shut)
             if file is not None:
                 afterwards.callback(file.release)
-            afterwards.callback(self.writer.db.shut)  # The last connection removes the write-ahead log.
-            afterwards.callback(self.connection.shut)
-            if file is not None:
                 file.before_closing()
+            self._disconnect()
+
+    def _disconnect(self) -> None:
+        """The last connection moves the write-ahead log into the file.  In a member's, only its node may do that."""
+        file = self.writer.file
+        is_of_member = self.writer.label.owner not in (None, own_tables.NO_NODE)
+        needs_wal = is_of_member if file is None else file.needs_wal
+        with keeping_wal(self._definition.path) if needs_wal else nullcontext():
+            self.connection.shut()
+            self.writer.db.shut()
 
     def _open_writer(self) -> Writer:
         path = self._definition.path

@@ -8,7 +8,9 @@ So only we run checkpoints, and note in the data directory between which two sta
 
     the main file has     it is whole if
     a WAL                 it is between the noted states, and the WAL reaches the later one
-    none                  the noted checkpoint was finished and it is not older, or else it is later than both
+    none                  the noted checkpoint was finished, and it has that state
+
+A later one is not believed either.  Another program has then copied the WAL into it, and perhaps into an older file.
 
 House rule: the note is durable before the checkpoint begins.
 """
@@ -18,7 +20,7 @@ import os
 import sqlite3
 import threading
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -99,7 +101,7 @@ class OwnedFile:
         if main != whole or self._has_wal():
             self._low = low
             return _is_between(main, low, high) and whole.applied >= high.applied
-        return main.applied > high.applied or (low == high and main.applied == high.applied)
+        return low == high and main.applied == high.applied
 
     def distrust(self) -> None:
         """Until ``trust``, each start builds the database again."""
@@ -115,7 +117,7 @@ class OwnedFile:
         self._note_finished()
 
     def begin(self, label: Label) -> None:
-        """The file is whole.  The note may be missing, or older than the checkpoint of another program."""
+        """The file is whole.  It may have no note yet."""
         self._incarnation = label.incarnation
         self._checkpoint(wait_seconds=0)
 
@@ -234,6 +236,11 @@ class OwnedFile:
                     self._db.run("rollback")
                 self._checkpoint(wait_seconds=0)
 
+    @property
+    def needs_wal(self) -> bool:
+        """Would a start refuse the main file alone?"""
+        return self._is_replaced or self._low != self._latest
+
     def _note_finished(self) -> None:
         self._low = self._latest
         with suppress(StorageFull):
@@ -257,6 +264,17 @@ def replaced(path: Path) -> OSError:
     return OSError(errno.ESTALE, "it or its -wal was removed or replaced while the node ran", str(path))
 
 
+@contextmanager
+def keeping_wal(path: Path) -> Iterator[None]:
+    """The block closes connections.  The last one would run a checkpoint without a note, unless it can only read."""
+    with ExitStack() as afterwards:
+        with suppress(OSError, sqlite3.Error):
+            if Path(f"{path.resolve()}-wal").stat().st_size:
+                last = afterwards.enter_context(closing(sqlite3.Connection(f"{path.as_uri()}?mode=ro", uri=True)))
+                last.execute("pragma schema_version").fetchall()
+        yield
+
+
 def _is_between(stage: Stage, low: Stage, high: Stage) -> bool:
     """Each number by itself, because they are on different pages."""
     return all(least <= number <= most for number, least, most in zip(stage, low, high, strict=True))
@@ -270,6 +288,8 @@ def _locked(wal: Path, path: Path) -> int:
     except OSError as error:
         close_descriptor(descriptor)
         if isinstance(error, BlockingIOError):
-            raise DirectoryInUse(path.parent, f"another node has the database {path.name} in it") from None
+            raise DirectoryInUse(
+                path.parent, f"another node has opened {path.name}, and each needs its own file"
+            ) from None
         raise
     return descriptor

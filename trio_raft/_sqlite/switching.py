@@ -47,8 +47,9 @@ class Switch:
             with self._all_migrations():
                 self._finish(self.numbers.start)
             return
+        tried: set[int] = set()
         try:
-            with self.writer.db.recording() as tried:
+            with self.writer.db.recording(tried):
                 self._run_stepwise()
         except (sqlite3.Error, migrations.MigrationFailed) as failure:
             if not self._run_in_old_way(tried):
@@ -83,8 +84,9 @@ class Switch:
 
     def _run_in_old_way(self, tried: set[int]) -> bool:
         """False, and without an effect, if SQL fails again, or one of these statements is left out."""
+        done: set[int] = set()
         try:
-            with self.writer.db.recording() as done, self._all_migrations():
+            with self.writer.db.recording(done), self._all_migrations():
                 self._call_hook(self.numbers.start, self.numbers.stop)
                 if not tried <= done:
                     raise migrations.MigrationFailed("a statement was left out")

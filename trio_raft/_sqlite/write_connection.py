@@ -165,11 +165,11 @@ class WriteConnection(Connection):
         return sql
 
     @contextmanager
-    def recording(self) -> Iterator[set[int]]:
-        """Yields the hashes of the first statements that the block begins, other than those of migrations."""
-        self._recorded = set()
+    def recording(self, statements: set[int]) -> Iterator[None]:
+        """Adds the hashes of the first statements that the block begins, other than those of migrations."""
+        self._recorded = statements
         try:
-            yield self._recorded
+            yield
         finally:
             self._recorded = None
 

@@ -303,7 +303,7 @@ def storage_error(error: OSError, kind: type[StorageError] = StorageError) -> St
     elif error.errno in DESCRIPTOR_ADVICE:
         advice = DESCRIPTOR_ADVICE[error.errno]
     elif error.errno == errno.ESTALE:
-        advice = "Leave the file alone while the node runs. The next start builds it again if need be"
+        advice = "Nothing is lost. Stop what changes the file"
     else:
         advice = (
             "Check the disk, and that no other program writes to the file. If it is damaged, move it away together "
