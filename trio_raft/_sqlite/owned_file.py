@@ -30,7 +30,7 @@ from trio_raft._runtime.forks import close_descriptor, open_descriptor
 from trio_raft._runtime.platform import lock_nowait
 from trio_raft._sqlite.connection import BUSY_SECONDS, Connection, host_error
 from trio_raft._sqlite.descriptors import lacks_descriptors
-from trio_raft._sqlite.own_tables import PAGE_BYTES, Label
+from trio_raft._sqlite.own_tables import PAGE_BYTES, READ_INDEX, Label
 
 LONG_WAL_BYTES = 64 << 20
 """SQLite begins its WAL anew only at a moment without readers.  Beyond this size, writes wait for one."""
@@ -231,10 +231,17 @@ class OwnedFile:
                 self.require_in_place()
             if self._is_replaced:
                 self.distrust()
-            elif self._low != self._latest:
-                if self._db.in_transaction:  # A commit that fails may leave it open.
-                    self._db.run("rollback")
+                return
+            self._forget_uncommitted()
+            if self._low != self._latest:
                 self._checkpoint(wait_seconds=0)
+
+    def _forget_uncommitted(self) -> None:
+        """After a MemoryError, only the file knows whether the last commit took place."""
+        if self._db.in_transaction:  # A commit that fails may leave it open.
+            self._db.run("rollback")
+        [(applied,)] = self._db.run(READ_INDEX)
+        self._latest = self._stage(applied)
 
     @property
     def needs_wal(self) -> bool:

@@ -95,7 +95,11 @@ class Writer:
     @contextmanager
     def method(self, entry: Committed[Any], purpose: str) -> Iterator[None]:
         """Undo the block if it raises.  Raises sqlite3.Error for a mistake that the block has not seen, or caught."""
-        self._begin_method(entry, purpose)
+        try:
+            self._begin_method(entry, purpose)
+        except BaseException:
+            self._roll_back()  # Or the batch would commit the entry's index, or the table of ``reload``.
+            raise
         try:
             try:
                 yield
@@ -116,6 +120,8 @@ class Writer:
         if not self.db.in_transaction:
             self._run("begin immediate")
             if self.file is not None:
+                with reporting_faults(self.db.path):
+                    self.file.require_in_place()  # Or a command would get its outcome from older rows.
                 [(stored,)] = self._run(READ_INDEX)
                 self._require_index(stored)
 
