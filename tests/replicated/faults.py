@@ -67,13 +67,18 @@ class NewBank(Bank):
 
 
 @asynccontextmanager
-async def after_faults(seed, random, old, new, call, *, always=ALWAYS, trace=None):
-    """Deploy the new class under faults, while each member makes calls.  The block gets the repaired cluster."""
+async def after_faults(seed, random, old, new, call, *, always=ALWAYS, trace=None, watch=bool, tune=None, back=True):
+    """Deploy the new class under faults, while each member makes calls.  The block gets the repaired cluster.
+
+    ``watch`` gets the cluster before the first fault.  ``tune`` changes the plan.
+    ``back``: a first deploy is partly rolled back.
+    """
     others = [each for each in OTHER_FAULTS if each not in always]
     plan = draw_plan(seed, Overrides(size=3, faults=(*always, *random.sample(others, 4)), snapshots=True))
     snapshots = attrs.evolve(plan.settings.snapshots, bytes_per_second=0)
     settings = attrs.evolve(plan.settings, limits=SIMULATION_LIMITS, snapshots=snapshots, timeouts=trio_raft.Timeouts())
     plan = attrs.evolve(plan, settings=settings, fault_pause=1.0, most_faults=1)
+    plan = plan if tune is None else tune(plan)
     done = trio.Event()
 
     async def write(node):
@@ -83,14 +88,16 @@ async def after_faults(seed, random, old, new, call, *, always=ALWAYS, trace=Non
                     await call(node, session)
                 await trio.sleep(random.expovariate(4))
 
-    async with running_cluster(old, settings, trace=trace) as cluster:
+    async with running_cluster(old, plan.settings, trace=trace) as cluster:
+        watch(cluster)
         cluster.run_beside(write)
         nemesis = ShortFaults(cluster, plan, FAULT_FUNCTIONS, lambda what: cluster.trace.note("sim", what), bool)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(nemesis.run)
             await trio.sleep(random.uniform(3, 5))
-            await cluster.deploy(new, "n1", "n2")
-            await cluster.deploy(old, "n1")
+            if back:
+                await cluster.deploy(new, "n1", "n2")
+                await cluster.deploy(old, "n1")
             await cluster.deploy(new)
             await trio.sleep(random.uniform(2, 4))
             nemesis.stop()

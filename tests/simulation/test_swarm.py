@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.extent import SOAK, extent
 from trio_raft import Snapshots
-from trio_raft.testing._faults.fault_plan import FAULTS
+from trio_raft.testing._faults.fault_plan import FAULTS, OF_STORAGE
 from trio_raft.testing._faults.snapshots import SNAPSHOT_FAULTS
 from trio_raft.testing._swarm import seed_run
 from trio_raft.testing._swarm.counters import Counter
@@ -85,7 +85,7 @@ def test_plans_of_many_seeds() -> None:
 
 def test_faults_each_has_its_strike() -> None:
     """Each kind of fault has a function that injects it, and is drawn by one of the seeds above."""
-    assert sorted(FAULT_FUNCTIONS) == sorted(FAULTS)
+    assert sorted(FAULT_FUNCTIONS) == sorted((*FAULTS, *OF_STORAGE))
     assert {fault for seed in SEEDS for fault in draw_plan(seed).faults} == set(FAULTS)
 
 

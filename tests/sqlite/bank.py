@@ -64,6 +64,10 @@ class Bank(trio_raft.ReplicatedSQLite):
         [(others,)] = self.db.execute("select sum(balance) from accounts where number > 0")
         return first + others
 
+    @query
+    def receipts(self) -> list[int]:
+        return [receipt for (receipt,) in self.db.execute("select receipt from ledger order by rowid")]
+
     def ids_by_receipt(self):
         ids = {}
         for receipt, row_id in self.db.execute("select receipt, id from ledger"):

@@ -1,45 +1,123 @@
 """A bank in SQLite under random faults, and through a migration: ``python -m tests.sqlite.faults --seeds 0:500``.
 
-Each query must find its total.  In the end, all members must have equal rows, with each acknowledged transfer once, and
-none that was rejected.
+At each start, and after each command and restore, a member must have exactly the transfers that the log has up to its
+stored index.  Each query must find the total, and all that was acknowledged before.  A start must keep the file,
+unless a fault has changed it.  In the end, all members must have equal rows.
+
+Every third seed also runs the takeovers of ``tests.simulation.takeovers``.  A database would hide some of their faults.
 """
 
+import re
 import sys
 from collections import Counter
 
+import attrs
 import trio
 
 from tests.replicated.faults import after_faults
-from tests.sqlite.bank import CLOSED, TOTAL, Bank, NewBank, draw_transfer
+from tests.simulation import takeovers
+from tests.sqlite.bank import ACCOUNTS, CLOSED, FIRST_BALANCE, TOTAL, Bank, NewBank, draw_transfer
+from tests.sqlite.mutants import STORAGE_MUTANTS
 from tests.store.simulated import main
 from trio_raft import MethodFailed, RaftError
 from trio_raft.testing import Trace, run
+from trio_raft.testing._faults.fault_plan import OF_STORAGE
 from trio_raft.testing._final_check import required_members
+from trio_raft.testing._mutants import MUTANTS
 from trio_raft.testing._world.determinism import divide
 
 MOST_TOGETHER = 3
 """Transfers of one member, so that a batch has several."""
 
-
-ALWAYS = ("crash", "left behind", "wiped disk")
+ALWAYS = ("crash", "left behind", "wiped disk", *OF_STORAGE)
 
 COUNTED = ("its power is cut", "its process is killed", "installs the snapshot", "restores the state")
 
+CHANGE_FILES = ("lost wal", "old file", "replaced file")
 
-class CountingTrace(Trace):
-    def __init__(self, counts):
+NOTED = (*OF_STORAGE, "the successor is refused", "the file is refused", "goes on after the error")
+
+
+class Members(Trace):
+    """Counts what happens to them, and checks their files."""
+
+    def __init__(self):
         super().__init__()
-        self.counts = counts
+        self.counts = Counter()
+        self.cluster = None
+        self.servers = {}
+        """The last one of each member, unless a fault has changed its files since."""
+        self.checked = {}
+        """The index at which each member was last compared."""
 
     def note(self, who, what):
         super().note(who, what)
         self.counts.update(each for each in COUNTED if what.startswith(each))
+        if what == "its disk is replaced":
+            self.servers.pop(who, None)
+        if (found := re.fullmatch(r"(.*): (n\d+)(, .*)?", what)) and found[1] in NOTED:
+            self.counts[found[1]] += 1
+            self.counts.update(f"{found[1]}: {detail}" for detail in (found[3] or "").split(", ")[1:])
+            if found[1] in CHANGE_FILES:
+                self.servers.pop(found[2], None)
+
+    def watch(self, cluster):
+        self.cluster = cluster
+        self.servers = {server.node_id: server for server in cluster.servers()}
+        cluster.checker.observers.append(self.check_start)
+        cluster.invariants.add(self.each_transfer_once)
+
+    def check_start(self, member, life, server):
+        stored = life.machine.applied_index()
+        last = self.servers.get(member)
+        self.servers[member] = server
+        self.checked[member] = stored
+        if last is None:
+            self.counts[f"starts on changed files: {'kept' if stored else 'built anew'}"] += 1
+        else:
+            self.counts["plain restarts"] += 1
+            if stored < last.state.last_applied:
+                expected = f"the index {last.state.last_applied} or a later one"
+                self.cluster.invariants.fail("A plain restart keeps the file", member, expected=expected, seen=stored)
+        if stored and life.machine.db.run("select * from _trio_raft_migrations"):
+            found, expected = self.compare(life.machine, stored)
+            if found != expected:
+                rule = "A start finds each transfer once"
+                self.cluster.invariants.fail(rule, member, expected=str(expected), seen=str(found))
+
+    def each_transfer_once(self, machines):
+        for member, bank in machines.items():
+            # The files of the others may be changed under them, or not be checked yet.
+            if member in self.servers and self.cluster.members[member].life.server is not None:
+                [(index,)] = bank.db.run("select applied from _trio_raft")
+                if index != self.checked.get(member):
+                    self.checked[member] = index
+                    found, expected = self.compare(bank, index)
+                    assert found == expected, f"{member} has {found}, and not {expected}"
+
+    def compare(self, bank, index):
+        """What it has, and what it should have."""
+        balances = [balance for (balance,) in bank.db.run("select balance from accounts order by number")]
+        receipts = [receipt for (receipt,) in bank.db.run("select receipt from ledger order by rowid")]
+        return (balances, receipts), booked(takeovers.commands_through(self.cluster, bank, index))
+
+
+def booked(transfers):
+    """The balances and the receipts after these commands, found without SQL."""
+    balances, receipts = [FIRST_BALANCE] * ACCOUNTS, []
+    for each in transfers:
+        if each.target != CLOSED and (each.source == each.target or balances[each.source] >= each.amount):
+            balances[each.source] -= each.amount
+            balances[each.target] += each.amount
+            receipts.append(each.receipt)
+    return balances, receipts
 
 
 class Customers:
-    def __init__(self, random):
+    def __init__(self, random, members):
         self.random = random
-        self.counts = Counter()
+        self.members = members
+        self.counts = members.counts
         self.told = {}
         """For each receipt with a known outcome, the ids that it must have in the ledger."""
 
@@ -48,14 +126,21 @@ class Customers:
             for _ in range(self.random.randint(1, MOST_TOGETHER)):
                 nursery.start_soon(self.transfer, type(node.machine), session)
         has_tables = bool(self.told)
+        acknowledged = {receipt for receipt, ids in self.told.items() if ids}
         try:
             total = await node.query(Bank.total())
+            receipts = await node.query(Bank.receipts())
         except MethodFailed as failure:
             if has_tables or "no such table" not in str(failure):
                 raise
             self.counts["queries before the first migration"] += 1
+        except OSError:
+            if node.node_id in self.members.servers:
+                raise
+            self.counts["queries that a replaced file made fail"] += 1
         else:
             assert total == TOTAL
+            assert acknowledged - set(receipts) == set(), "a query has missed acknowledged transfers"
 
     async def transfer(self, bank, session):
         self.counts["calls"] += 1
@@ -88,12 +173,38 @@ def rows_in(bank):
     return [bank.db.execute(f"select rowid, * from {table}").fetchall() for table in ("accounts", "ledger", "notes")]
 
 
+def with_checkpoints(bank, pages):
+    """With SQLite's thousand pages, a run would see no checkpoint."""
+
+    class Checkpointing(bank):
+        def connection_opened(self, db):
+            db.execute(f"pragma wal_autocheckpoint = {pages}")
+
+    return Checkpointing
+
+
+def for_database(plan):
+    """Many short faults.  And a snapshot has 30 KB, so the smallest thresholds and chunks would take most of a run."""
+    drawn = plan.settings.snapshots
+    snapshots = attrs.evolve(
+        drawn,
+        threshold_entries=max(drawn.threshold_entries, 15),
+        threshold_bytes=0,
+        interval=0.0,
+        chunk_bytes=max(drawn.chunk_bytes, 4096),
+    )
+    return attrs.evolve(plan, settings=attrs.evolve(plan.settings, snapshots=snapshots), fault_pause=0.2)
+
+
 async def simulate(seed):
     random = divide(seed, "bank")
-    customers = Customers(random)
-    counts = customers.counts
-    trace = CountingTrace(counts)
-    async with after_faults(seed, random, Bank, NewBank, customers.call, always=ALWAYS, trace=trace) as cluster:
+    members = Members()
+    customers = Customers(random, members)
+    counts = members.counts
+    pages = random.choice((10, 25, 60))
+    old, new = with_checkpoints(Bank, pages), with_checkpoints(NewBank, pages)
+    options = {"always": ALWAYS, "trace": members, "watch": members.watch, "tune": for_database}
+    async with after_faults(seed, random, old, new, customers.call, back=seed % 5 == 1, **options) as cluster:
         nodes = [cluster.nodes[member] for member in required_members(cluster)]
         for node in nodes:
             await node.read(customers.check)
@@ -105,8 +216,10 @@ async def simulate(seed):
 
 def run_seed(seed):
     """Raises SimulationFailed and AssertionError.  Returns how often each thing happened."""
-    return run(simulate, seed, seed=seed)
+    counts = run(simulate, seed, seed=seed)
+    return counts if seed % 3 else counts + takeovers.run_seed(seed)
 
 
 if __name__ == "__main__":
+    MUTANTS.update(STORAGE_MUTANTS)
     sys.exit(main(run_seed, __doc__))

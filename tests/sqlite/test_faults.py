@@ -1,17 +1,59 @@
+import re
+
 import pytest
 
+from tests.simulation import takeovers
 from tests.sqlite.faults import run_seed
+from tests.sqlite.mutants import STORAGE_MUTANTS
 from trio_raft._sqlite import writer
 from trio_raft.testing import SimulationFailed
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+CATCHING_SEEDS = {
+    "index-outside-savepoint": (run_seed, 21),
+    "lost-transaction-unnoticed": (run_seed, 2),
+    "index-before-lock": (takeovers.run_seed, 6),
+    "snapshots-before-lock": (takeovers.run_seed, 6),
+    "abandoned-call-unlocked": (takeovers.run_seed, 3),
+    "late-call-runs": (takeovers.run_seed, 0),
+    "abandoned-machine-stays-open": (run_seed, 12),
+    "node-closed-after-release": (takeovers.run_seed, 3),
+    "lost-wal-trusted": (run_seed, 1),
+    "old-file-trusted": (run_seed, 20),
+    "checkpoint-before-note": (run_seed, 2),
+    "checkpoints-by-sqlite": (run_seed, 2),
+    "always-rebuilt": (run_seed, 35),
+    "failed-commit-noted": (run_seed, 21),
+    "replaced-file-unnoticed": (run_seed, 28),
+    "replaced-file-read": (run_seed, 19),
+    "overwritten-file-unnoticed": (run_seed, 28),
+}
+"""For each mutant: the run, and a seed that catches it."""
+
+FURTHER_SEEDS = 40
+"""A change of the code may give a seed other faults.  Then these are tried, and the table should get a new one."""
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_a_bank_keeps_its_total_and_each_transfer_once(seed):
     assert run_seed(seed)["acknowledged"] > 0
 
 
-@pytest.mark.slow
+def test_each_mutant_has_a_seed():
+    assert CATCHING_SEEDS.keys() == STORAGE_MUTANTS.keys()
+
+
+@pytest.mark.parametrize("name", CATCHING_SEEDS)
+def test_the_seeds_catch_a_mutant(name):
+    """Each takes out one thing that keeps the index and the rows together (S8)."""
+    run, seed = CATCHING_SEEDS[name]
+    with STORAGE_MUTANTS[name].applied(), pytest.raises(SimulationFailed) as caught:
+        list(map(run, range(seed, seed + 1 + FURTHER_SEEDS)))
+    # So fails a mutant that no longer fits the code.
+    assert not re.search("AttributeError|TypeError|NameError", str(caught.value))
+
+
 def test_a_database_that_does_not_store_its_index_fails(monkeypatch):
     """A newer snapshot hides this at a restart, so not every seed fails."""
     monkeypatch.setattr(writer, "STORE_INDEX", "select ?, ?, ?, ?, ?, ?")

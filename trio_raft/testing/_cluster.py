@@ -35,6 +35,7 @@ from trio_raft.testing._checks.equality import ask_new, close_connections
 from trio_raft.testing._checks.invariants import Invariants
 from trio_raft.testing._checks.majorities import is_majority, voter_sets
 from trio_raft.testing._checks.run_checker import RunChecker
+from trio_raft.testing._checks.sqlite_rows import database_of
 from trio_raft.testing._client import Client
 from trio_raft.testing._linearizability.history import History
 from trio_raft.testing._web import Application, WebServers
@@ -42,10 +43,11 @@ from trio_raft.testing._world.determinism import divide, finish_moment
 from trio_raft.testing._world.disk import SimDisk
 from trio_raft.testing._world.environment import SimulatedClock, SimulatedWorkers, VirtualClock, VirtualWorkers
 from trio_raft.testing._world.errors import TooSlow
-from trio_raft.testing._world.member import CLUSTER_ID, DIRECTORY, WIPED, SimulatedMember, run_life
+from trio_raft.testing._world.member import CLUSTER_ID, DIRECTORY, WIPED, Life, SimulatedMember, run_life
 from trio_raft.testing._world.network import MemoryNetwork
 from trio_raft.testing._world.own_storage import MachineFactory, MakeMachine, Storage
 from trio_raft.testing._world.settings import ClusterSettings
+from trio_raft.testing._world.successor import Successor
 from trio_raft.testing._world.trace import Trace
 from trio_raft.testing._world.watched_transport import WatchedTransport
 
@@ -108,7 +110,7 @@ class Cluster(Generic[MachineT_co]):
         self._nursery = nursery
         self._deployed: dict[str, MachineFactory[Any]] = {}
         """Since the first ``deploy``: what each member uses in place of ``make_machine``."""
-        self._last_machines: dict[str, MachineT_co] = {}
+        self._last_machines: dict[str, StateMachine[Any, Any]] = {}
         """Of each member whose files the simulation has made."""
         self._clients = 0
         self._opened: list[str] = []
@@ -164,6 +166,27 @@ class Cluster(Generic[MachineT_co]):
         for program in self._programs:
             self._nursery.start_soon(self._run_beside, member, program)
 
+    async def _start_successor(
+        self, member: SimulatedMember[MachineT_co], calls: int, end_predecessor: Callable[[], Awaitable[None]]
+    ) -> bool:
+        """Start a ``Successor``.  False if it was refused before it had made so many blocking calls."""
+        checker = self._checker_of(member)
+        try:
+            machine = member.storage.open(self._deployed.get(member.id, self.make_machine))
+        except Exception:  # It may lock its storage as soon as it is made.
+            return False
+        successor = Successor(member, Life(member.lives, machine), checker, calls, end_predecessor)
+        transport = WatchedTransport(self.network.transport(member.id), member.id, checker.watch_send)
+        await self._nursery.start(successor.run, self._config_of(member), transport, name=f"{member.id}, successor")
+        if successor.has_taken_over:
+            self._close_files(member)
+            self._note_machine(member, machine)
+            for program in self._programs:
+                self._nursery.start_soon(self._run_beside, member, program)
+        elif member.storage.directory is not None:
+            close_connections(machine)
+        return successor.has_taken_over
+
     def _open_machine(
         self, member: SimulatedMember[MachineT_co], make_machine: MachineFactory[MachineT_co]
     ) -> MachineT_co:
@@ -171,10 +194,13 @@ class Cluster(Generic[MachineT_co]):
         if not member.storage.is_kept:
             member.storage = Storage(make_machine)
         machine = member.storage.open(make_machine)
+        self._note_machine(member, machine)
+        return machine
+
+    def _note_machine(self, member: SimulatedMember[MachineT_co], machine: StateMachine[Any, Any]) -> None:
         member.storage.classes.add(type(machine))
         if member.storage.directory is not None:
             self._last_machines[member.id] = machine
-        return machine
 
     def _close_files(self, member: SimulatedMember[MachineT_co]) -> None:
         """The process of its last life is gone, and with it the locks on its databases."""
@@ -239,6 +265,8 @@ class Cluster(Generic[MachineT_co]):
             # Freeze disk and links first: nothing that the cancelled tasks still do may get out.
             self._checker_of(member).invariants.life_ended(member.id)
             member.workers.freeze()
+            if database_of(life.machine) is not None:
+                member.workers._finish_machine_call()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
             self.network.freeze(member.id)
             life.is_ending = True
             life.times_ended += 1
@@ -294,6 +322,8 @@ class Cluster(Generic[MachineT_co]):
             self._deployed.setdefault(node_id, self.make_machine)
         self.make_machine = cast("MachineFactory[MachineT_co]", machine)
         for member in members:
+            while member.is_kept_from_deploy:
+                await self.clock.sleep(POLL_SECONDS)
             self.trace.note(member.id, "gets another state machine")
             self._deployed[member.id] = machine
             life = member.life

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 import attrs
 
+from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._server.machine.lifetime import defines_snapshots
 from trio_raft._server.machine.versioning import code_of, set_version, switch_version
@@ -210,8 +211,8 @@ def close_machine(machine: AnyMachine) -> None:
 
 def close_connections(machine: AnyMachine) -> None:
     """As the end of its process would."""
-    if database := database_of(machine):
-        database.close()
+    if isinstance(machine, DatabaseHooks):
+        machine._raft_close()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     for connection in connections_of(machine):
         with suppress(Exception):  # It may belong to another thread.
             connection.close()

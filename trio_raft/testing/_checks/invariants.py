@@ -56,6 +56,7 @@ from trio_raft.testing._checks.snapshot_checks import HashedPieces, SnapshotChec
 from trio_raft.testing._checks.sqlite_rows import lacks_tables
 from trio_raft.testing._checks.violations import Violation, ViolationRecorder
 from trio_raft.testing._world.own_storage import MakeMachine
+from trio_raft.testing._world.stepped_thread import is_in_stepped_thread
 from trio_raft.testing._world.trace import Trace, describe
 
 TASKS_PER_MEMBER = 48
@@ -116,6 +117,8 @@ class Invariants:
         self._machines: dict[str, Any] = {}
         self._checks: dict[str, MachineChecks] = {}
         self._user_invariants: list[UserInvariant] = []
+        self._is_reading_machines = False
+        """Does one of these run?"""
 
     # ------------------------------------------------------------------------------------ violations
 
@@ -217,6 +220,10 @@ class Invariants:
             observed.life.note(f"life {observed.life.number} ends")
             if observed.identity is not None:
                 observed.ended_at[observed.identity[1]] = self._shared.now()
+        self._forget_machine(node_id)
+
+    def _forget_machine(self, node_id: str) -> None:
+        """Its node will learn of no further call.  It may hang in the middle of a command."""
         self._machines.pop(node_id, None)
 
     def node_closed(self, node_id: str) -> None:
@@ -306,8 +313,16 @@ class Invariants:
         self._user_invariants.append(invariant)
 
     def _run_user_invariants(self, node_id: str, machine: object, index: int) -> None:
-        if self._machines.get(node_id) is not machine:
+        # The connections of the other machines may refuse another thread.
+        if self._machines.get(node_id) is not machine or is_in_stepped_thread.get():
             return
+        self._is_reading_machines = True
+        try:
+            self._call_user_invariants(node_id, index)
+        finally:
+            self._is_reading_machines = False
+
+    def _call_user_invariants(self, node_id: str, index: int) -> None:
         for invariant in self._user_invariants:
             machines = {name: each for name, each in self._machines.items() if not lacks_tables(each)}
             try:

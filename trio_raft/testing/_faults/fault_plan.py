@@ -84,6 +84,12 @@ FAULTS: Final = (
 )
 """Every kind of fault, with its name on the command line."""
 
+OF_STORAGE: Final = (
+    *("overlapping start", "abandoned command"),
+    *("host error", "kill at checkpoint", "lost wal", "old file", "replaced file"),
+)
+"""Further kinds, which no plan draws.  The first two need a machine with its own storage, the others a database."""
+
 EXAMPLE_WITH_HYPHENS: Final = "old-copy"
 """Example of a name in the form that needs no quotes on a command line."""
 WEIGHTS: Final = {
@@ -109,6 +115,13 @@ WEIGHTS: Final = {
     "replace member": 2,
     "change members": 2,
     "at configuration": 7,
+    "overlapping start": 4,
+    "abandoned command": 4,
+    "host error": 20,
+    "kill at checkpoint": 3,
+    "lost wal": 10,
+    "old file": 4,
+    "replaced file": 7,
 }
 """How much more often than others these faults are chosen, because more can follow from them."""
 
@@ -145,7 +158,7 @@ class FaultPlan:
     """How many members may lose their disk for good, or have it damaged."""
 
     def __attrs_post_init__(self) -> None:
-        unknown = [fault for fault in self.faults if fault not in FAULTS]
+        unknown = [fault for fault in self.faults if fault not in (*FAULTS, *OF_STORAGE)]
         if unknown:
             raise ValueError(
                 f"seed {self.seed}: unknown faults {', '.join(unknown)}. Known: {', '.join(FAULTS)}. On a command "

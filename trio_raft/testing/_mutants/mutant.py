@@ -135,5 +135,5 @@ def _check_arguments(original: object, faulty: Any) -> None:
     if inspect.isfunction(original):
         parameters = signature_of(original).parameters.values()
         named = {each.name: None for each in parameters if each.kind is each.KEYWORD_ONLY}
-        others = [each for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
+        others = [each for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
         signature_of(faulty).bind(*others, **named)

@@ -24,6 +24,7 @@ from trio_raft._errors import error_text, leaves
 from trio_raft.testing._cluster import Cluster
 from trio_raft.testing._faults.clients import CLIENT_FAULTS
 from trio_raft.testing._faults.clocks import CLOCK_FAULTS
+from trio_raft.testing._faults.databases import DATABASE_FAULTS
 from trio_raft.testing._faults.disks import DISK_FAULTS
 from trio_raft.testing._faults.founders import FOUNDER_FAULTS
 from trio_raft.testing._faults.links import LINK_FAULTS
@@ -34,6 +35,7 @@ from trio_raft.testing._faults.nodes import NODE_FAULTS
 from trio_raft.testing._faults.snapshots import SNAPSHOT_FAULTS
 from trio_raft.testing._faults.strangers import STRANGER_FAULTS
 from trio_raft.testing._faults.strikes import STRIKE_FAULTS
+from trio_raft.testing._faults.takeovers import TAKEOVER_FAULTS
 from trio_raft.testing._faults.transfers import TRANSFER_FAULTS
 from trio_raft.testing._final_check import repair_and_check, required_members
 from trio_raft.testing._linearizability.history import History
@@ -66,6 +68,8 @@ FAULT_FUNCTIONS = (
     | MACHINE_FAULTS
     | CLIENT_FAULTS
     | STRIKE_FAULTS
+    | TAKEOVER_FAULTS
+    | DATABASE_FAULTS
 )
 """Kind of fault → the function that injects it."""
 

@@ -21,6 +21,7 @@ import attrs
 import trio
 import trio.testing
 from trio._core import _run as scheduler
+from trio._core._run_context import GLOBAL_RUN_CONTEXT
 
 Random = random.Random
 """The type that ``divide`` returns, for modules that may not import ``random``."""
@@ -86,6 +87,17 @@ def _generator() -> random.Random:
     if not isinstance(getattr(scheduler, _SWITCH, None), bool) or _SWITCH not in used or _GENERATOR not in used:
         raise DeterminismUnavailable(f"does not use trio._core._run.{_SWITCH} to order its tasks")
     return generator
+
+
+def in_this_run(function: Callable[[], None]) -> Callable[[], None]:
+    """For another thread to call while the event loop waits for it.  It can then read the clock, and wake tasks."""
+    context = dict(vars(GLOBAL_RUN_CONTEXT))
+
+    def call() -> None:
+        vars(GLOBAL_RUN_CONTEXT).update(context)
+        function()
+
+    return call
 
 
 async def finish_moment() -> None:

@@ -25,7 +25,8 @@ import trio
 
 from trio_raft._runtime.environment import DurableWrite, Environment, TrioClock, Worker
 from trio_raft.testing._world.determinism import Latency
-from trio_raft.testing._world.disk import SimDisk
+from trio_raft.testing._world.disk import PendingCall, SimDisk
+from trio_raft.testing._world.stepped_thread import SteppedThread
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -261,6 +262,12 @@ class SimulatedWorkers:
         self._stalled_until = dict.fromkeys(Worker, -math.inf)
         self._changed = trio.lowlevel.ParkingLot()
         self._frozen = False
+        self._running: Worker | None = None
+        """The one whose function runs right now."""
+        self._machine_call: PendingCall | None = None
+        """The last one."""
+        self._machine_thread: SteppedThread | None = None
+        """While a fault needs it.  Its syncs take effect at once."""
         self.paused = False
         """While True, no call starts or returns."""
 
@@ -288,6 +295,11 @@ class SimulatedWorkers:
         """Power failure or dead process: no call starts or returns any more; calls end only by cancellation."""
         self._frozen = True
 
+    def _finish_machine_call(self) -> None:
+        """Let its syncs take effect.  A database writes its own files after them, and those keep every write."""
+        if self._machine_call is not None:
+            self._machine_call.complete()
+
     async def __call__(self, worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         if worker is Worker.DECODE:  # It is the caller's work, so no fault of the node may hold it up.
             await trio.lowlevel.checkpoint()
@@ -301,14 +313,21 @@ class SimulatedWorkers:
             if worker is Worker.RESTORE and self.restore_seconds:
                 self.stall(self.restore_seconds, worker)
             await self._wait_until_running(worker)
+            if worker is Worker.MACHINE and self._machine_thread is not None:
+                return await self._machine_thread.call(partial(function, *args))
             answers: list[T] = []
             failure: Exception | None = None
             with self.disk.staging() as call:
+                self._running = worker
+                if worker is Worker.MACHINE:
+                    self._machine_call = call
                 try:
                     answers.append(function(*args))
                 except Exception as error:
                     # A failing call takes its time, too. What it synced before the failure is durable.
                     failure = error
+                finally:
+                    self._running = None
             await trio.sleep(self._draw_latency())
             await self._wait_until_running(worker)
             call.complete()

@@ -108,6 +108,8 @@ class SimulatedMember(Generic[MachineT]):
     """Whether its log store forgets the saved commit index, from its next start on."""
     storage: Storage = attrs.field(factory=Storage, kw_only=True)
     """That of its state machines.  It lasts as long as the disk."""
+    is_kept_from_deploy: bool = attrs.field(default=False, kw_only=True)
+    """A fault is about to end its life in a certain way."""
     paused: bool = False
     changed: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Wakes clients that wait for a paused member."""
@@ -115,10 +117,10 @@ class SimulatedMember(Generic[MachineT]):
     def __attrs_post_init__(self) -> None:
         self.prepare_next_life()
 
-    def prepare_next_life(self) -> None:
+    def prepare_next_life(self, clock: SimulatedClock | None = None) -> None:
         """New clock and workers, so that timers and calls of the last life cannot reach the next one."""
         settings = self.settings
-        self.clock = SimulatedClock(rate=self.rate)
+        self.clock = clock or SimulatedClock(rate=self.rate)
         self.clock.date_ahead, self.clock.most_ahead = self.date_ahead, self.most_ahead
         self.errors_before = self._disk_errors()
         draws = divide(settings.seed, "disk", self.id, self.lives)
@@ -214,11 +216,35 @@ async def run_life(
         observer.life_failed(member, error)
         task_status.started()
         return
+    environment = begin_life(member, life, observer)
+    await serve_life(member, life, config, transport, environment, observer, task_status)
+
+
+def begin_life(
+    member: SimulatedMember[MachineT],
+    life: Life[MachineT],
+    observer: LifeObserver[MachineT],
+    clock: SimulatedClock | None = None,
+) -> Environment:
+    """Make it the present life of a member that is down."""
     member.life, member.failure = life, None
-    member.prepare_next_life()
+    member.prepare_next_life(clock)
     observer.life_begins(member, life)
     environment = member.environment(partial(observer.life_recovered, member, life))
     member.lives += 1
+    return environment
+
+
+async def serve_life(
+    member: SimulatedMember[MachineT],
+    life: Life[MachineT],
+    config: Config,
+    transport: Transport,
+    environment: Environment,
+    observer: LifeObserver[MachineT],
+    task_status: trio.TaskStatus[None],
+) -> None:
+    """Run its node.  Raises only the errors of a ``Successor`` that has not become the member's life."""
     log = member.store()
     try:
         with life.scope:
@@ -233,6 +259,8 @@ async def run_life(
             )
     # The disk raises PowerCut, which is no Exception, when the machine is off.
     except (Exception, PowerCut) as error:
+        if member.life is not life:
+            raise
         if not life.is_ending:
             member.failure = error
         # During a crash, errors of the frozen disk are expected. But if the node was already stopping because of an
@@ -240,17 +268,22 @@ async def run_life(
         if not life.is_ending or not isinstance(error, PowerCut | StorageError):
             observer.life_failed(member, error)
     finally:
-        member.life = None
-        life.end()
-        if not life.is_ending:
-            # Abandoned threads of a node that was not crashed or killed still finish their work.
-            member.disk.finish_calls()
-        member.paused = False
-        member.changed.unpark_all()
-        observer.life_ended(member)
-        if life.node is None:
-            task_status.started()
-        life.ended.set()
+        if member.life is life:
+            _end_life(member, life, observer)
+            if life.node is None:
+                task_status.started()
+            life.ended.set()
+
+
+def _end_life(member: SimulatedMember[MachineT], life: Life[MachineT], observer: LifeObserver[MachineT]) -> None:
+    member.life = None
+    life.end()
+    if not life.is_ending:
+        # Abandoned threads of a node that was not crashed or killed still finish their work.
+        member.disk.finish_calls()
+    member.paused = False
+    member.changed.unpark_all()
+    observer.life_ended(member)
 
 
 @attrs.frozen(eq=False)
