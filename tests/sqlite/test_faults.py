@@ -56,6 +56,6 @@ def test_the_seeds_catch_a_mutant(name):
 
 def test_a_database_that_does_not_store_its_index_fails(monkeypatch):
     """A newer snapshot hides this at a restart, so not every seed fails."""
-    monkeypatch.setattr(writer, "STORE_INDEX", "select ?, ?, ?, ?, ?, ?")
+    monkeypatch.setattr(writer, "STORE_INDEX_AND_TIME", "select ?, ?, ?, ?, ?, ?, ?")
     with pytest.raises(SimulationFailed):
         list(map(run_seed, range(1, 6)))

@@ -7,7 +7,7 @@ import trio
 
 import trio_raft
 from trio_raft._runtime.environment import Worker
-from trio_raft._sqlite.own_tables import STORE_INDEX
+from trio_raft._sqlite.own_tables import STORE_INDEX_AND_TIME
 from trio_raft.testing._faults.interception import intercepted
 
 pytestmark = pytest.mark.slow
@@ -73,7 +73,7 @@ async def test_a_kill_between_the_index_and_the_rows(raft_cluster, statement):
         assert await numbers_on(cluster, "n1") == [0, 1]
 
 
-@pytest.mark.parametrize("statement", ["create table _trio_raft_reload", STORE_INDEX], ids=["reload", "index"])
+@pytest.mark.parametrize("statement", ["create table _trio_raft_reload", STORE_INDEX_AND_TIME], ids=["reload", "index"])
 async def test_an_error_between_the_index_and_the_rows(raft_cluster, statement):
     """As the same issue, without a kill.  The node must not commit what it has prepared for the command."""
 

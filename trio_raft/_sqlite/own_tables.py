@@ -34,8 +34,8 @@ STORE_INDEX = f"replace into _trio_raft (id, {_COLUMNS}) values (0, ?, ?, ?, ?, 
 """Before a method.  No update: this must reset ``last_insert_rowid()``, which would tell whether the member has
 restarted."""
 
-STORE_TIME = "update _trio_raft set time = ?"
-"""After that, in the second format."""
+STORE_INDEX_AND_TIME = "replace into _trio_raft values (0, ?, ?, ?, ?, ?, ?, ?)"
+"""The same in the second format."""
 
 STORE_LABEL = f"update _trio_raft set ({_COLUMNS}) = (?, ?, ?, ?, ?, ?)"
 

@@ -31,8 +31,8 @@ from trio_raft._sqlite.own_tables import (
     READ_INDEX,
     SECOND_FORMAT,
     STORE_INDEX,
+    STORE_INDEX_AND_TIME,
     STORE_LABEL,
-    STORE_TIME,
     Label,
     add_time,
 )
@@ -127,8 +127,10 @@ class Writer:
 
     def commit(self) -> None:
         if self.db.in_transaction:
-            with reporting_faults(self.db.path):
+            try:
                 self._commit(self._applied)
+            except sqlite3.Error as error:
+                raise storage_error(host_error(error, self.db.path)) from error
 
     def reach(self, index: int) -> None:
         """The state is that of this entry, which may have changed nothing."""
@@ -140,11 +142,12 @@ class Writer:
     def store(self, index: int) -> None:
         """Write the label, with this index."""
         self.begin()
-        self._run(STORE_LABEL, self.label_at(index))
+        self._run(STORE_LABEL, self._row_at(index))
         self._applied = index
 
-    def label_at(self, index: int) -> Label:
-        return self.label._replace(format=SECOND_FORMAT if self.db.has_second_format else FIRST_FORMAT, applied=index)
+    def _row_at(self, index: int) -> tuple[object, ...]:
+        """The label's.  This runs for each command, and ``_replace`` takes several times as long."""
+        return SECOND_FORMAT if self.db.has_second_format else FIRST_FORMAT, index, *self.label[2:]
 
     def continue_from(self, label: Label) -> None:
         """Outside a transaction: the file has this label, and perhaps other contents than before."""
@@ -171,9 +174,10 @@ class Writer:
                 self.db.reload()
         self.begin()
         self._run("savepoint _trio_raft")
-        self._run(STORE_INDEX, self.label_at(entry.index))  # That also resets ``last_insert_rowid()``.
         if self.db.has_second_format:
-            self._run(STORE_TIME, [entry.time])
+            self._run(STORE_INDEX_AND_TIME, (*self._row_at(entry.index), entry.time))
+        else:
+            self._run(STORE_INDEX, self._row_at(entry.index))
         self.db.begin_entry(entry.time, Draws(entry.index, entry.time, purpose))
 
     def _finish_method(self) -> None:
