@@ -19,7 +19,7 @@ import trio_raft
 from trio_raft import Client, Command, PermissionDenied, Query, StateMachine
 from trio_raft._errors import note_in_doubt
 from trio_raft.store._background.function import as_user_function, check_function
-from trio_raft.store._background.job_type import annotated_value_type
+from trio_raft.store._background.job_typing.choice import choose_value_type
 from trio_raft.store._background.mirror import Mirror
 from trio_raft.store._background.mirror_task import MirrorTask, Publish
 from trio_raft.store._background.process import Process
@@ -515,8 +515,7 @@ class Store(Generic[OwnT_co]):
         self._check_background(function)
         request = _take_request(queue, ttl, True, attempts, backoff, "any")
         request.validate()
-        kind = annotated_value_type(function) if value_type is ANY else value_type
-        check_value_type(kind)
+        kind = choose_value_type(function, value_type)
         if not 1 <= typed("concurrency", concurrency, int) <= v1.MOST_ITEMS:
             raise InvalidArgument(f"the concurrency must be from 1 to {v1.MOST_ITEMS}")
         limit = _time_limit(time_limit)

@@ -18,8 +18,8 @@ import attrs
 from trio_raft._cli.parser import closest
 from trio_raft.store import InvalidArgument
 from trio_raft.store._background.function import check_function
-from trio_raft.store._background.job_type import annotated_value_type
-from trio_raft.store._typed.values import ANY, check_value_type
+from trio_raft.store._background.job_typing.choice import choose_value_type
+from trio_raft.store._typed.values import ANY
 
 _OF_TRIO = ("trio.", "trio_raft.store.connect_store.")
 _OF_ASYNCIO = ("asyncio.", "trio_raft.aio.")
@@ -38,14 +38,13 @@ def load_function(reference: str, *, style: str | None, value_type: str | None) 
     call = _load(reference)
     try:
         check_function(call)
-        check_value_type(kind := _load(value_type) if value_type else annotated_value_type(call))
+        named = _load(value_type) if value_type else ANY
+        kind = object if value_type and named is ANY else choose_value_type(call, named)
     except TypeError as error:
         advice = str(error).replace("Pass value_type", "Pass --value-type")
         raise InvalidArgument(f"{reference}: {advice}") from None
     if style == "threads" and _is_async(call):
         raise InvalidArgument(f"{reference} is async, so it cannot run in threads. Leave out --run-in")
-    if kind is ANY:
-        kind = object  # Otherwise the worker would look for a type again, and repeat its warning.
     return Function(call, style or _style_of(call, reference), kind)
 
 

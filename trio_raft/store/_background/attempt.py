@@ -32,6 +32,7 @@ import trio
 
 from trio_raft._types.ending import Ending
 from trio_raft.store._background.call import ABANDON_SECONDS, Caller, FunctionCall
+from trio_raft.store._background.job_typing.choice import read_job_value
 from trio_raft.store._background.process import Process
 from trio_raft.store._client.calls import REFUSAL_PAUSE
 from trio_raft.store._client.deliveries import Delivery
@@ -40,7 +41,6 @@ from trio_raft.store._errors import LeaseLost
 from trio_raft.store._format.commands_v2 import StoreTakeV2
 from trio_raft.store._format.outcomes import Isolation, JobOutcome
 from trio_raft.store._log import error_text, log_error, logger
-from trio_raft.store._typed.values import from_plain
 
 BLOCKED_SECONDS = 0.25
 """If the end of a lease is noticed so late, this process has stood still."""
@@ -140,7 +140,7 @@ class Attempt:
     async def run(self) -> Report:
         """Returns when the outcome is known.  The call may still run."""
         try:
-            self.job.value = from_plain(self.job.value, self._worker.value_type, f"the job {self.job.id}")
+            self.job.value = read_job_value(self.job.value, self._worker.value_type, f"the job {self.job.id}")
         except BaseException as error:  # The value's class may raise anything.  No cancel arrives here.
             if _may_be_a_signal(error):
                 self._worker.holding.abort(error)

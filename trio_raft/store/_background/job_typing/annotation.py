@@ -1,10 +1,10 @@
-"""What the annotation of one parameter says about the value of its job."""
+"""What the annotations of a function say about the value of its job."""
 
 import ast
 import inspect
 import re
 from contextlib import suppress
-from types import NoneType, UnionType
+from types import FunctionType, MethodType, NoneType, UnionType
 from typing import Any, ForwardRef, TypeVar, Union, cast, get_args, get_origin
 
 from trio_raft._values.annotations import evaluated_signature, signature_of
@@ -18,7 +18,43 @@ _WITHOUT_TYPE = re.compile(r"(\w+\.)*(Job|Lease|Any|Optional|None|object)\b|[\s|
 """The parts of an annotation that names no type of value."""
 
 
-def parameters_of(function: Any) -> list[inspect.Parameter]:
+def own_type(function: Any) -> Any:
+    """What a worker's function declares, or ANY.  Raises TypeError if it spells out a ``Job[...]`` of no use."""
+    parameters = _parameters_of(function)
+    # A decorator with ``functools.wraps`` may pass other arguments first.
+    for parameter in parameters[:1] + [each for each in parameters[1:] if _is_required(each)]:
+        try:
+            if (kind := _declared_type(parameter, function)) is not ANY:
+                return kind
+        except TypeError as error:
+            if parameter is parameters[0] and _is_spelled_out(function, parameter):
+                raise TypeError(f"{error}. Pass value_type") from None
+    return ANY
+
+
+def type_among_parameters(callee: Any, problems: list[str], *, is_outer: bool) -> Any:
+    """The first type that it declares for a job, or ANY.  It adds to ``problems`` in place of raising."""
+    hooks = (inspect.getattr_static(type_of(callee), name, None) for name in ("__getattr__", "__getattribute__"))
+    if not is_outer and any(type_of(each) is FunctionType for each in hooks):
+        return ANY  # Reading its signature would wake a lazy proxy.
+    for index, parameter in enumerate(_parameters_of(callee)):
+        try:
+            if (kind := _declared_type(parameter, callee)) is not ANY:
+                return kind
+        except TypeError as error:
+            if (is_outer and not index) or "Job" in str(parameter.annotation):
+                problems.append(str(error))
+        if is_outer or parameter.name == "job":
+            break  # Any later one is for another job.
+    return ANY
+
+
+def _is_required(parameter: inspect.Parameter) -> bool:
+    is_starred = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+    return parameter.default is parameter.empty and not is_starred
+
+
+def _parameters_of(function: Any) -> list[inspect.Parameter]:
     """With their annotations unquoted, where that is possible.  They are those behind ``functools.wraps``."""
     try:
         return [*evaluated_signature(function, {"Job": Job}).parameters.values()]  # Only a type checker may import Job.
@@ -26,8 +62,8 @@ def parameters_of(function: Any) -> list[inspect.Parameter]:
         return []  # Some built-in functions, mocks and proxies have no signature.
 
 
-def declared_type(parameter: inspect.Parameter, owner: Any = None) -> Any:
-    """``Mail`` for ``Job[Mail]``, or ANY.  ``owner``: the ``self`` of a method.
+def _declared_type(parameter: inspect.Parameter, function: Any) -> Any:
+    """``Mail`` for ``Job[Mail]``, or ANY.
 
     Raises TypeError if the annotation cannot be resolved, or if no value can be read as its type.
     """
@@ -35,7 +71,7 @@ def declared_type(parameter: inspect.Parameter, owner: Any = None) -> Any:
         if _WITHOUT_TYPE.sub("", parameter.annotation):
             raise TypeError(f"cannot resolve the annotation {parameter.annotation!r}")
         return ANY
-    hints = _value_hints(Hint(parameter.annotation, variables=_variables_of(owner)))
+    hints = _value_hints(Hint(parameter.annotation, variables=_variables_of(function)))
     if not hints:
         return ANY
     kind = cast("Any", Union)[tuple(map(_resolved, hints))]
@@ -43,7 +79,7 @@ def declared_type(parameter: inspect.Parameter, owner: Any = None) -> Any:
     return kind
 
 
-def is_spelled_out(function: Any, first: inspect.Parameter) -> bool:
+def _is_spelled_out(function: Any, first: inspect.Parameter) -> bool:
     """Is its first parameter written as ``Job[Mail]``, with no alias, union or type variable in between?"""
     is_resolved = not isinstance(first.annotation, str)
     if is_resolved and (get_origin(first.annotation) is not Job or first.annotation.__parameters__):
@@ -95,8 +131,9 @@ def _resolved(hint: Hint) -> Any:
     return resolve(hint)
 
 
-def _variables_of(owner: Any) -> tuple[tuple[Any, Hint], ...]:
-    """What the type variables of its class stand for, as in ``class Sender(Handler[Mail])``."""
+def _variables_of(function: Any) -> tuple[tuple[Any, Hint], ...]:
+    """What the type variables of a method's class stand for, as in ``class Sender(Handler[Mail])``."""
+    owner = function.__self__ if type_of(function) is MethodType else function
     kind = inspect.getattr_static(owner, "__orig_class__", type_of(owner))
     variables = [pair for base in Hint(kind).bases() for pair in base.inside(None).variables]
     return tuple((variable, meant) for variable, meant in variables if isinstance(variable, TypeVar))
