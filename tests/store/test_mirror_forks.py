@@ -13,7 +13,7 @@ from trio_raft.testing import MemoryStore
 
 # On Trio, in one thread: after a fork in C, a child hangs if another thread has just asked for the GIL.
 PROGRAM = """
-import ctypes, os, sys, trio, trio_raft.store
+import copy, ctypes, os, sys, trio, trio_raft.store
 
 READS = [dict, list, len, lambda keys: keys["dark"], lambda keys: keys.get("dark"), lambda keys: "dark" in keys]
 READS += [lambda keys: keys.items(), lambda keys: keys.values(), lambda keys: keys.revision]
@@ -28,7 +28,9 @@ async def main():
     async with trio_raft.store.connect_store(sys.argv[1]) as store:
         await store.put("dark", True)
         async with store.mirror() as keys:
+            copies = copy.copy(keys), copy.deepcopy(keys)
             if not (child := eval(sys.argv[2])):
+                assert all(dict(each) == {"dark": True} and len(each) == 1 for each in copies)
                 os._exit(7 if all(is_refused(read, keys) for read in READS) and not keys.is_current else 1)
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
             assert dict(keys) == {"dark": True}
@@ -50,14 +52,26 @@ def test_reading_a_key_makes_no_system_call(monkeypatch):
             assert threading.get_ident() not in calls
 
 
-def test_a_deep_copy_keeps_its_keys():
+@pytest.mark.parametrize("make_copy", [copy.copy, copy.deepcopy, dict, lambda keys: copy.copy(copy.deepcopy(keys))])
+def test_a_copy_keeps_its_keys(make_copy):
     with MemoryStore() as store:
         store.put("dark", True)
         with store.mirror() as keys:
-            copied = copy.deepcopy(keys)
+            copied = make_copy(keys)
             store.put("dark", False)
+            store.put("wide", True)
             store.advance()
             assert (keys["dark"], copied["dark"]) == (False, True)
+            assert list(copied.items()) == [("dark", True)]
+
+
+def test_only_a_deep_copy_has_values_of_its_own():
+    with MemoryStore() as store:
+        store.put("ports", [80])
+        with store.mirror() as keys:
+            assert copy.copy(keys)["ports"] is keys["ports"]
+            assert copy.deepcopy(keys)["ports"] is not keys["ports"]
+            assert copy.copy(keys).revision == copy.deepcopy(keys).revision == keys.revision
 
 
 @pytest.mark.slow

@@ -3,11 +3,13 @@
 House rule: a dict that readers can see never changes.  A new one replaces it, so reading takes no lock.
 """
 
+import copy
 import math
 import os
-from collections.abc import ItemsView, Iterator, Mapping, ValuesView
+from collections import defaultdict
+from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Self
 
 from trio_raft import lease_clock
 from trio_raft.store._background.mirror_process import process_ids
@@ -54,16 +56,6 @@ class _Lookup(map):  # type: ignore[type-arg]
     """Its ``items`` are those of this process, looked up at each read, by built-in functions alone."""
 
     items: Any = property(next)
-    by_process: _ByProcess
-
-    @classmethod
-    def of(cls, by_process: _ByProcess) -> "_Lookup":
-        lookup = cls(by_process.__getitem__, process_ids())
-        lookup.by_process = by_process
-        return lookup
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self.of, (self.by_process,)  # For ``deepcopy``, which cannot copy the process ids.
 
 
 class Mirror(Mapping[str, ValueT]):
@@ -71,13 +63,13 @@ class Mirror(Mapping[str, ValueT]):
 
     Any thread may read it, and no read waits.  Once loaded, it equals the store at some revision.  Two reads may see
     two revisions, so use ``dict(mirror)`` or ``items()`` for keys that belong together.  Readers share its values: do
-    not change them.  In a forked child, reading raises RuntimeError.
+    not change them.  In a forked child, reading raises RuntimeError.  A copy keeps the keys that it was made with,
+    also after a fork.
     """
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
-        self._by_process = _ByProcess({os.getpid(): Items()})
-        self._lookup = _Lookup.of(self._by_process)
+        self._read_from(_ByProcess({os.getpid(): Items()}))
         self._current_until = -math.inf
         self._now = lease_clock()
 
@@ -116,6 +108,23 @@ class Mirror(Mapping[str, ValueT]):
 
     def __repr__(self) -> str:
         return f"<Mirror of {self._prefix!r}, {'' if self.is_current else 'not '}current>"
+
+    def __copy__(self) -> Self:
+        return self._copy(lambda items: items)
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Self:
+        return self._copy(lambda items: copy.deepcopy(items, memo))
+
+    def _copy(self, copy_items: Callable[[Items], Items]) -> Self:
+        copied = object.__new__(type(self))
+        vars(copied).update(vars(self))  # First, so that a copy which is current has the items of that time.
+        items = copy_items(self._by_process[os.getpid()])
+        copied._read_from(defaultdict(lambda: items, {os.getpid(): items}))
+        return copied
+
+    def _read_from(self, by_process: dict[int, Items]) -> None:
+        self._by_process = by_process
+        self._lookup = _Lookup(by_process.__getitem__, process_ids())
 
     def _show(self, view: View) -> None:
         self._by_process[os.getpid()] = view.items  # First, so that a thread which finds it current gets these.
