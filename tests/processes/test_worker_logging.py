@@ -14,12 +14,27 @@ __all__ = ["name", "start", "store", "terminals"]
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 MODULE = """
-import io, logging, logging.config, sys, warnings
+import io, logging, logging.config, logging.handlers, queue, sys, warnings
 FILE = __name__ + ".log"
 CONSOLE, TO_FILE = {{"class": "logging.StreamHandler"}}, {{"class": "logging.FileHandler", "filename": FILE}}
 
 def configure(handler, **more):
     logging.config.dictConfig({{"version": 1, "handlers": {{"it": handler}}, **more}})
+
+def redact(record):
+    record.msg = logging.Formatter().format(record).replace("email", "***").replace("refund", "***")
+    record.args = record.exc_info = record.exc_text = None
+    return True
+
+def move_behind_a_queue():
+    listener = logging.handlers.QueueListener(queue.SimpleQueue(), *logging.root.handlers)
+    logging.root.handlers = [logging.handlers.QueueHandler(listener.queue)]
+    listener.start()
+
+class Shipper(logging.StreamHandler):
+    def emit(self, record):
+        with open(FILE, "a") as file:
+            print(self.format(record), file=file)
 
 {}
 
@@ -62,10 +77,12 @@ def places_of(text, console, file):
     ("set_up", "failure", "refund"),
     [
         ("", [OURS], [OURS]),
-        ("logging.basicConfig(filename=FILE, level='DEBUG')", [IN_FILE], [IN_FILE]),
+        ("logging.basicConfig(filename=FILE, level='DEBUG')", BOTH, BOTH),
         ("logging.basicConfig(stream=sys.stdout, level='ERROR')", [APPLICATIONS], []),
         ("logging.basicConfig(level='CRITICAL'); logging.disable()", [APPLICATIONS], []),
-        ("if not logging.root.handlers: logging.root.addHandler(logging.FileHandler(FILE))", BOTH, BOTH),
+        ("logging.root.addHandler(Shipper())", BOTH, BOTH),
+        ("logging.basicConfig(handlers=[Shipper()])", BOTH, BOTH),
+        ("logging.root.handlers[0].setFormatter(logging.Formatter())", [APPLICATIONS], [APPLICATIONS]),
         ("logging.root.addHandler(logging.StreamHandler())", [APPLICATIONS], [APPLICATIONS]),
         ("logging.root.handlers = [logging.FileHandler(FILE)]", [IN_FILE], [IN_FILE]),
         ("logging.root.addHandler(logging.NullHandler())", [OURS], [OURS]),
@@ -97,7 +114,7 @@ def test_a_set_up_is_respected_and_each_line_comes_once(run, set_up, failure, re
 @pytest.mark.parametrize(
     ("set_up", "flags", "place"),
     [
-        ("logging.basicConfig(filename=FILE)", "", IN_FILE),
+        ("logging.basicConfig(filename=FILE, force=True)", "", IN_FILE),
         ("configure(CONSOLE, root={'handlers': ['it']})", "", APPLICATIONS),
         ("configure(TO_FILE, root={'handlers': ['it']})", "--processes 1", IN_FILE),
     ],
@@ -105,6 +122,36 @@ def test_a_set_up_is_respected_and_each_line_comes_once(run, set_up, failure, re
 def test_a_set_up_in_the_first_job_counts_too(run, set_up, flags, place):
     output = run(in_job=set_up, flags=flags)
     assert [place] == places_of("has failed", *output) == places_of("a refund", *output)
+
+
+@pytest.mark.parametrize(
+    ("set_up", "flags"),
+    [
+        ("logging.root.handlers[0].addFilter(redact)", ""),
+        ("logging.root.handlers[0].addFilter(redact)", "--processes 1"),
+        ("logging.root.handlers[0].addFilter(redact); logging.basicConfig(level='INFO')", ""),
+        ("logging.root.handlers[0].addFilter(redact); logging.root.addHandler(logging.FileHandler(FILE))", ""),
+        ("logging.basicConfig(filename=FILE); logging.root.handlers[0].addFilter(redact)", ""),
+        ("configure(CONSOLE | {'filters': [redact]}, root={'handlers': ['it']})", ""),
+    ],
+)
+def test_a_filter_redacts_every_line(run, set_up, flags):
+    output = run(set_up, flags=flags)
+    assert places_of("KeyError: '***'", *output)
+    assert not places_of("email", *output) + places_of("refund", *output)
+
+
+def test_the_handler_may_move_behind_a_queue(start, store, name):
+    worker = start(MODULE.format("move_behind_a_queue()", ""), "--attempts 1")
+    store.push(name, 1)
+    worker.wait_for("moves to the queue")
+    assert worker.output.count("a refund") == worker.output.count("has failed") == 1
+
+
+def test_logging_is_unpatched_after_the_import(run):
+    functions = "logging.basicConfig, logging.config.dictConfig, logging.config.fileConfig, logging.Logger.callHandlers"
+    console, _ = run(in_job=f"print(*[each.__module__ for each in ({functions})])")
+    assert "logging logging.config logging.config logging" in console
 
 
 def test_without_a_set_up_all_lines_have_the_commands_format(run):

@@ -16,6 +16,7 @@ from typing import Any
 import attrs
 
 from trio_raft._cli.parser import closest
+from trio_raft._cli.worker.log import log
 from trio_raft.store import InvalidArgument
 from trio_raft.store._background.function import check_function
 from trio_raft.store._background.job_typing.choice import choose_value_type
@@ -33,6 +34,7 @@ class Function:
     value_type: Any
 
 
+@log.importing()
 def load_function(reference: str, *, style: str | None, value_type: str | None) -> Function:
     sys.path.insert(0, os.getcwd())
     call = _load(reference)

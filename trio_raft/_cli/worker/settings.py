@@ -6,7 +6,7 @@ from typing import Any
 
 import attrs
 
-from trio_raft._cli.worker.log import start_logging
+from trio_raft._cli.worker.log import log
 from trio_raft._settings.config import Timeouts
 
 
@@ -36,7 +36,7 @@ class Settings:
 
 
 def start_output(log_format: str | None, log_level: str | None) -> None:
-    start_logging(log_format, log_level)
+    log.start(log_format, log_level)
     if isinstance(sys.stdout, io.TextIOWrapper):
         # What jobs print reaches a supervisor's log at once, and survives a kill.
         sys.stdout.reconfigure(line_buffering=True)  # pyright: ignore[reportUnknownMemberType]
