@@ -44,7 +44,7 @@ KEEP_EXCEPTIONS = (
     *("store/_background/attempt.py", "store/_background/function.py"),
     *("_bridge/blocking.py", "store/_client/take_fallback.py"),
     # These log it, or a substitute.
-    *("_cli/worker/styles.py", "_cli/worker/processes/tasks.py", "_cli/serve/log.py"),
+    *("_cli/worker/styles.py", "_cli/serve/log.py"),
 )
 
 # trio_raft/__init__.py imports none of these, so they can use its names without a cycle.

@@ -138,15 +138,15 @@ def test_a_job_beyond_its_limit_uses_an_attempt_when_its_programs_are_dead(store
 
 
 OVERDUE_ON_REQUEST = """
-from trio_raft._cli.worker.processes.limit import _Call
+from trio_raft._cli.worker.processes.limit import Calls
 
-async def ends_in_time(call):
-    while not os.path.exists(call._job_id + ".overdue"):
-        if await call._task.wait(0.02):
-            return True
-    return False
+def count_time(calls, count_time=Calls.count_time):
+    for call in calls.running.copy():
+        if os.path.exists(call.job.id + ".overdue"):
+            call.seconds_left = min(call.seconds_left, 1e-9)
+    count_time(calls)
 
-_Call._ends_in_time = ends_in_time
+Calls.count_time = count_time
 """
 
 

@@ -38,9 +38,10 @@ from trio_raft.store._client.calls import REFUSAL_PAUSE
 from trio_raft.store._client.deliveries import Delivery
 from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._errors import LeaseLost
+from trio_raft.store._format.commands_v1 import FAILED
 from trio_raft.store._format.commands_v2 import StoreTakeV2
 from trio_raft.store._format.outcomes import Isolation, JobOutcome
-from trio_raft.store._log import error_text, log_error, logger
+from trio_raft.store._log import error_text, log_error, log_failure, logger
 
 BLOCKED_SECONDS = 0.25
 """If the end of a lease is noticed so late, this process has stood still."""
@@ -123,6 +124,22 @@ class Attempt:
     @property
     def was_abandoned(self) -> bool:
         return self._call is not None and self._call.was_abandoned
+
+    @property
+    def is_overdue(self) -> bool:
+        """Has a ``Supervisor`` said so?"""
+        return self.job._overdue is not None  # noqa: SLF001
+
+    def last_report(self) -> Report:
+        """Its supervisor ends the process."""
+        error = self.job._overdue  # noqa: SLF001
+        if error is None or self.job.is_finished:
+            return UNUSED
+        report = self._failure(error)
+        queue = self._worker.request.queue
+        if self._is_last and not queue.endswith(FAILED):
+            log_failure(self.job.id, queue, self.job.attempt, report.error.encode())
+        return report
 
     def cut_off(self) -> None:
         """The grace period has ended, or the store closes."""

@@ -25,14 +25,14 @@ from trio_raft.store._background.attempt import UNUSED, Attempt
 from trio_raft.store._background.call import FEWEST_ABANDONED, Caller
 from trio_raft.store._background.function import UserFunction
 from trio_raft.store._background.long_jobs import LongJobs
-from trio_raft.store._background.outer_limits import StatedLimits, outer_limits
 from trio_raft.store._background.process import Process, this_process
 from trio_raft.store._background.shutdown import LAST_SECONDS, Shutdown
+from trio_raft.store._background.supervisor import supervisors
 from trio_raft.store._background.trouble import TroubleLog
-from trio_raft.store._client.deliveries import Delivery, Demand
+from trio_raft.store._client.deliveries import Delivery, Demand, Report
 from trio_raft.store._client.renewal import RELEASE_SECONDS, HeldLeases, error_bytes
 from trio_raft.store._client.values import pack
-from trio_raft.store._client.worker_session import WorkerSession
+from trio_raft.store._client.worker_session import LastCommand, WorkerSession
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format.outcomes import Isolation
 from trio_raft.store._log import logger
@@ -84,11 +84,10 @@ class Worker:
         self._quiet_until = -math.inf
         self._was_at_bound = False
         """As the log has last said."""
-        self._stated = outer_limits.get(queue, StatedLimits(options.grace, options.time_limit))
-        """For the log."""
-        self._long_jobs = LongJobs(
-            holding.calls, self._name, queue, self._stated.time_limit, self._attempts, self.demand
-        )
+        self.token = trio.lowlevel.current_trio_token()
+        self._supervisor = supervisors.get(queue)
+        time_limit = options.time_limit if self._supervisor is None else self._supervisor.time_limit
+        self._long_jobs = LongJobs(holding.calls, self._name, queue, time_limit, self._attempts, self.demand)
         self._session = WorkerSession(holding, self, options.request, process.id, pack(this_process(), "holder"))
 
     @asynccontextmanager
@@ -97,6 +96,8 @@ class Worker:
         self.holding.check_open()
         with self.process.block(self.caller.function.owner, self.wake) as self._shutdown:
             self.process.workers[self] = None
+            if self._supervisor is not None:
+                self._supervisor.workers.append(self)
             self._session.start()
             self._nursery.start_soon(self._long_jobs.run)
             try:
@@ -139,6 +140,8 @@ class Worker:
             may_run = await self._catch_up()
         report = await attempt.run() if may_run else UNUSED
         attempt.job.lost.set()
+        if attempt.is_overdue:
+            await trio.sleep_forever()  # Its programs may still run, so the report is among the ``last_commands``.
         await self._session.report(attempt.delivery, report.outcome, error_bytes(report.error))
         if attempt.is_running:
             self.wake()  # The store need not wait for the call.
@@ -201,7 +204,9 @@ class Worker:
         finally:  # Also after Ctrl-C.
             calls = sum(1 for attempt in self._attempts if attempt.delivery.has_begun)
             if calls:
-                logger.warning("%s cancels %d unfinished calls after %g s", self._name, calls, self._stated.grace)
+                logger.warning("%s cancels %d unfinished calls after %g s", self._name, calls, self._options.grace)
+            if self._supervisor is not None and any(each.is_running or each.is_overdue for each in self._attempts):
+                self._supervisor.cut()
             self.close()
         cut_off_at = trio.current_time()
         last_moment = max(min(grace_ends, cut_off_at) + LAST_SECONDS, cut_off_at + FAREWELL_SECONDS)
@@ -230,6 +235,19 @@ class Worker:
         self._take_no_more_jobs()
         for attempt in self._attempts:
             attempt.cut_off()
+
+    # ------------------------------------------------------------------------------------ as ``Supervised``
+
+    @property
+    def has_only_overdue_jobs(self) -> bool:
+        return all(attempt.is_overdue for attempt in self._attempts)
+
+    def last_commands(self) -> list[LastCommand]:
+        reports: list[Report] = []
+        for attempt in self._attempts:
+            outcome, error = attempt.last_report()
+            reports.append(Report(attempt.delivery, outcome, error_bytes(error)))
+        return self._session.last_commands(reports)
 
     # ------------------------------------------------------------------------------------ for session and process
 

@@ -16,7 +16,7 @@ import msgpack
 from trio_raft._settings import units
 from trio_raft._values.classes import type_of
 from trio_raft.store._client.leases import Lease, ValueT
-from trio_raft.store._errors import InvalidArgument
+from trio_raft.store._errors import InvalidArgument, LeaseLost
 from trio_raft.store._format.commands_v1 import STAMP, VALUE_BYTES, as_text
 from trio_raft.store._format.results import HolderRow, JobAnswer, JobRow, LockRow, PageAnswer
 from trio_raft.store._typed.bases import as_base, base_of, lazy_advice
@@ -422,7 +422,10 @@ def held_id(what: str, lease: Lease | None, kind: type[Lease] = Lease) -> str:
     """The id of the lease, or an empty text for None.  Raises TypeError if it is not of this kind."""
     if lease is None:
         return ""
-    return typed(what, lease, kind).lease_id
+    held = typed(what, lease, kind)
+    if (overdue := held._overdue) is not None:  # noqa: SLF001
+        raise LeaseLost(f"{overdue}, so it may write nothing more")
+    return held.lease_id
 
 
 def typed(what: str, value: T, kind: type[Any]) -> T:

@@ -52,6 +52,8 @@ FEW_JOBS = 64
 _NO_DEMAND = Demand(0, takes_isolated=False)
 _LEAVING = Demand(-1, takes_isolated=False)
 
+LastCommand = v3.StoreWorkV3 | v2.StoreReleaseV2
+
 
 class _Sent(NamedTuple):
     """A command that is on its way."""
@@ -163,6 +165,24 @@ class WorkerSession:
         if self._told is None and self._calls.why_not_connected():
             self._sending.cancel()  # Its first command may never have left.
         self.wake()
+
+    def last_commands(self, reports: list[Report]) -> list[LastCommand]:
+        """All that is left to say, for another process to send.  ``reports`` are for the deliveries that have none."""
+        commands: list[LastCommand] = []
+        reported = {report.delivery for report in self._ledger.reports}
+        for report in reports:
+            if report.delivery.to_taker is not None:
+                job = report.delivery.job
+                commands.append(v2.StoreReleaseV2(job.lease_id, job.ttl, int(report.outcome), report.error))
+            elif report.delivery not in reported:
+                self._ledger.report(report)
+        while self._ledger.reports:
+            portion = self._ledger.next_reports()
+            commands.append(self._ledger.command(portion, _NO_DEMAND, renews_all=False))
+            self._ledger.confirm(portion)
+        if self._may_be_known and not self._takers.are_used:
+            commands.append(self._ledger.command([], _LEAVING, renews_all=False))
+        return commands
 
     # ------------------------------------------------------------------------------------ as a ``Renewer``
 

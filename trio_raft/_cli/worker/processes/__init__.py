@@ -6,5 +6,5 @@
            └─ keeper ── child ── ...
 
 Reading order.  In the parent: ``parent`` (signals and replacing), ``watched`` (one child's states), ``reports`` (what
-it hears).  Then ``keeper``.  In the child: ``child``, ``limit`` (one call), ``tasks``, ``cutoff`` (the stop).
+it hears).  Then ``keeper``.  In the child: ``child``, ``limit`` (its calls), ``cutoff`` (its end).
 """

@@ -1,115 +1,96 @@
-"""The calls of a child, and the moment in its stop at which their programs are killed.
+"""The end of a child whose calls have no right to go on: at the end of the grace period, or when all are overdue.
 
-Nothing tells which call has started a program.  So all programs are killed together, when no call has a right to go on.
+Nothing tells which call has started a program.  So the child ends together with all programs:
 
-========  =========================================================================  ==========
-state     event                                                                      next state
-========  =========================================================================  ==========
-working   a signal, or a call exceeds the time limit                                 stopping
-stopping  calls are left: all are overdue, or the grace or the worker has ended      cutting
-cutting   no program is left, or ``SWEEP_SECONDS`` have passed                       cut
-========  =========================================================================  ==========
-
-From ``cutting`` on, a call's result does not count, and no program may start.  One that C code starts all the same
-is killed by the keeper, when the child has ended.
+1. The child gives the parent the commands that report its jobs, and sends none itself any more.
+2. The keeper stops the child and its programs, and then kills them.  So none sees another die.
+3. The parent sends the commands.  So a job goes back only when its programs are dead.
 """
 
-import itertools
 import os
-import signal
-import sys
 import threading
-import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, NoReturn, cast
 
-from trio_raft._cli.worker.processes.keeper import can_list_processes, kill_descendants
+import attrs
+import msgpack
+import trio
+
+from trio_raft._cli.worker.log import logger
+from trio_raft._cli.worker.processes.limit import POLL_SECONDS, Calls
 from trio_raft._cli.worker.processes.reports import Report, Reporter
+from trio_raft._cli.worker.settings import Settings
 from trio_raft._cli.worker.stop import EXIT_SECONDS, Stop
+from trio_raft._errors import RaftError
+from trio_raft.store import connect_store
+from trio_raft.store._background.supervisor import Supervised
+from trio_raft.store._client.calls import RETRY_SECONDS
+from trio_raft.store._client.worker_session import LastCommand
+from trio_raft.store._format.commands_v2 import StoreReleaseV2
+from trio_raft.store._format.commands_v3 import StoreWorkV3
+from trio_raft.store._typed.values import from_plain
 
-POLL_SECONDS = 0.02
-SETTLE_SECONDS = 0.25
-"""After a stop is due, the store's worker may still begin a call for so long."""
-SWEEP_SECONDS = 0.5
-"""For killed programs to go.  One may wait for a disk, but it runs no more of its code."""
-CUT_SECONDS = 1.0
-"""After the grace period, the store's worker waits so long for the cut.  Then it gives the jobs back."""
-LEAVE_SECONDS = CUT_SECONDS + 3.0
+LEAVE_SECONDS = 4.0
 """After the grace period, until the store's worker has ended.  That needs 2 s, unless a job blocks it."""
-EXIT_AFTER_CUT_SECONDS = 1.0
-"""Python's exit would wait for the threads of jobs that other processes are repeating by now."""
+REPORT_SECONDS = 5.0
+"""For the parent to reach the store."""
 
-_STARTS_OF_PROGRAMS = frozenset(("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.forkpty"))
-"""Python's audit events."""
+_COMMANDS = {kind.__name__: kind for kind in (StoreWorkV3, StoreReleaseV2)}
 
 
 class Cutoff:
-    """It has a thread of its own, so it also works while a job blocks the event loop."""
+    """The ``Supervisor`` of a child's workers.  It has a thread of its own."""
 
-    def __init__(self, stop: Stop, reporter: Reporter, *, grace: float, keeper: int) -> None:
+    def __init__(self, settings: Settings, calls: Calls, stop: Stop, reporter: Reporter) -> None:
+        self.time_limit = calls.time_limit
+        self.workers: list[Supervised] = []
+        self._calls = calls
         self._stop = stop
         self._reporter = reporter
-        self._grace = grace
-        self._keeper = keeper
-        self._numbers = itertools.count()
-        self._running: set[int] = set()
-        self._overdue: set[int] = set()
-        self.has_begun = False
-        """True in the states ``cutting`` and ``cut``."""
-        self.is_complete = False
-        """True in the state ``cut``."""
-        stop.due.add_done_callback(self._note_stop)
+        stop.due.add_done_callback(lambda _: reporter.send(Report.STOPPING, settings.grace + LEAVE_SECONDS))
         threading.Thread(target=self._run, name="trio_raft cutoff", daemon=True).start()
 
-    def begin_call(self, job_id: str) -> int:
-        """Returns the call's number."""
-        number = next(self._numbers)
-        self._running.add(number)
-        self._reporter.send(Report.BEGAN, f"{number} {job_id}")
-        return number
-
-    def note_overdue(self, number: int, reason: str) -> None:
-        self._running.discard(number)
-        self._overdue.add(number)
-        self._stop.request(0, reason)
-        self._reporter.send(Report.ENDED, number)
-
-    def end_call(self, number: int) -> None:
-        self._running.discard(number)
-        self._reporter.send(Report.ENDED, number)
-
-    def _note_stop(self, _: object) -> None:
-        self._reporter.send(Report.STOPPING, self._grace + LEAVE_SECONDS)
-
     def _run(self) -> None:
-        self._stop.due.result()
-        began = time.monotonic()
-        while not self._is_due(time.monotonic() - began):
-            if self._stop.worker_ended.is_set() and not self._running and not self._overdue:
-                self._reporter.send(Report.STOPPING, EXIT_SECONDS + 1)  # ``Stop`` comes first, unless it is blocked.
-                return
-            time.sleep(POLL_SECONDS)
-        self._cut()
-        self._stop.worker_ended.wait()  # ``Stop`` bounds this.
-        self._reporter.send(Report.STOPPING, EXIT_AFTER_CUT_SECONDS)
+        while not self._stop.worker_ended.wait(POLL_SECONDS if self._calls.has_limit else None):
+            with suppress(RuntimeError):  # An event loop has just ended.
+                self._calls.count_time()
+                if self._calls.has_overdue:
+                    self.workers[0].token.run_sync_soon(self._cut_if_all_are_overdue)
+        if self._calls.running:
+            os._exit(self._stop.status)  # Their jobs were taken away.  Python's exit would wait for them.
+        self._reporter.send(Report.STOPPING, EXIT_SECONDS + 1)  # ``Stop`` comes first, unless it is blocked.
 
-    def _is_due(self, seconds_stopping: float) -> bool:
-        if self._stop.worker_ended.is_set():
-            return bool(self._running or self._overdue)  # Their jobs were taken away.
-        if self._running:
-            return seconds_stopping >= self._grace
-        return bool(self._overdue) and seconds_stopping >= SETTLE_SECONDS
+    def _cut_if_all_are_overdue(self) -> None:
+        if all(worker.has_only_overdue_jobs for worker in self.workers) and not self._calls.are_cleaning_up:
+            self.cut()
 
-    def _cut(self) -> None:
-        self.has_begun = True
-        sys.addaudithook(_refuse_programs)
-        if not can_list_processes():
-            os.killpg(0, signal.SIGTERM)  # This process is in the group too, so SIGKILL must wait for its exit.
-        deadline = time.monotonic() + SWEEP_SECONDS
-        while kill_descendants(self._keeper) and time.monotonic() < deadline:
-            time.sleep(POLL_SECONDS)
-        self.is_complete = True
+    def cut(self) -> NoReturn:
+        commands = [command for worker in self.workers for command in worker.last_commands()]
+        packed: Any = msgpack.packb([(type(each).__name__, attrs.asdict(each)) for each in commands])
+        self._reporter.send_whole(Report.CUT, packed.hex())
+        while True:
+            threading.Event().wait()  # The store's event loop must not go on.
 
 
-def _refuse_programs(event: str, _arguments: object) -> None:
-    """A job may start its program again when that is killed, and would then work beside its own retry."""
-    if event in _STARTS_OF_PROGRAMS:
-        raise RuntimeError("this process of trio-raft worker is being ended, so it starts no program")
+def report_jobs(settings: Settings, pid: int | None, details: str) -> None:
+    """In a thread of the parent, when the child and its programs are dead.  ``details``: of ``Report.CUT``."""
+    listed = cast("list[tuple[str, object]]", msgpack.unpackb(bytes.fromhex(details)))
+    commands = [from_plain(fields, _COMMANDS[kind], "a command") for kind, fields in listed]
+    try:
+        trio.run(_send, settings, commands)
+    except (RaftError, trio.TooSlowError) as error:
+        text = "the jobs of process %s use an attempt when their leases end, because they were not given back: %s"
+        logger.warning(text, pid, str(error) or f"the store has not answered within {REPORT_SECONDS:g} s")
+
+
+async def _send(settings: Settings, commands: Sequence[LastCommand]) -> None:
+    with trio.fail_after(REPORT_SECONDS):
+        async with connect_store(**settings.connection_arguments()) as store:
+            calls = store._calls  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+            for command in commands:
+                while True:
+                    with suppress(RaftError):  # Repeating it does no harm.
+                        await calls.propose(command, urgent=True)
+                        break
+                    await trio.sleep(RETRY_SECONDS)

@@ -1,13 +1,13 @@
 """The process between the parent and one child.  When it ends, the child and all that the child started have ended.
 
 It runs no user's code, so no job can block it.  It runs as a script, and imports only the standard library:
-``keeper.py REPORTS COMMAND...``.  The command gets the keeper's process id as a further argument.
+``keeper.py REPORTS COMMAND...``.
 
 =================================================  ===========================================================
 event                                              what the keeper does
 =================================================  ===========================================================
 a byte on its input                                sends the signal of that number to the child
-the end of its input, also by the parent's death   kills the child
+the end of its input, also by the parent's death   kills the child and all programs
 the child ends                                     kills all programs, reports the child's status, and exits
 a signal                                           nothing: the parent starts it with all signals blocked
 =================================================  ===========================================================
@@ -38,7 +38,7 @@ def main() -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it is ignored, no status can be waited for.
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     child = subprocess.Popen(
-        [*sys.argv[2:], str(os.getpid())],
+        sys.argv[2:],
         stdin=subprocess.DEVNULL,
         pass_fds=[reports],
         process_group=0,  # In the keeper's session, which has no terminal.  A session's leader cannot call setpgrp.
@@ -48,9 +48,8 @@ def main() -> None:
     _report(reports, f"started {child.pid}")
 
     status = _wait_for(child.pid)
-    kill_group(child.pid)
     deadline = time.monotonic() + END_SECONDS
-    while kill_descendants(os.getpid()) and time.monotonic() < deadline:
+    while _kill_all(child.pid) and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
     with suppress(ChildProcessError):
         while os.waitpid(-1, os.WNOHANG)[0]:
@@ -76,7 +75,7 @@ def _obey_parent(child: int) -> None:
     while byte := os.read(0, 1):
         with suppress(ProcessLookupError):
             os.kill(child, ord(byte))
-    kill_group(child)
+    _kill_all(child)
 
 
 def _wait_for(child: int) -> int:
@@ -95,21 +94,33 @@ def _report(reports: int, line: str) -> None:
 # ---------------------------------------------------------------------------------------- killing
 
 
-def kill_group(leader: int) -> None:
+def _kill_all(child: int) -> bool:
+    """True if any was alive: call again then, because it may have started another.
+
+    All are stopped first.  One that saw another die could take half an output for a result.
+    """
+    signal_group(child, signal.SIGSTOP)
+    _signal_descendants(signal.SIGSTOP)
+    was_alive = _signal_descendants(signal.SIGKILL)
+    signal_group(child, signal.SIGKILL)
+    return was_alive
+
+
+def signal_group(leader: int, number: int) -> None:
     with suppress(ProcessLookupError, PermissionError):
-        os.killpg(leader, signal.SIGKILL)
+        os.killpg(leader, number)
 
 
-def can_list_processes() -> bool:
+def _can_list_processes() -> bool:
     """A /proc of another namespace has other process ids."""
     with suppress(OSError):
         return sys.platform == "linux" and os.readlink("/proc/self") == str(os.getpid())
     return False
 
 
-def kill_descendants(ancestor: int) -> bool:
-    """All but the caller.  True if any was alive: call again then, because it may have started another."""
-    if not can_list_processes():
+def _signal_descendants(number: int) -> bool:
+    """Parents before their children.  True if any was alive."""
+    if not _can_list_processes():
         return False
     children = defaultdict[int, list[int]](list)
     zombies = set[int]()
@@ -122,14 +133,13 @@ def kill_descendants(ancestor: int) -> bool:
                 zombies.add(pid)
 
     was_alive = False
-    found = children.pop(ancestor, [])
+    found = children.pop(os.getpid(), [])
     while found:
         pid = found.pop()
         found += children.pop(pid, [])
-        if pid != os.getpid():
-            with suppress(ProcessLookupError, PermissionError):
-                os.kill(pid, signal.SIGKILL)
-                was_alive = was_alive or pid not in zombies
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, number)
+            was_alive = was_alive or pid not in zombies
     return was_alive
 
 

@@ -1,91 +1,105 @@
-"""One call in a child.  It runs as a task of its own, so that its attempt can end although it does not.
+"""The calls of a child, and their time limit.  The function runs in the style in which it would without a child."""
 
-House rule: a job that has not ended in time goes back to the store only when its programs are dead.
-
-================================================  ===========================================================
-the call                                          the job
-================================================  ===========================================================
-ends within the time limit, and before the cut    gets the call's result
-exceeds the time limit                            stops the child, and uses an attempt when the cut is complete
-meets the cut                                     is given back when the store's worker cancels it
-================================================  ===========================================================
-"""
-
+import asyncio
 import math
 import time
-from typing import Any, NoReturn
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, cast
+
+import attrs
+import trio
 
 from trio_raft._cli.worker.function import Function
-from trio_raft._cli.worker.processes.cutoff import POLL_SECONDS, Cutoff
-from trio_raft._cli.worker.processes.tasks import AsyncioTask, Task, ThreadTask, TrioTask
+from trio_raft._cli.worker.processes.reports import Report, Reporter
+from trio_raft._cli.worker.stop import Stop
+from trio_raft._cli.worker.styles import ASYNCIO_STOPS, TRIO_STOPS, without_exits
 from trio_raft.store import Job
 
-STEPS = 10
-"""The time limit is counted in so many waits.  So if another job freezes the process, that costs a call only one."""
+POLL_SECONDS = 0.05
+STEPS = 20
+"""The time limit is counted in so many steps.  So if another job freezes the process, that costs a call only two."""
 CLEANUP_SECONDS = 1.0
-"""For a call that was cancelled, or whose programs were killed."""
-
-_TASKS: dict[str, type[Task]] = {"threads": ThreadTask, "asyncio": AsyncioTask, "trio": TrioTask}
+"""For a call that was cancelled at its time limit."""
 
 
-def limited(function: Function, time_limit: float | None, cutoff: Cutoff) -> Function:
-    """The function for the store's worker.  Trio waits for threads."""
-    kind = _TASKS[function.style]
-
-    async def call(job: Job[Any]) -> None:
-        if cutoff.has_begun:
-            await kind.sleep(math.inf)
-        number = cutoff.begin_call(job.id)
-        try:
-            await _Call(kind(function.call, job), job.id, number, time_limit or math.inf, cutoff).run()
-        finally:
-            cutoff.end_call(number)
-
-    return Function(call, "asyncio" if function.style == "asyncio" else "trio", function.value_type)
-
-
+@attrs.define(eq=False)
 class _Call:
-    def __init__(self, task: Task, job_id: str, number: int, time_limit: float, cutoff: Cutoff) -> None:
-        self._task = task
-        self._job_id = job_id
-        self._number = number
-        self._time_limit = time_limit
-        self._cutoff = cutoff
-        self._began = time.monotonic()
+    job: Job[Any]
+    run_soon: Callable[[Callable[[], None]], object]
+    """In its event loop, from any thread."""
+    cancel: Callable[[], object] | None
+    seconds_left: float
+    counted_at: float = attrs.field(factory=time.monotonic)
 
-    async def run(self) -> None:
+
+class Calls:
+    """``time_limit`` is infinite if there is none."""
+
+    def __init__(self, time_limit: float, stop: Stop, reporter: Reporter) -> None:
+        self.time_limit = time_limit
+        self.has_limit = time_limit < math.inf
+        self._step = max(time_limit / STEPS, POLL_SECONDS)
+        self._stop = stop
+        self._reporter = reporter
+        self.running: set[_Call] = set()
+        self.has_overdue = False
+
+    def watched(self, function: Function) -> Function:
+        """The function for the store's worker."""
+
+        def in_thread(job: Job[Any]) -> object:
+            with self._watch(_Call(job, lambda count: count(), None, self.time_limit)):
+                return function.call(job)
+
+        async def on_asyncio(job: Job[Any]) -> None:
+            task = cast("asyncio.Task[None]", asyncio.current_task())
+            with self._watch(_Call(job, task.get_loop().call_soon_threadsafe, task.cancel, self.time_limit)):
+                await without_exits(function.call, ASYNCIO_STOPS)(job)
+
+        async def on_trio(job: Job[Any]) -> None:
+            run_soon = trio.lowlevel.current_trio_token().run_sync_soon
+            with trio.CancelScope() as scope, self._watch(_Call(job, run_soon, scope.cancel, self.time_limit)):
+                await without_exits(function.call, TRIO_STOPS)(job)
+
+        wrappers = {"threads": in_thread, "asyncio": on_asyncio, "trio": on_trio}
+        return attrs.evolve(function, call=wrappers[function.style])
+
+    @contextmanager
+    def _watch(self, call: _Call) -> Iterator[None]:
+        self._reporter.send(Report.BEGAN, f"{call.job.lease_id} {call.job.id}")
+        self.running.add(call)
         try:
-            if not await self._ends_in_time():
-                await self._fail_after_cut()
-            if self._cutoff.has_begun:
-                await self._task.sleep(math.inf)  # It may have ended only because its program was killed.
-        except self._task.CANCELLED:
-            await self._withdraw()
-            if self._task.error is None or self._cutoff.has_begun:
-                raise
-        self._task.raise_error()
+            yield
+        finally:
+            self.running.discard(call)
+            self._reporter.send(Report.ENDED, call.job.lease_id)
 
-    async def _ends_in_time(self) -> bool:
-        for _ in range(STEPS):
-            if await self._task.wait(self._time_limit / STEPS):
-                return True
-        return False
+    @property
+    def are_cleaning_up(self) -> bool:
+        cancelled = [call for call in self.running.copy() if call.cancel is not None and call.seconds_left <= 0]
+        return any(time.monotonic() < call.counted_at + CLEANUP_SECONDS for call in cancelled)
 
-    async def _fail_after_cut(self) -> NoReturn:
-        self._note_overdue()
-        self._task.cancel()
-        await self._task.wait(CLEANUP_SECONDS)
-        while not self._cutoff.is_complete:
-            await self._task.sleep(POLL_SECONDS)
-        raise TimeoutError(f"the job has exceeded its time limit of {self._time_limit:g} s")
+    def count_time(self) -> None:
+        """Each call counts in its event loop, so no time counts while that is blocked."""
+        now = time.monotonic()
+        for call in self.running.copy():
+            if call.seconds_left > 0 and now >= call.counted_at + min(self._step, call.seconds_left):
+                call.run_soon(partial(self._count, call))
 
-    async def _withdraw(self) -> None:
-        """The store's worker gives the job up.  Unless the process is ending, it must see how long the call lasts."""
-        self._task.withdraw()
-        while not await self._task.wait_shielded(CLEANUP_SECONDS) and not self._cutoff.has_begun:
-            if time.monotonic() >= self._began + self._time_limit:
-                self._note_overdue()
-
-    def _note_overdue(self) -> None:
-        reason = f"the job {self._job_id} has exceeded its time limit of {self._time_limit:g} s"
-        self._cutoff.note_overdue(self._number, reason)
+    def _count(self, call: _Call) -> None:
+        if call.seconds_left <= 0 or call not in self.running:
+            return
+        now = time.monotonic()
+        call.seconds_left -= min(now - call.counted_at, 2 * self._step)
+        call.counted_at = now
+        if call.seconds_left > 0:
+            return
+        why = f"has exceeded its time limit of {self.time_limit:g} s"
+        call.job._overdue = TimeoutError(f"the job {why}")  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        self.has_overdue = True
+        self._stop.request(0, f"the job {call.job.id} {why}")
+        self._reporter.send(Report.ENDED, call.job.lease_id)
+        if call.cancel is not None:
+            call.cancel()

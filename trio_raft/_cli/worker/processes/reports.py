@@ -1,6 +1,7 @@
 """What a child and its keeper tell the parent: lines of a word and its details, through one pipe."""
 
 import os
+import threading
 from contextlib import suppress
 from enum import StrEnum
 
@@ -23,11 +24,13 @@ class Report(StrEnum):
     REFUSED = "refused"
     """Why it cannot work.  Another child would fail in the same way."""
     BEGAN = "began"
-    """The number of a call, and the id of its job."""
+    """The lease of a call, and the id of its job."""
     ENDED = "ended"
-    """The number of a call that has ended, or whose time limit the child has noticed itself."""
+    """The lease of a call that has ended, or whose time limit the child has noticed itself."""
     STOPPING = "stopping"
     """The seconds within which it will exit, or report this again."""
+    CUT = "cut"
+    """The commands that report its jobs.  It waits to be killed."""
 
 
 class Reporter:
@@ -36,14 +39,19 @@ class Reporter:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._process = os.getpid()
+        self._writing = threading.Lock()
         os.set_inheritable(descriptor, False)
 
     def send(self, report: Report, details: object = "") -> None:
+        self.send_whole(report, one_line(str(details), longest=LONGEST_DETAILS))
+
+    def send_whole(self, report: Report, details: str) -> None:
         if os.getpid() != self._process:
             return  # A job has forked.
-        line = f"{report} {one_line(str(details), longest=LONGEST_DETAILS)}\n"
-        with suppress(BrokenPipeError):  # The parent is dead, so the keeper is about to kill this process.
-            os.write(self._descriptor, line.encode())
+        rest = f"{report} {details}\n".encode()
+        with self._writing, suppress(BrokenPipeError):  # The parent is dead, so the keeper will kill this process.
+            while rest:
+                rest = rest[os.write(self._descriptor, rest) :]
 
 
 class Listener:

@@ -8,7 +8,10 @@ WORKING    it reports that it stops, or the parent tells it to                 S
 WORKING,   a call is beyond the time limit, and the child has not noticed it   KILLED
 STOPPING
 STOPPING   it has not exited in time                                           KILLED
+any        it reports that it is cut off                                       KILLED
 any        its keeper has exited, or has not in time after the kill            ENDED
+KILLED     likewise, after it was cut off                                      REPORTING
+REPORTING  the store has its jobs or does not answer, or ``kill`` is called    ENDED
 =========  ==================================================================  ==========
 
 A child that is told to stop during its import also goes to STOPPING.
@@ -20,6 +23,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from contextlib import suppress
 from enum import Enum, auto
@@ -30,7 +34,7 @@ import attrs
 from trio_raft._cli.store.process_group import start_helper
 from trio_raft._cli.worker.log import logger
 from trio_raft._cli.worker.processes import keeper
-from trio_raft._cli.worker.processes.cutoff import LEAVE_SECONDS
+from trio_raft._cli.worker.processes.cutoff import LEAVE_SECONDS, report_jobs
 from trio_raft._cli.worker.processes.reports import Listener, Report
 from trio_raft._cli.worker.settings import Settings
 
@@ -41,10 +45,10 @@ MOST_JOBS_SHOWN = 20
 # With the parent's path and arguments, the child imports what a worker without children would.
 _CHILD = """
 import json, sys
-_, settings, path, arguments, reports, keeper = sys.argv
+_, settings, path, arguments, reports = sys.argv
 sys.path[:], sys.argv[:] = json.loads(path), json.loads(arguments)
 from trio_raft._cli.worker.processes.child import main
-sys.exit(main(json.loads(settings), reports=int(reports), keeper=int(keeper)))
+sys.exit(main(json.loads(settings), reports=int(reports)))
 """
 
 
@@ -53,6 +57,7 @@ class State(Enum):
     WORKING = auto()
     STOPPING = auto()
     KILLED = auto()
+    REPORTING = auto()
     ENDED = auto()
 
 
@@ -76,12 +81,14 @@ class WatchedChild:
         self.has_died = False
         """Has it ended, although neither it nor the parent meant it to?"""
         self._calls: dict[str, _Call] = {}
-        """By number, oldest first."""
+        """By lease, oldest first."""
         self._held_signals: set[int] = set()
         """To pass on when the module has had its chance to set handlers."""
         self._passed_signals: set[int] = set()
         self._deadline = math.inf
         """For leaving STOPPING or KILLED."""
+        self._reporting: threading.Thread | None = None
+        """Made when it is cut off, and started when its programs are dead."""
         reading, writing = os.pipe()
         try:
             self._keeper = start_helper([keeper.__file__, str(writing), *_command(settings, writing)], [writing])
@@ -118,13 +125,19 @@ class WatchedChild:
             self._to_keeper.write(bytes([number]))
 
     def kill(self) -> None:
-        if self.state not in (State.KILLED, State.ENDED):
+        if self.state is State.REPORTING:
+            self.state = State.ENDED
+        elif self.state not in (State.KILLED, State.ENDED):
             self.state = State.KILLED
             self._deadline = time.monotonic() + 2 * keeper.END_SECONDS
             self._to_keeper.close()
 
     def look(self) -> None:
         """Take in its reports, and go to the next state if that is due."""
+        if self.state is State.REPORTING and self._reporting is not None and not self._reporting.is_alive():
+            self.state = State.ENDED
+        if self.state in (State.REPORTING, State.ENDED):
+            return
         # Both before the reports, so that no decision misses one.
         now = time.monotonic()
         has_exited = self._keeper.poll() is not None
@@ -157,13 +170,17 @@ class WatchedChild:
             case Report.REFUSED:
                 self.refusal = details
             case Report.BEGAN:
-                number, job_id = details.split(" ", 1)
-                self._calls[number] = _Call(job_id, time.monotonic())
+                lease, job_id = details.split(" ", 1)
+                self._calls[lease] = _Call(job_id, time.monotonic())
             case Report.ENDED:
                 self._calls.pop(details, None)
             case Report.STOPPING:
                 if self.state is not State.KILLED:
                     self._expect_exit(float(details))
+            case Report.CUT:
+                arguments = self._settings, self.pid, details
+                self._reporting = threading.Thread(target=report_jobs, args=arguments, daemon=True)
+                self.kill()
 
     def _expect_exit(self, seconds: float) -> None:
         self.state = State.STOPPING
@@ -180,7 +197,10 @@ class WatchedChild:
         self.has_died = not has_stopped and self.state is not State.KILLED
         self.state = State.ENDED
         if self.status is None and self.pid is not None:
-            keeper.kill_group(self.pid)
+            keeper.signal_group(self.pid, signal.SIGKILL)
+        if self._reporting is not None:
+            self.state = State.REPORTING
+            self._reporting.start()
         self._to_keeper.close()
         self._listener.close()
 
