@@ -27,6 +27,7 @@ USE_REAL_FILES = (
     "_cli/worker/processes/",  # Pipes and /proc.
     # SQLite's files are real, also in a simulation.
     *("_sqlite/database.py", "_sqlite/snapshots.py", "_sqlite/owned_file.py", "_sqlite/descriptors.py"),
+    "testing/_faults/database_files.py",
 )
 READ_REAL_FILES = ("_settings/config.py", "_transport/credentials.py", "monitoring/_application.py")
 
@@ -42,7 +43,7 @@ KEEP_EXCEPTIONS = (
     *("_node.py", "_server/services.py", "_client/client.py", "store/_opening.py"),
     *("_runtime/threads.py", "_bridge/thread.py", "_bridge/from_asyncio.py", "testing/_store/from_trio.py"),
     *("store/_background/attempt.py", "store/_background/function.py"),
-    *("_bridge/blocking.py", "store/_client/take_fallback.py"),
+    *("_bridge/blocking.py", "store/_client/take_fallback.py", "testing/_world/stepped_thread.py"),
     # These log it, or a substitute.
     *("_cli/worker/styles.py", "_cli/serve/log.py"),
 )

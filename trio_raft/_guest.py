@@ -114,10 +114,9 @@ class GuestCalls(_Outcomes):
         self.take_question: Callable[[Any], Any]
         if isinstance(source, Client):
             self.take_command, self.take_question = partial(take_command, source), partial(take_question, source)
-            self._run_blocking = source._members.run_blocking  # noqa: SLF001
         else:
             self.take_command, self.take_question = source._encoder.take, copy_of  # noqa: SLF001
-            self._run_blocking = source._run_blocking  # noqa: SLF001
+        self._run_blocking = source._run_blocking  # noqa: SLF001
 
     async def for_caller(self, result: Any) -> Any:
         """A cancel waits for the decoding of a large result, because the outcome is known."""

@@ -69,6 +69,7 @@ class Client(Generic[MachineT_co]):
     def __init__(self, members: Members, codecs: CallCodecs) -> None:
         self._members, self._outage = members, members.outage
         self._codecs = codecs
+        self._run_blocking = members.run_blocking
         encoder = CommandEncoder(codecs.commands, members.clock, members.timeouts, most_bytes=LARGEST_COMMAND)
         self._encoder = encoder
 

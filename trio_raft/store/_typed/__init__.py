@@ -2,5 +2,5 @@
 
 Reading order: ``values`` (the entry), ``kinds`` (what a type means), ``converter`` (a writer and a reader for each
 type), ``bases`` (subclasses of plain types), ``models`` and ``coercions`` (pydantic),
-``misfit`` (the errors).
+``misfit`` (the errors), ``unknown_fields`` (what an inferred type would drop).
 """

@@ -7,7 +7,7 @@ finds what cannot be sent, and shares no object with the machine.
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, cast
+from typing import Any, TypeVar, TypeVarTuple, cast
 
 import trio
 
@@ -19,7 +19,7 @@ from trio_raft._calls.machine_types import codecs_of_store
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._client.client import LARGEST_COMMAND
 from trio_raft._errors import error_text
-from trio_raft._runtime.environment import TrioClock
+from trio_raft._runtime.environment import TrioClock, Worker
 from trio_raft.store import StoreMachine
 from trio_raft.store._background.mirror_task import CONFIRM_SECONDS
 from trio_raft.store._background.process import Process
@@ -31,7 +31,16 @@ from trio_raft.store._machine.machine import class_for_clients
 from trio_raft.testing._store.server import Server
 from trio_raft.testing._store.skipping import tell_former_holders
 
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
 LIMITS = Limits()
+
+
+async def _in_place(_worker: Worker, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+    """This store has no heartbeats that a large result could delay."""
+    await trio.lowlevel.checkpoint()
+    return function(*args)
 
 
 class Connection(Client[Any]):
@@ -43,6 +52,7 @@ class Connection(Client[Any]):
     def __init__(self, server: Server, timeouts: Timeouts, machine: Any) -> None:
         self._server, self._outage = server, server.outage
         self._codecs = codecs_of_store(StoreMachine if machine is None else class_for_clients(machine))
+        self._run_blocking = _in_place
         self._encoder = CommandEncoder(self._codecs.commands, TrioClock(), timeouts, most_bytes=LARGEST_COMMAND)
         if machine is not None:
             server.require_machine(machine)
