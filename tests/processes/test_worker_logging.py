@@ -129,6 +129,7 @@ def test_a_set_up_in_the_first_job_counts_too(run, set_up, flags, place):
     [
         ("logging.root.handlers[0].addFilter(redact)", ""),
         ("logging.root.handlers[0].addFilter(redact)", "--processes 1"),
+        ("if not logging.root.handlers[0].filters: logging.root.handlers[0].addFilter(redact)", ""),
         ("logging.root.handlers[0].addFilter(redact); logging.basicConfig(level='INFO')", ""),
         ("logging.root.handlers[0].addFilter(redact); logging.root.addHandler(logging.FileHandler(FILE))", ""),
         ("logging.basicConfig(filename=FILE); logging.root.handlers[0].addFilter(redact)", ""),

@@ -29,7 +29,7 @@ class _Log:
         self._level = level
         # A traceback names its error at its end, so lines may be long.
         self.handler = line_handler(log_format or LOG_FORMATS[0], None, longest=LONGEST_LINE)
-        self.handler.addFilter(self._is_not_on_console)
+        self.handler.emit = self._emit  # type: ignore[method-assign]  # Its filters are all the module's.
         self._formatter = self.handler.formatter
         logging.basicConfig(level=(level or LOG_LEVELS[0]).upper(), handlers=[self.handler], force=True)
         logging.captureWarnings(capture=True)
@@ -47,7 +47,7 @@ class _Log:
             yield
         finally:
             logging.basicConfig = _basic_config
-        if self.handler in logging.root.handlers and not self._added_filters():
+        if self.handler in logging.root.handlers and not self.handler.filters:  # They may redact for later handlers.
             logging.root.removeHandler(self.handler)
             logging.root.addHandler(self.handler)  # Last, so that it gets what the others' filters have redacted.
         for end in {_path(name)[-1] for name in _ALWAYS_FROM}:
@@ -68,21 +68,18 @@ class _Log:
             if self._format is not None or self.handler.formatter is not self._formatter:
                 root.handlers = [each for each in root.handlers if not _is_console(each)]
             for each in root.handlers:  # What the module has hidden so far stays hidden.
-                each.filters += self._added_filters()
+                each.filters += self.handler.filters
             if not any(_is_console(each) for each in root.handlers):
                 root.addHandler(self.handler)
 
-    def _added_filters(self) -> list[Any]:
-        """They may redact a record for the later handlers too.  So with any, the handler keeps its place and lines."""
-        return [each for each in self.handler.filters if each != self._is_not_on_console]
-
-    def _is_not_on_console(self, record: logging.LogRecord) -> bool:
+    def _emit(self, record: logging.LogRecord) -> None:
         others = _writers(record)
         if self.handler in others:
             place = others.index(self.handler)
             # A filter may count its calls, so none is asked before its handler has had the record.
-            others[place:] = [each for each in others[place + 1 :] if not each.filters and not self._added_filters()]
-        return not any(_is_console(each) and _takes(each, record) for each in others)
+            others[place:] = [each for each in others[place + 1 :] if not each.filters and not self.handler.filters]
+        if not any(_is_console(each) and _takes(each, record) for each in others):
+            type(self.handler).emit(self.handler, record)
 
 
 log = _Log()
