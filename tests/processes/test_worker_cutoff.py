@@ -105,6 +105,30 @@ def test_an_async_job_is_cancelled_at_its_limit(store, start, name, style, sleep
     assert "cleaned up" in worker.output
 
 
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
+def test_an_async_job_cleans_up_after_the_grace_period_but_stores_nothing(store, start, name, style):
+    source = f"""
+from concurrent.futures import ThreadPoolExecutor
+
+async def work(job):
+    try:
+        say("began")
+        await {style}.sleep(1000)
+    finally:
+        try:
+            ThreadPoolExecutor().submit(store.commit, [], finish=job).result()
+        except LeaseLost:
+            say("cleaned up")
+"""
+    job = store.push(name, 1)
+    worker = start(MODULE + source, f"--run-in {style} --processes 1 --attempts 1 --ttl 1h --grace 0")
+    worker.wait_for("began")
+    assert worker.end(signal.SIGTERM) == 0
+    assert "cleaned up" in worker.output
+    assert "has failed" not in worker.output
+    assert states(store, [job]) == [("waiting", 0)]
+
+
 def test_the_parent_reports_with_tls_in_a_namespace_and_gives_up_in_an_outage(tmp_path):
     (tmp_path / "tasks.py").write_text(MODULE)
     command = "trio-raft worker tasks:work --queue books --namespace shop --processes 1 --ttl 1h --grace 0"

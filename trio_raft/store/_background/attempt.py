@@ -133,7 +133,7 @@ class Attempt:
     def last_report(self) -> Report:
         """Its supervisor ends the process."""
         error = self.job._overdue  # noqa: SLF001
-        if error is None or self.job.is_finished:
+        if not isinstance(error, TimeoutError) or self.job.is_finished:
             return UNUSED
         report = self._failure(error)
         queue = self._worker.request.queue

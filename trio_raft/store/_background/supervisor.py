@@ -27,7 +27,7 @@ class Supervisor(Protocol):
     workers: list[Supervised]
     """Each adds itself."""
 
-    def cut(self) -> NoReturn:
+    async def cut(self) -> NoReturn:
         """The grace period has ended, and calls are left."""
         ...
 

@@ -206,7 +206,7 @@ class Worker:
             if calls:
                 logger.warning("%s cancels %d unfinished calls after %g s", self._name, calls, self._options.grace)
             if self._supervisor is not None and any(each.is_running or each.is_overdue for each in self._attempts):
-                self._supervisor.cut()
+                await self._supervisor.cut()
             self.close()
         cut_off_at = trio.current_time()
         last_moment = max(min(grace_ends, cut_off_at) + LAST_SECONDS, cut_off_at + FAREWELL_SECONDS)

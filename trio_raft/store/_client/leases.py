@@ -42,7 +42,7 @@ class Lease:
         """False if the caller was cancelled just when it got this from another thread."""
         self._was_taken_away = False
         """Has the store said that it has ended, at a time when it cannot have expired?"""
-        self._overdue: TimeoutError | None = None
+        self._overdue: TimeoutError | InterruptedError | None = None
         """Set by a worker's ``Supervisor``.  The lease then only keeps others from the job, and permits no write."""
 
     @cached_property

@@ -63,9 +63,16 @@ class Cutoff:
 
     def _cut_if_all_are_overdue(self) -> None:
         if all(worker.has_only_overdue_jobs for worker in self.workers) and not self._calls.are_cleaning_up:
-            self.cut()
+            self._cut()
 
-    def cut(self) -> NoReturn:
+    async def cut(self) -> NoReturn:
+        self._calls.cancel_async_calls()
+        with trio.CancelScope(shield=True):
+            while self._calls.are_cleaning_up:  # noqa: ASYNC110  # They may run in another event loop.
+                await trio.sleep(POLL_SECONDS)
+        self._cut()
+
+    def _cut(self) -> NoReturn:
         commands = [command for worker in self.workers for command in worker.last_commands()]
         packed: Any = msgpack.packb([(type(each).__name__, attrs.asdict(each)) for each in commands])
         self._reporter.send_whole(Report.CUT, packed.hex())

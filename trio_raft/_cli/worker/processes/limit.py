@@ -4,7 +4,7 @@ import asyncio
 import math
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, cast
 
@@ -21,7 +21,7 @@ POLL_SECONDS = 0.05
 STEPS = 20
 """The time limit is counted in so many steps.  So if another job freezes the process, that costs a call only two."""
 CLEANUP_SECONDS = 1.0
-"""For a call that was cancelled at its time limit."""
+"""For a call that was cancelled."""
 
 
 @attrs.define(eq=False)
@@ -75,6 +75,15 @@ class Calls:
         finally:
             self.running.discard(call)
             self._reporter.send(Report.ENDED, call.job.lease_id)
+
+    def cancel_async_calls(self) -> None:
+        """The grace period has ended."""
+        for call in self.running.copy():
+            if call.cancel is not None and call.seconds_left > 0:
+                call.seconds_left, call.counted_at = 0, time.monotonic()
+                call.job._overdue = InterruptedError("the job has outlasted the grace period")  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+                with suppress(RuntimeError):  # Its event loop has ended.
+                    call.run_soon(cast("Callable[[], None]", call.cancel))
 
     @property
     def are_cleaning_up(self) -> bool:
