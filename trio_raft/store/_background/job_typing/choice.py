@@ -12,8 +12,8 @@ finds a type decides, and one warning says how.  The first row that fits applies
 
 A *rival* is another type, or another function of the program that uses ``value``, within any reach.
 
-House rule: an inferred TypedDict never drops a key.  An inferred class ignores unknown fields only in the second row,
-where every release has passed an instance, and the function would fail on a dict.
+House rule: an inferred TypedDict never drops a key, except inside a class.  An inferred class ignores unknown fields
+only if it is found without a rival, where the function would fail on a dict.
 """
 
 from collections.abc import Callable
