@@ -25,6 +25,7 @@ import hypothesis.internal.conjecture.providers
 import pytest
 import trio._core._run
 
+from tests.support import cpu_times
 from tests.support.codecs import share_store_codecs
 from tests.support.disk import allocate_segments
 from tests.support.extent import SOAK, extent
@@ -78,6 +79,7 @@ def is_slow(path: Path) -> bool:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    cpu_times.add_option(parser)
     parser.addoption(
         "--schedule-seed",
         default=os.environ.get("SCHEDULE_SEED") or None,
@@ -142,6 +144,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.option.schedule_seed is None:
         config.option.schedule_seed = secrets.token_hex(4)
     configure_hypothesis(has_seed=config.getoption("--hypothesis-seed", None) is not None)
+    cpu_times.register(config)
     allocate_segments()
     share_store_codecs()
     # A shell lets its background jobs ignore Ctrl-C, and Python then raises no KeyboardInterrupt. Some tests press it.
