@@ -193,7 +193,8 @@ def encode_message(message: Message, *, compact: bool = False) -> EncodedMessage
     if compact and type(message) is AppendEntriesReply and message.success:
         return EncodedMessage(COMPACT_SUCCESS, _unstructure_success(message), (), 0)
     if type(message) is Confirm or type(message) is ConfirmReply:
-        return EncodedMessage(_ROUND_TYPES[type(message)], _ROUND.pack(message.term, message.round), (), 0)
+        message_type, pack = _ROUND_ENCODERS[type(message)]
+        return EncodedMessage(message_type, pack(message), (), 0)
     kind: type = type(message)
     message_type = _MAP_TYPES[kind]
     header = msgpack.packb(_encoder(kind)(message))
@@ -606,6 +607,10 @@ def _unpack_success(parts: _Parts, _: object) -> AppendEntriesReply:
     return AppendEntriesReply(term, True, match_index)
 
 
+def _pack_round(message: Confirm | ConfirmReply) -> bytes:
+    return _ROUND.pack(message.term, message.round)
+
+
 def _unpack_round(parts: _Parts, kind: type[Confirm | ConfirmReply]) -> Message:
     header, body = parts
     term, round_number = numbers = _ROUND.unpack(header)
@@ -659,6 +664,10 @@ _CONVERTER.register_unstructure_hook(ClientCalls, _pack_calls)
 _CONVERTER.register_structure_hook(ClientCalls, _unpack_calls)
 _CONVERTER.register_unstructure_hook(ClientReplies, _pack_replies)
 _CONVERTER.register_structure_hook(ClientReplies, _unpack_replies)
+_CONVERTER.register_unstructure_hook(Confirm, _pack_round)
+_CONVERTER.register_structure_hook(Confirm, _unpack_round)
+_CONVERTER.register_unstructure_hook(ConfirmReply, _pack_round)
+_CONVERTER.register_structure_hook(ConfirmReply, _unpack_round)
 _CONVERTER.register_unstructure_hook(_CompactRequest, _pack_request)
 _CONVERTER.register_structure_hook(_CompactRequest, _unpack_request)
 _CONVERTER.register_unstructure_hook(_CompactSuccess, _pack_success)
@@ -668,16 +677,15 @@ _CONVERTER.register_structure_hook(_CompactSuccess, _unpack_success)
 _unstructure_request = _CONVERTER.get_unstructure_hook(_CompactRequest)
 _unstructure_success = _CONVERTER.get_unstructure_hook(_CompactSuccess)
 _BATCHES = {number: kind for number, kind in MESSAGE_TYPES.items() if kind in (ClientCalls, ClientReplies)}
-_ROUND_TYPES = {kind: number for number, kind in MESSAGE_TYPES.items() if kind in (Confirm, ConfirmReply)}
-_WITH_MAPS = {
-    number: kind for number, kind in MESSAGE_TYPES.items() if number not in _BATCHES and kind not in _ROUND_TYPES
-}
+_ROUNDS = {number: kind for number, kind in MESSAGE_TYPES.items() if kind in (Confirm, ConfirmReply)}
+_WITH_HOOKS = {**_BATCHES, **_ROUNDS}
+_WITH_MAPS = {number: kind for number, kind in MESSAGE_TYPES.items() if number not in _WITH_HOOKS}
 _BATCH_ENCODERS = {kind: (number, _CONVERTER.get_unstructure_hook(kind)) for number, kind in _BATCHES.items()}
+_ROUND_ENCODERS = {kind: (number, _CONVERTER.get_unstructure_hook(kind)) for number, kind in _ROUNDS.items()}
 _MAP_TYPES: Mapping[type, int] = {kind: number for number, kind in _WITH_MAPS.items()}
 _DECODERS: Mapping[int, tuple[type[Message], Callable[[_Parts, Any], Message]]] = {
     **{number: (kind, _decode_map) for number, kind in _WITH_MAPS.items()},
-    **{number: (kind, _unpack_round) for kind, number in _ROUND_TYPES.items()},
-    **{number: (kind, _CONVERTER.get_structure_hook(kind)) for number, kind in _BATCHES.items()},
+    **{number: (kind, _CONVERTER.get_structure_hook(kind)) for number, kind in _WITH_HOOKS.items()},
     COMPACT_REQUEST: (AppendEntries, _CONVERTER.get_structure_hook(_CompactRequest)),
     COMPACT_SUCCESS: (AppendEntriesReply, _CONVERTER.get_structure_hook(_CompactSuccess)),
 }
