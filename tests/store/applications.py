@@ -16,9 +16,8 @@ import trio
 from tests.store import odd_errors
 from tests.store.liveness import TIMEOUTS
 from tests.store.promises import BrokenPromise
-from tests.store.simulated import CLIENTS, SECONDS, SHAPES, Simulation, main, plan_of
+from tests.store.simulated import CLIENTS, SECONDS, Simulation, main, plan_of
 from trio_raft import RaftError
-from trio_raft._calls import command_codec
 from trio_raft.store import Delete, Push, Put, StoreMachine, use_store
 from trio_raft.store._background.mirror_task import CURRENT_SECONDS
 from trio_raft.store._client.values import unpack
@@ -231,7 +230,6 @@ def run_seed(seed, simulate=simulate):
         return after(history, revision, *more)
 
     with ExitStack() as stack:
-        stack.enter_context(mock.patch.object(command_codec, "Shapes", SHAPES))
         stack.enter_context(mock.patch.multiple(_history.KeyHistory, add=noting_add, after=noting_after))
         if seed % 2:  # A mirror that is cut off for some seconds must load all keys again.
             stack.enter_context(mock.patch.multiple(_history, HISTORY_BYTES=24 << 10, BLOCK_BYTES=4 << 10))

@@ -10,7 +10,6 @@ import random
 from collections import Counter
 from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
-from unittest import mock
 
 import attrs
 import trio
@@ -29,9 +28,7 @@ from tests.store.calendar_promises import (
 from tests.store.plain_members import Members, true_time
 from tests.store.promises import BrokenPromise
 from tests.store.schedule_bounds import TIMEOUTS, TTL
-from tests.store.simulated import SHAPES
 from trio_raft import testing
-from trio_raft._calls import command_codec
 from trio_raft.store import Conflict, use_store
 
 HOUR, YEAR = 3600, 365 * 86400
@@ -368,8 +365,7 @@ class Play:
 def run_calendars(seed, **choices):
     """Raises BrokenPromise.  Returns how often each thing happened."""
     play = Play(seed, Choices(**choices))
-    with mock.patch.object(command_codec, "Shapes", SHAPES):
-        testing.run(play.run, seed=seed)
+    testing.run(play.run, seed=seed)
     verdict = Verdict(play.story)
     if verdict.problems:
         raise BrokenPromise(verdict.problems)

@@ -10,15 +10,13 @@ import sys
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from itertools import permutations
-from unittest import mock
 
 import attrs
 import trio
 
 from tests.store.promises import BrokenPromise
-from tests.store.simulated import SHAPES, main
+from tests.store.simulated import main
 from trio_raft import Limits, RaftError, Snapshots, Timeouts
-from trio_raft._calls import command_codec
 from trio_raft._client.crowd import FEW
 from trio_raft.store import LeaseLost, StoreMachine, use_store
 from trio_raft.store.raw import RawStore
@@ -203,8 +201,7 @@ class Neighbours:
 def run_seed(seed, **choices):
     """Raises BrokenPromise and SimulationFailed.  Returns how often each thing happened."""
     neighbours = Neighbours(seed, Choices(**choices))
-    with mock.patch.object(command_codec, "Shapes", SHAPES):
-        problems = run(neighbours.run, seed=seed)
+    problems = run(neighbours.run, seed=seed)
     if problems:
         raise BrokenPromise(problems)
     return neighbours.counts

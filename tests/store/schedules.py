@@ -23,10 +23,9 @@ from tests.store.calendars import run_calendars
 from tests.store.driving import commit_v2, put
 from tests.store.promises import BrokenPromise
 from tests.store.schedule_bounds import TIMEOUTS, TTL, bounds_for, instant_after, is_cron
-from tests.store.simulated import SHAPES, main, plan_of
+from tests.store.simulated import main, plan_of
 from tests.support import outcomes
 from trio_raft import RaftError, Snapshots, Timeouts, testing
-from trio_raft._calls import command_codec
 from trio_raft._server.core.log_time import LogClock
 from trio_raft._types.entry import seconds_of
 from trio_raft.store import StoreMachine, use_store
@@ -570,7 +569,6 @@ def run_faults(seed, **choices):
             periodic.note_setting(Setting(schedules._leases.time, command.offset, command.rate, command.term))
 
     with (
-        mock.patch.object(command_codec, "Shapes", SHAPES),
         mock.patch.object(Calls, "propose", noting_propose),
         mock.patch.object(LogClock, "read", noting_read),
         mock.patch.multiple(Schedules, claim=noting_claim, end_run=noting_end_run, repair=noting_repair),

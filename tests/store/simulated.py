@@ -31,6 +31,7 @@ from tests.store.raw_promises import Era, RawRun
 from tests.store.raw_workload import RawUser, begin_raw
 from tests.store.restores import restores
 from tests.store.workload import OUTAGE, TTL, Note, finish_run
+from tests.support.codecs import share_store_codecs
 from trio_raft._calls import command_codec
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store._client import calls
@@ -244,23 +245,18 @@ def run_scenes(seed: int) -> Counter[str]:
             await (scenes := Scenes(cluster, seed)).run()
         return scenes
 
-    with mock.patch.object(command_codec, "Shapes", SHAPES):
-        scenes = run(stage, seed=seed)
+    scenes = run(stage, seed=seed)
     if scenes.problems:
         raise BrokenPromise(scenes.problems)
     return scenes.counts
 
 
 def run_restores(seed: int) -> Counter[str]:
-    with mock.patch.object(command_codec, "Shapes", SHAPES):
-        return run(restores, seed, seed=seed)
+    return run(restores, seed, seed=seed)
 
 
 def run_faults(seed: int, *, has_scenes: bool = True) -> Counter[str]:
-    with (
-        mock.patch.object(command_codec, "Shapes", SHAPES),
-        mock.patch.object(calls, "batch_of", wraps=calls.batch_of) as batch_of,
-    ):
+    with mock.patch.object(calls, "batch_of", wraps=calls.batch_of) as batch_of:
         notes, problems, counts = run(simulate, seed, has_scenes, seed=seed)
     counts["batches of commits"] = batch_of.call_count
     return check_promises(notes, problems) + counts
@@ -268,6 +264,7 @@ def run_faults(seed: int, *, has_scenes: bool = True) -> Counter[str]:
 
 def _prepare_process() -> None:
     logging.disable(logging.ERROR)
+    share_store_codecs()
     gc.freeze()
     gc.set_threshold(50_000)
 

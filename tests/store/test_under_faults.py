@@ -13,9 +13,8 @@ import trio
 from tests.store.focused import FOCUSED
 from tests.store.promises import BrokenPromise, check_promises
 from tests.store.restores import restores
-from tests.store.simulated import FAULTS, SHAPES, run_faults, run_restores, simulate
+from tests.store.simulated import FAULTS, run_faults, run_restores, simulate
 from tests.store.workload import ENDED
-from trio_raft._calls import command_codec
 from trio_raft._client.link import Link
 from trio_raft._client.members import Members
 from trio_raft._server.core.standing import Standing
@@ -37,11 +36,6 @@ from trio_raft.store._store import Store
 from trio_raft.store.raw import RawStore, Read
 from trio_raft.testing import run
 from trio_raft.testing._mutants import MUTANTS
-
-
-@pytest.fixture(autouse=True)
-def _compile_codecs_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command_codec, "Shapes", SHAPES)
 
 
 @pytest.mark.soak

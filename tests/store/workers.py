@@ -18,10 +18,9 @@ import trio
 
 from tests.store import odd_errors
 from tests.store.promises import BrokenPromise
-from tests.store.simulated import SHAPES, main, plan_of
+from tests.store.simulated import main, plan_of
 from tests.support import outcomes
 from trio_raft import RaftError, Snapshots, Timeouts
-from trio_raft._calls import command_codec
 from trio_raft.store import Add, LeaseLost, Push, StoreMachine, use_store
 from trio_raft.store._client.calls import Calls
 from trio_raft.store._format import commands_v1 as v1
@@ -365,7 +364,6 @@ def run_seed(seed, **choices):
         return after_attempt(leases, lease, job, outcome, error)
 
     with (
-        mock.patch.object(command_codec, "Shapes", SHAPES),
         mock.patch.object(Calls, "propose", noting_propose),
         mock.patch.object(Leases, "_after_attempt", noting_after_attempt),
     ):
