@@ -10,10 +10,15 @@ import trio
 
 import trio_raft
 from tests.aio.support import PATIENCE
-from tests.replicated.conftest import config
 from trio_raft._runtime import threads
 
-__all__ = ["config"]
+
+@pytest.fixture
+def config(tmp_path, held_address):
+    members = {"n1": held_address}
+    return trio_raft.Config(
+        node_id="n1", cluster_id="c", members=members, data_directory=tmp_path / "n1", max_clients=2
+    )
 
 
 @pytest.fixture(autouse=True)

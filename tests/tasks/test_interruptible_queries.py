@@ -4,10 +4,15 @@ import pytest
 import trio
 
 import trio_raft
-from tests.replicated.conftest import config
 from trio_raft._server.requests import client_service
 
-__all__ = ["config"]
+
+@pytest.fixture
+def config(tmp_path, held_address):
+    members = {"n1": held_address}
+    return trio_raft.Config(
+        node_id="n1", cluster_id="c", members=members, data_directory=tmp_path / "n1", max_clients=2
+    )
 
 
 class Looking(trio_raft.Replicated):
