@@ -25,7 +25,7 @@ import hypothesis.internal.conjecture.providers
 import pytest
 import trio._core._run
 
-from tests.support import cpu_times
+from tests.support import cpu_times, real_clock
 from tests.support.codecs import share_store_codecs
 from tests.support.disk import allocate_segments
 from tests.support.extent import SOAK, extent
@@ -80,6 +80,7 @@ def is_slow(path: Path) -> bool:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     cpu_times.add_option(parser)
+    real_clock.add_option(parser)
     parser.addoption(
         "--schedule-seed",
         default=os.environ.get("SCHEDULE_SEED") or None,
@@ -145,6 +146,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.schedule_seed = secrets.token_hex(4)
     configure_hypothesis(has_seed=config.getoption("--hypothesis-seed", None) is not None)
     cpu_times.register(config)
+    real_clock.register(config)
     allocate_segments()
     share_store_codecs()
     # A shell lets its background jobs ignore Ctrl-C, and Python then raises no KeyboardInterrupt. Some tests press it.
@@ -162,14 +164,23 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     match config.option.markexpr:
         case "not slow":
             return is_slow(collection_path) or None
+        case "slow and not alone":
+            return not (is_slow(collection_path) or spells_marker(collection_path, "slow")) or None
         case "alone":
-            return b"mark.alone" not in collection_path.read_bytes() or None
+            return not spells_marker(collection_path, "alone") or None
     return None
 
 
-def shares_a_fixture(item: pytest.Function) -> bool:
-    """With the other tests of its file.  Such a fixture is a server or a browser."""
-    return any(each.scope == "module" for found in item._fixtureinfo.name2fixturedefs.values() for each in found)
+@functools.cache
+def spells_marker(path: Path, name: str) -> bool:
+    return f"mark.{name}".encode() in path.read_bytes()
+
+
+def refuse_hidden_markers(item: pytest.Item) -> None:
+    """With a marker that only another file spells, a test would be in no suite."""
+    for name in ["alone"] if is_slow(item.path) else ["alone", "slow"]:
+        if item.get_closest_marker(name) and not spells_marker(item.path, name):
+            raise pytest.UsageError(f"{item.nodeid} has the marker {name}, so its file must contain pytest.mark.{name}")
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m and xdist read the markers
@@ -183,11 +194,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if not SOAK:
         items[:] = [item for item in items if not item.get_closest_marker("soak")]
     for item in items:
+        refuse_hidden_markers(item)
         if is_among(item.path, PROCESSES):
             item.add_marker(pytest.mark.processes)
         if is_slow(item.path):
             item.add_marker(pytest.mark.slow)
-        goes_by_file = not item.get_closest_marker("slow") or shares_a_fixture(item)
+        goes_by_file = not item.get_closest_marker("slow") or real_clock.shares_a_fixture(item)
         if goes_by_file and config.pluginmanager.hasplugin("xdist") and not item.get_closest_marker("xdist_group"):
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
     items.sort(key=lambda item: bool(item.get_closest_marker("slow")) and is_among(item.path, COMPUTING))
@@ -222,7 +234,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config):
     # With psutil, which Patroni brings, xdist would count the machine's physical cores instead of this process's CPUs.
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(sys.modules, "psutil", None)
-        return (yield) + (1 if config.option.markexpr == "not slow" else 2)
+        return (yield) + (1 if config.option.markexpr == "not slow" else 3)
 
 
 def pytest_report_header(config: pytest.Config) -> str:
