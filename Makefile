@@ -7,13 +7,16 @@ RUN := $(VENV)/bin/python
 READY := $(VENV)/.ready
 WITH := $(VENV)/.with
 
+# Bytecode is kept, whatever the shell says: the targets start many processes, and each would compile the package again.
+export PYTHONDONTWRITEBYTECODE =
+
 # .ready contains the path of the checkout. An editable install contains this absolute path, so a moved or copied checkout
 # needs a new environment. So does one without a working interpreter, which cannot read the file.
 ifneq ($(shell $(RUN) -c 'print(open("$(READY)").read())' 2>/dev/null),$(CURDIR))
 .PHONY: $(READY)
 endif
 
-.PHONY: test-versions test-lowest test-newest
+.PHONY: uv test-real-clock test-versions test-lowest test-newest
 .PHONY: help install demo torture test test-slow soak compatibility lint docs format bench bench-snapshots bench-store compare coverage clean
 # All targets install into one environment.
 .NOTPARALLEL:
@@ -23,7 +26,8 @@ help:
 	@echo 'make torture          cut the power of real file systems, kill nodes, fill disks, and look for lost writes (root)'
 	@echo 'make test             run the quick tests'
 	@echo 'make test-slow        run the rest: long scenarios, simulations and real processes'
-	@echo 'make test-versions    run the quick tests of the store with the lowest dependencies, and on the newest Python'
+	@echo 'make test-real-clock  run the tests that use the real clock, as the earlier runs have found them'
+	@echo 'make test-versions    run the tests that depend on versions with the lowest dependencies, and on the newest Python'
 	@echo 'make soak             run the long tests with fresh seeds, for hours; takes SEED=n, SHORT=1 and STEPS="core store"'
 	@echo 'make compatibility    compare the public interface with the releases, and run mixed clusters (needs git history)'
 	@echo 'make lint             run ruff check, ruff format --check, import-linter, mypy and pyright'
@@ -38,9 +42,14 @@ help:
 	@echo 'make clean            remove .venv and all caches'
 	@echo 'The first call creates the virtual environment .venv. PYTHON=/path/to/python chooses the interpreter.'
 
-# One call of pip for all that the checks need.
-install: $(WITH)-dev,docs,test-etcd
+# The other targets use pip, which knows the user's package index. For all that the checks need, uv is much faster.
+INSTALL = $(RUN) -m pip install --quiet --disable-pip-version-check
+install: INSTALL = $(VENV)/bin/uv pip install --quiet --python $(RUN) --compile-bytecode
+install: uv $(WITH)-dev,docs,test-etcd
 	@touch $(WITH)-dev $(WITH)-docs $(WITH)-test $(WITH)-test-etcd
+
+uv: $(READY)
+	@[ -x $(VENV)/bin/uv ] || $(RUN) -m pip install --quiet --disable-pip-version-check uv
 
 demo: $(WITH)-demo,tls
 	@$(RUN) examples/cluster.py
@@ -50,36 +59,43 @@ MINUTES ?= 10
 torture: $(WITH)-test
 	@$(RUN) -m tests.torture --minutes $(MINUTES)
 
-# Bytecode is kept, whatever the shell says: these start many processes, and each would compile the package again.
-demo torture test test-slow soak compatibility coverage: export PYTHONDONTWRITEBYTECODE =
-
 # tests/conftest.py divides the tests into the two suites, and among the workers.
-PYTEST := $(RUN) -m pytest -n auto --maxprocesses 8 --dist loadgroup --no-loadscope-reorder
+ONLY :=
+PYTEST = $(RUN) -m pytest -n auto --maxprocesses 8 --dist loadgroup --no-loadscope-reorder $(ONLY)
 
 test: $(WITH)-test
 	$(PYTEST) -m 'not slow'
 
 # The tests of the public types run mypy and pyright. The second part runs even if the first fails.
 test-slow: $(WITH)-dev $(WITH)-test-etcd
-	$(PYTEST) -m 'slow and not alone'; status=$$?; \
-	$(RUN) -m pytest -m alone && exit $$status
+	$(RUN) -m pytest -m alone; status=$$?; \
+	$(PYTEST) -m 'slow and not alone' && exit $$status
 
-# These two have their own environments, and need nothing from .venv.
+# See tests/support/real_clock.py.
+test-real-clock: ONLY := --real-clock
+test-real-clock: test test-slow compatibility
+
+# These two have their own environments, and need only uv from .venv.
 test-versions: test-lowest test-newest
 
-test-lowest test-newest:
+test-lowest test-newest: uv
 	@tests/versions.sh $(@:test-%=%)
 
-soak: $(WITH)-dev $(WITH)-test-etcd
-	@$(RUN) -m tests.soak $(if $(SEED),--seed $(SEED)) $(if $(SHORT),--short) $(STEPS)
+# A whole run ends with the wide selection of tests/versions.sh, unless it was interrupted or called wrongly.
+soak: uv $(WITH)-dev $(WITH)-test-etcd
+	@$(RUN) -m tests.soak $(if $(SEED),--seed $(SEED)) $(if $(SHORT),--short) $(STEPS); status=$$?; \
+	if [ -z '$(SHORT)$(STEPS)' ] && [ $$status -le 1 ]; then \
+	    for end in lowest newest; do SOAK=1 tests/versions.sh $$end || status=1; done; \
+	fi; \
+	exit $$status
 
 docs: $(WITH)-docs
-	$(RUN) -m sphinx -W --keep-going docs build/docs
+	$(RUN) -m sphinx --quiet -W --keep-going docs build/docs
 
-# Each of these tests keeps a core busy.
+# The second part runs even if the first fails.
 compatibility: $(WITH)-dev
-	$(RUN) -m tests.interface
-	$(PYTEST) -n 2 tests/releases
+	$(RUN) -m tests.interface; status=$$?; \
+	$(PYTEST) tests/releases && exit $$status
 
 # Run every tool, even if an earlier one fails.
 lint: $(WITH)-dev
@@ -123,15 +139,17 @@ coverage: $(WITH)-dev $(WITH)-test-etcd
 	$(RUN) -m coverage report
 
 # Run each candidate to test it: the command of a version manager may exist and fail, and a distribution may leave out venv
-# or ensurepip.
+# or ensurepip. Of one version, the distribution's build comes first: it is optimised, and a version manager's often is not.
+CANDIDATES := $(PYTHON) $(foreach name,python3.13 python3.12 python3.11,/usr/bin/$(name) $(name)) python3
+
 $(READY): pyproject.toml
-	@for candidate in $(PYTHON) python3.13 python3.12 python3.11 python3; do \
+	@for candidate in $(CANDIDATES); do \
 	    if "$$candidate" -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; \
 	    then found="$$candidate"; break; fi; \
 	done; \
 	if [ -z "$$found" ]; then \
-	    echo 'No Python >= 3.11 with venv and ensurepip was found (tried: $(PYTHON) python3.13 python3.12' \
-	        'python3.11 python3). Install one (on Debian also python3-venv), or name it: make PYTHON=...' >&2; \
+	    echo 'No Python >= 3.11 with venv and ensurepip was found (tried: $(strip $(CANDIDATES))).' \
+	        'Install one (on Debian also python3-venv), or name it: make PYTHON=...' >&2; \
 	    exit 1; \
 	fi; \
 	echo "Creating $(VENV) with $$("$$found" --version)."; \
@@ -141,7 +159,7 @@ $(READY): pyproject.toml
 # An editable install copies these two files.
 $(WITH)-%: $(READY) trio_raft/testing/_pytest_loader.py trio_raft/_cli/launcher.py
 	@echo 'Installing trio_raft[$*] in $(VENV), once.'
-	@$(RUN) -m pip install --quiet --disable-pip-version-check --editable '.[$*]'
+	@$(INSTALL) --editable '.[$*]'
 	@touch $@
 
 clean:

@@ -1,33 +1,51 @@
 #!/usr/bin/env bash
-# Runs the quick tests of the store, typed values, replicated classes and SQL at one end of the versions that
-# pyproject.toml permits.
+# Runs the tests that depend on the versions of Python and of the libraries, at one end of those that pyproject.toml
+# permits. With SOAK=1 it also runs all quick tests of the store.
 #
 #     tests/versions.sh lowest|newest [PYTEST_ARGUMENT ...]
 #
 # Each end has its own environment in build/versions/, so both can run beside each other and beside other targets.
+# It is installed by the uv of .venv, which `make uv` provides.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 end=${1:-}
 [[ $end == lowest || $end == newest ]] || { echo "usage: $0 lowest|newest [PYTEST_ARGUMENT ...]" >&2; exit 2; }
 shift
-(($#)) || set -- tests/store tests/tasks/test_command_types.py tests/replicated/test_{calls,mistakes,state}.py \
-    tests/sqlite/test_{commands,sql}.py
+
+classes_and_sql=(
+    tests/tasks/test_command_types.py tests/replicated/test_{calls,mistakes,state}.py tests/sqlite/test_{commands,sql}.py
+)
+if (($#)); then
+    selection=("$@")
+elif [[ ${SOAK:-} == 1 ]]; then
+    selection=(tests/store "${classes_and_sql[@]}")
+else
+    selection=(
+        tests/store/test_{annotations,format,job_types,model_strictness,subclass_values,typed_calls,typed_values}.py
+        tests/store/test_behaviour.py
+        tests/tasks/test_{codec_short_paths,command_attributes,command_codec}.py
+        "${classes_and_sql[@]}"
+    )
+fi
 home=$PWD/build/versions/$end
 
 # Minor versions of Python 3.
 lowest=$(sed -n 's/^requires-python = ">=3\.\([0-9]*\)"$/\1/p' pyproject.toml)
 declared=$(sed -n 's/.*"Programming Language :: Python :: 3\.\([0-9]*\)".*/\1/p' pyproject.toml | sort -n | tail -n 1)
 
-# Runs the interpreter: the command of a version manager may exist and fail, and a distribution may leave out venv.
-minor_of() { "$1" -c 'import ensurepip, sys, venv; print(sys.version_info.minor)' 2>/dev/null; }
+# Runs the interpreter: the command of a version manager may exist and fail.
+minor_of() { "$1" -c 'import sys; print(sys.version_info.minor)' 2>/dev/null; }
 
+# As in the Makefile, the distribution's optimised build of a version comes first.
 first_python() {
     for minor in "$@"; do
-        if minor_of "python3.$minor" >/dev/null; then
-            echo "python3.$minor"
-            return
-        fi
+        for candidate in {/usr/bin/,}"python3.$minor"; do
+            if minor_of "$candidate" >/dev/null; then
+                echo "$candidate"
+                return
+            fi
+        done
     done
     echo python3
 }
@@ -48,7 +66,7 @@ choose_python() {
 # A user gets the best that the machine has. CI must test what is declared.
 check_python() {
     local minor problem
-    minor=$(minor_of "$1") || { echo "$1 is no Python with venv and ensurepip." >&2; exit 1; }
+    minor=$(minor_of "$1") || { echo "$1 is no working Python." >&2; exit 1; }
     if [[ $end == lowest ]] && ((minor != lowest)); then
         problem="pyproject.toml declares Python 3.$lowest, but this is 3.$minor. Set LOWEST_PYTHON."
     elif [[ $end == newest ]] && ((minor < declared)); then
@@ -73,9 +91,8 @@ else
     check_python "$python"
     echo "Installing the $end versions in build/versions/$end, once."
     [[ $end == lowest ]] && resolution=lowest-direct || resolution=highest
-    "$python" -m venv "$home/venv"
-    "$run" -m pip install --quiet --disable-pip-version-check uv
-    "$run" -m uv pip install --quiet --python "$run" --resolution "$resolution" \
+    "$python" -m venv --without-pip "$home/venv"
+    .venv/bin/uv pip install --quiet --python "$run" --resolution "$resolution" \
         --requirements pyproject.toml --extra test-store --editable .
     echo "$wanted" >"$home/ready"
 fi
@@ -84,4 +101,4 @@ fi
 import importlib.metadata as metadata, platform
 names = "trio", "attrs", "cattrs", "msgpack", "sortedcontainers", "pydantic"
 print("Python", platform.python_version(), *(f"| {name} {metadata.version(name)}" for name in names))'
-PYTHONDONTWRITEBYTECODE='' exec "$run" -m pytest -q -m 'not slow' -o cache_dir="$home/pytest" "$@"
+PYTHONDONTWRITEBYTECODE='' exec "$run" -m pytest -q -m 'not slow' -o cache_dir="$home/pytest" "${selection[@]}"
