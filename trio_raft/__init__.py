@@ -83,6 +83,8 @@ if TYPE_CHECKING or not _startup.is_deferred:
     from trio_raft._calls.command_key import CommandKey
     from trio_raft._calls.session import Session
     from trio_raft._calls.tickets import Ticket
+    from trio_raft._classes.machine import Replicated
+    from trio_raft._classes.methods import command, query
     from trio_raft._client.client import Client, open_client
     from trio_raft._client.sync import SyncClient
     from trio_raft._deprecated import add_old_names
@@ -120,8 +122,6 @@ if TYPE_CHECKING or not _startup.is_deferred:
         TransferFailed,
         show_public_names,
     )
-    from trio_raft._replicated.machine import Replicated
-    from trio_raft._replicated.methods import command, query
     from trio_raft._runtime.environment import lease_clock
     from trio_raft._runtime.event_hub import EventReceiver
     from trio_raft._settings.config import TLS, Config, Limits, Snapshots, Timeouts

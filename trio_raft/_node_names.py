@@ -7,7 +7,7 @@ from trio_raft._deprecated import add_old_node_names
 from trio_raft._errors import show_public_names
 from trio_raft._node import Node, open_node, serve_node
 from trio_raft._server.core.statistics import PeerStatistics, Statistics
-from trio_raft._server.jobs import LeadershipScope
+from trio_raft._server.leader_jobs import LeadershipScope
 from trio_raft._server.machine.changes import Changes
 from trio_raft._server.machine.history import Expired
 from trio_raft._server.membership.reconfiguration import Member

@@ -16,7 +16,7 @@ from tests.support.extent import seeds
 from tests.support.generated_types import draw_record, draw_type
 from trio_raft import Committed, command, query
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._replicated.capture import SLICE
+from trio_raft._classes.capture import SLICE
 from trio_raft._values.classes import are_alike
 from trio_raft._values.digest import digest_of
 

@@ -1,4 +1,4 @@
-"""The results of replicated methods (``_replicated/``) on their way to the caller.
+"""The results of replicated methods (``_classes/``) on their way to the caller.
 
 Each method has its own type of results, but a machine has only one.  So ``apply`` returns a primitive as it is, and any
 other result encoded by the method's own codec.  The caller decodes it, and so never holds a part of the live state.

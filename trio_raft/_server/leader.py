@@ -2,7 +2,7 @@
 
 ``lead`` starts the replication to each follower (``replication/sending.py``), the task that follows changes of the
 members (``membership/reconfiguration.py``), the one that lets another server lead (``transfer.py``), and the one that
-waits for the end of jobs from earlier leaderships (``jobs.py``).
+waits for the end of jobs from earlier leaderships (``leader_jobs.py``).
 
 Two more tasks make a leader step down when it can no longer serve.  ``_watch_contact`` does when no majority answers
 its heartbeats (dissertation 6.2).  ``_watch_log`` does when no majority acknowledges entries although heartbeats are
@@ -20,7 +20,7 @@ from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
 from trio_raft._server.elections.transfer import run_transfers
-from trio_raft._server.jobs import watch_earlier_jobs
+from trio_raft._server.leader_jobs import watch_earlier_jobs
 from trio_raft._server.membership.reconfiguration import manage_members
 from trio_raft._server.reads.confirming import watch_rounds
 from trio_raft._server.replication.sending import start_followers

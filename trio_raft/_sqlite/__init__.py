@@ -18,7 +18,7 @@ What a method gets as ``self.db``:
 
 * ``connection.py``: tells a caller's mistake from a fault of this host.
 * ``write_connection.py``: keeps a command's SQL deterministic.
-* ``permissions.py``: the statements that are refused.
+* ``refused_sql.py``: the statements that are refused.
 * ``functions.py``: the clock and the random numbers of SQL.
 * ``callbacks.py``: the program's functions and aggregates.
 * ``schema.py``: the tables that need care.

@@ -2,7 +2,7 @@
 
     a statement fails because of     the method gets                and if it catches that
     its SQL or its data              SQLite's error                 it goes on
-    a refusal (``permissions.py``)   ``NotSupportedError``          it goes on
+    a refusal (``refused_sql.py``)   ``NotSupportedError``          it goes on
     this host, such as a full disk   ``OSError``, ``MemoryError``   it fails all the same (``failure``)
     an exception in a collation      that exception                 a query goes on, and a command fails
 
@@ -18,11 +18,11 @@ from functools import partial, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, Self
 
-from trio_raft._replicated.failures import is_of_this_host
+from trio_raft._classes.failures import is_of_this_host
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.callbacks import reporting, reporting_aggregate
 from trio_raft._sqlite.descriptors import lacks_descriptors
-from trio_raft._sqlite.permissions import NO_SETTINGS, NO_TRANSACTIONS
+from trio_raft._sqlite.refused_sql import NO_SETTINGS, NO_TRANSACTIONS
 from trio_raft._sqlite.scripts import statements_in
 
 BUSY_SECONDS = 5.0
@@ -288,7 +288,7 @@ class Connection(sqlite3.Connection):
         return sqlite3.SQLITE_DENY
 
     def _judge(self, action: int, first: str, second: str) -> str:
-        """See ``permissions.py``."""
+        """See ``refused_sql.py``."""
         raise NotImplementedError
 
     def _call_date_function(self, name: str, *arguments: Any) -> Any:

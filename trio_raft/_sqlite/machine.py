@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 from trio_raft._calls.database_hooks import Claim, DatabaseHooks, DatabaseRead
 from trio_raft._calls.database_results import DatabaseResultCodec
 from trio_raft._calls.versions import FIRST_VERSION
-from trio_raft._replicated.declaration import TypedMethod
-from trio_raft._replicated.machine import Replicated
+from trio_raft._classes.declaration import TypedMethod
+from trio_raft._classes.machine import Replicated
 from trio_raft._runtime.topics import is_run_by_node
 from trio_raft._sqlite import results
 from trio_raft._sqlite.probes import guard_probes

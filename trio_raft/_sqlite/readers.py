@@ -14,7 +14,7 @@ from typing import Any, NoReturn, Self, TypeVar
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._sqlite.connection import Connection, code_of, host_error
 from trio_raft._sqlite.owned_file import replaced
-from trio_raft._sqlite.permissions import NO_WRITES, refusal_in_query
+from trio_raft._sqlite.refused_sql import NO_WRITES, refusal_in_query
 
 T = TypeVar("T")
 

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from trio_raft._sqlite.connection import Connection
 from trio_raft._sqlite.functions import TIME_ARGUMENTS
-from trio_raft._sqlite.permissions import OWN_PREFIX
+from trio_raft._sqlite.refused_sql import OWN_PREFIX
 from trio_raft._sqlite.scripts import module_in, quoted, without_comments
 
 HIGHEST_ROWID = 2**63 - 1

@@ -1,6 +1,6 @@
 """The connection of the commands.  Whatever their SQL does on it is the same on every member.
 
-Beside the refusals in ``permissions.py``, it prevents these:
+Beside the refusals in ``refused_sql.py``, it prevents these:
 
     a command would                               and SQLite would then
     use ``'localtime'``                           ask the host for its time zone
@@ -23,7 +23,7 @@ from trio_raft._errors import text_of
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.connection import Connection, code_of, host_error, is_from_module
 from trio_raft._sqlite.own_tables import time_of_state
-from trio_raft._sqlite.permissions import WRITES, refusal_in_command, refusal_in_probe
+from trio_raft._sqlite.refused_sql import WRITES, refusal_in_command, refusal_in_probe
 from trio_raft._sqlite.schema import HIGHEST_ROWID, Schema, schema_rows
 
 T = TypeVar("T")

@@ -1,4 +1,4 @@
-"""Calls of replicated methods (``_replicated/``) as plain data: ``[method, {parameter: value}]``.
+"""Calls of replicated methods (``_classes/``) as plain data: ``[method, {parameter: value}]``.
 
 A call has all its arguments, so a default that changes later does not change the log.  But an argument that equals its
 default has its name as bytes, and a member that lacks this parameter passes over it.  So a method can gain a parameter

@@ -58,7 +58,7 @@ class Transfer:
 
 @attrs.define(eq=False)
 class LeaderJob:
-    """Code of the program that may run only while this server leads (``jobs.py``)."""
+    """Code of the program that may run only while this server leads (``leader_jobs.py``)."""
 
     term: Term
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)

@@ -26,8 +26,8 @@ from typing import Any, TypeVar, overload
 
 from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec
+from trio_raft._classes.machine import Replicated
 from trio_raft._errors import Rejected, error_text
-from trio_raft._replicated.machine import Replicated
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.lifetime import defines_snapshots
 from trio_raft._server.machine.versioning import code_of

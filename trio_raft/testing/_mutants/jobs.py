@@ -1,9 +1,9 @@
 """Mistakes about jobs that run only on the leader."""
 
-from trio_raft._server import jobs
+from trio_raft._server import leader_jobs
 from trio_raft._server.core.leadership import Jobs, Leadership
 from trio_raft._server.core.server import Server
-from trio_raft._server.jobs import LeadershipScope
+from trio_raft._server.leader_jobs import LeadershipScope
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.testing._mutants.mutant import replaces
 
@@ -23,13 +23,13 @@ def count_from_the_leadership(self: LeadershipScope) -> tuple[Term, LogIndex]:
     return Term(0), LogIndex(self._index - begins_at)
 
 
-@replaces("check-without-a-clock", "Q2", jobs, "why_no_lease")
+@replaces("check-without-a-clock", "Q2", leader_jobs, "why_no_lease")
 def trust_own_state(server: Server, leadership: Leadership) -> str:
     """a job goes on although no majority has answered its leader for long"""
     return "" if server.leadership is leadership else "this server no longer leads"
 
 
-@replaces("job-during-earlier-lease", "Q5", jobs, "earlier_lease_lasts")
+@replaces("job-during-earlier-lease", "Q5", leader_jobs, "earlier_lease_lasts")
 def ignore_earlier_lease(*_: object) -> float:
     """a new leader begins a job while the lease of the last one may last"""
     return 0.0

@@ -13,7 +13,7 @@ import trio
 
 from trio_raft._errors import IncarnationRefused, LeadershipLost
 from trio_raft._runtime.environment import Clock
-from trio_raft._server.jobs import LeadershipScope
+from trio_raft._server.leader_jobs import LeadershipScope
 from trio_raft.testing._world.determinism import Random
 from trio_raft.testing._world.member import Life, SimulatedMember
 

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple, cast
 
 import msgpack
 
-from trio_raft._replicated import snapshots
-from trio_raft._replicated.declaration import Declaration
-from trio_raft._replicated.defaults import Group, GroupedShapes, unpacked
+from trio_raft._classes import snapshots
+from trio_raft._classes.declaration import Declaration
+from trio_raft._classes.defaults import Group, GroupedShapes, unpacked
 from trio_raft._values.classes import are_alike
 from trio_raft._values.vocabulary import Vocabulary
 

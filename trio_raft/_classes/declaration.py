@@ -11,9 +11,9 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.database_results import DatabaseResultCodec
 from trio_raft._calls.method_results import MethodResult, ResultCodec
-from trio_raft._replicated.class_body import ClassBody
-from trio_raft._replicated.methods import Method
-from trio_raft._replicated.snapshots import Attribute
+from trio_raft._classes.class_body import ClassBody
+from trio_raft._classes.methods import Method
+from trio_raft._classes.snapshots import Attribute
 from trio_raft._values.annotations import annotations_of
 from trio_raft._values.hints import Hint
 from trio_raft._values.method_calls import Command, MethodCalls, Query, Signature

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Final, get_origin
 import attrs
 
 from trio_raft._calls.bulk_copy import is_constant
-from trio_raft._replicated.methods import Method
+from trio_raft._classes.methods import Method
 from trio_raft._values.annotations import annotations_of
 from trio_raft._values.classes import type_of
 

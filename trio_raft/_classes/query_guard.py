@@ -15,8 +15,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
+from trio_raft._classes.snapshots import Attribute, capture, read
 from trio_raft._errors import Rejected
-from trio_raft._replicated.snapshots import Attribute, capture, read
 from trio_raft._values.plain import Budget, Exhausted
 
 SMALL_STEPS = 20_000

@@ -11,9 +11,9 @@ Any other is taken to be the same on every replica, because a command may depend
 import logging
 
 from trio_raft._calls.arguments import copy_of
+from trio_raft._classes.methods import Method
 from trio_raft._errors import MethodFailed, Rejected, fields_of, leaves, made_from, text_of
 from trio_raft._log_text import foreign_log_text
-from trio_raft._replicated.methods import Method
 
 HOST_ERRORS = (MemoryError, OSError, ImportError, RecursionError, SystemError, Warning)
 """Another replica may not have them.  The room on the stack differs, too, and so do the filters of warnings."""

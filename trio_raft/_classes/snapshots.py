@@ -21,10 +21,10 @@ import attrs
 import msgpack
 
 from trio_raft._calls.command_codec import PREFIXES, CommandCodec
+from trio_raft._classes.capture import SLICE, Captured, Copier
+from trio_raft._classes.defaults import GroupedShapes, unpacked
+from trio_raft._classes.sharing import joined, marks_of
 from trio_raft._log_text import with_log_text
-from trio_raft._replicated.capture import SLICE, Captured, Copier
-from trio_raft._replicated.defaults import GroupedShapes, unpacked
-from trio_raft._replicated.sharing import joined, marks_of
 from trio_raft._values import classes, records
 from trio_raft._values.hints import Hint, name_of
 from trio_raft._values.plain import Budget, Shape

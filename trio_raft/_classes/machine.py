@@ -5,13 +5,13 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from trio_raft._calls.machine_types import DeclaredByMethods
+from trio_raft._classes import evolution, snapshots
+from trio_raft._classes.capture import Copier
+from trio_raft._classes.class_body import ClassBody, read_class
+from trio_raft._classes.declaration import Declaration, TypedMethod
+from trio_raft._classes.failures import is_of_this_host, rejection_for
+from trio_raft._classes.query_guard import QueryGuard
 from trio_raft._errors import NotYet
-from trio_raft._replicated import evolution, snapshots
-from trio_raft._replicated.capture import Copier
-from trio_raft._replicated.class_body import ClassBody, read_class
-from trio_raft._replicated.declaration import Declaration, TypedMethod
-from trio_raft._replicated.failures import is_of_this_host, rejection_for
-from trio_raft._replicated.query_guard import QueryGuard
 from trio_raft._runtime.topics import is_off_limits, is_run_by_node
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.digest import WithoutDefaults
