@@ -54,6 +54,8 @@ USE_PUBLIC_NAMES = ("__main__.py", "_cli/", "_etcd/", "aio/", "monitoring/", "st
 # msgpack and sqlite3 have no class for two of their errors.  The swarm's own queries have no names that could mislead.
 READ_ERROR_TEXTS = ("_values/unpacking.py", "_server/machine/lifetime.py", "testing/_swarm/outside.py")
 
+ENGINE = ("_server/", "_node.py", "_client/", "_calls/")
+
 LONGEST_BODY = 70
 
 
@@ -133,6 +135,17 @@ def test_deadlines_are_set_only_through_the_environment():
 
 def test_rules_are_synchronous():
     assert places(lambda node, _: isinstance(node, ast.AsyncFunctionDef), inside="_rules/") == []
+
+
+def test_the_engine_tests_for_no_kind_of_machine():
+    """Import-linter keeps the kinds' own classes out.  That leaves their base class, and their private attributes."""
+
+    def asks(node, file):
+        if isinstance(node, ast.Attribute):
+            return node.attr.startswith(("_raft_", "__raft_")) and not ast.unparse(node.value).startswith("kind_of(")
+        return full_name(node, file).endswith(".MachineKind")
+
+    assert places(asks, inside=ENGINE, but=("_calls/machine_kinds.py",)) == []
 
 
 def test_no_handler_swallows_cancelled():

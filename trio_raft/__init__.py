@@ -71,6 +71,13 @@ To learn more:
 * ``trio_raft.abc``: write your own log store, snapshot store or transport.
 * ``python -m trio_raft --help`` and ``trio_raft.recovery``: inspect data directories, and recover from a lost majority.
 * README.md and docs/ in the source: guarantees, limits, operations; docs/architecture.md explains the code.
+
+To read the source, begin here::
+
+    _rules/                Figure 2 of the Raft paper, without I/O
+    _server/replication/   a nursery for each follower
+    _classes/, _sqlite/    Replicated and ReplicatedSQLite
+    store/                 a machine built on the engine
 """
 
 import importlib

@@ -1,25 +1,22 @@
-"""A state machine inside another one, its host, with the types, hooks and checks that a node would give it.
+"""A guest: a state machine inside another one, with the types, hooks and checks that a node would give it.
 
-Its commands and queries travel as a field of one of the host's.  So they are encoded, bounded and announced to other
-members like any other.  Its results and answers travel as bytes, so the host's own keep their form for all clients.
+Its commands and queries travel as a field of one of the outer machine's.  So they are encoded, bounded and announced to
+other members like any other.  Its results and answers travel as bytes, so the outer machine's keep their form.
 """
 
 import enum
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 import trio
 
 from trio_raft._calls.arguments import copy_of
+from trio_raft._calls.machine_kinds import MachineKind
 from trio_raft._calls.machine_types import (
     Answers,
-    CalendarReading,
-    Host,
     Machine,
-    StoreHooks,
     command_type,
-    compared_version,
     declared_command_type,
     latest_state_version,
     query_types,
@@ -27,12 +24,13 @@ from trio_raft._calls.machine_types import (
 )
 from trio_raft._calls.method_results import for_caller, for_caller_in_thread, is_large
 from trio_raft._calls.outcome_codec import OutcomeCodec
-from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._calls.versions import FIRST_VERSION, Code
 from trio_raft._client.client import Client, take_command, take_question
 from trio_raft._errors import ConfigurationError
-from trio_raft._server.machine.hooks import defines_expiry, expire_of, hooks_of
-from trio_raft._server.machine.lifetime import defines_check, defines_digest, defines_snapshots, migrate, next_expiry_of
-from trio_raft._server.machine.versioning import check_state_version, set_version, switch_version
+from trio_raft._server.machine.hooks import defines_expiry, hooks_of
+from trio_raft._server.machine.host import ExtraTask, MachineHost, Propose, check_state_version, host_of
+from trio_raft._server.machine.lifetime import defines_check, defines_digest, migrate, next_expiry_of
+from trio_raft._types.entry import SLEW, seconds_of
 from trio_raft._values import classes
 from trio_raft._values.hints import Hint, Resolver
 from trio_raft.abc import StateMachine
@@ -41,28 +39,44 @@ if TYPE_CHECKING:
     from trio_raft._node import Node
 
 __all__ = [
+    "FIRST_VERSION",
+    "SLEW",
     "Answers",
-    "CalendarReading",
+    "Code",
+    "ExtraTask",
     "Guest",
     "GuestCalls",
     "GuestT",
-    "Host",
-    "StoreHooks",
+    "HasGuest",
+    "MachineHost",
+    "MachineKind",
+    "Propose",
     "declarations",
+    "latest_state_version",
+    "seconds_of",
 ]
 
 GuestT = TypeVar("GuestT")
-"""In the host's types of commands and queries, it stands for that of the guest."""
+"""In the outer machine's types of commands and queries, it stands for that of the guest."""
 
 _NOTHING_ELSE = enum.Enum("nothing else", {})  # type: ignore[misc]  # Errors show the name.
 
 
+class HasGuest:
+    """The outer machine."""
+
+    own: Any
+    """The guest."""
+    guest_outcomes: ClassVar[tuple[Any, Any]]
+    """The types of the guest's results and answers."""
+
+
 def declarations(guest: Machine, commands: Any, questions: Any, answers: Any) -> dict[str, Any]:
-    """The attributes of the class of a ``Host`` with these types.  Raises ConfigurationError."""
+    """The attributes of the class of a ``HasGuest`` with these types.  Raises ConfigurationError."""
     question, answer = query_types(guest)
     return {
         "command_type": _filled(commands, declared_command_type(guest)),
-        "query_types": (_filled(questions, question), answers),
+        "_raft_query_types": (_filled(questions, question), answers),
         "guest_outcomes": (result_type(guest), answer),
     }
 
@@ -81,7 +95,7 @@ class _Outcomes:
 
 
 class Guest(_Outcomes):
-    """For the host: how to call this machine.  Raises ConfigurationError for one that cannot be a guest."""
+    """For the outer machine: how to call this machine.  Raises ConfigurationError for one that cannot be a guest."""
 
     def __init__(self, machine: StateMachine[Any, Any]) -> None:
         command_type(machine)
@@ -94,22 +108,23 @@ class Guest(_Outcomes):
         super().__init__(result_type(machine), query_types(machine)[1])
         check_state_version(machine)
         self.latest_version = latest_state_version(machine)
-        self.compared_version = compared_version(machine)
-        self.set_version, self.switch_version = partial(set_version, machine), partial(switch_version, machine)
-        self.catch_up = partial(migrate, machine, FIRST_VERSION)
+        self.host = host_of(machine)
+        self.digest_version = self.host.digest_version()
+        self.catch_up = partial(migrate, self.host, FIRST_VERSION)
         """For a machine that has missed all switches."""
-        self.has_snapshots, self.has_digest = defines_snapshots(machine), defines_digest(machine)
+        self.has_snapshots = self.host.takes_snapshots()
+        self.has_digest = defines_digest(machine)
         self.has_check, self.has_node_closed = defines_check(machine), hooks_of(machine).node_closed
         self.has_figures = hooks_of(machine).status_figures
         self.next_expiry = partial(next_expiry_of, machine)
-        self.expire: Callable[..., None] = expire_of(machine) if defines_expiry(machine) else lambda *_: None
+        self.expire: Callable[..., None] = self.host.expire if defines_expiry(machine) else lambda *_: None
 
 
 class GuestCalls(_Outcomes):
     """For callers: takes arguments as they are now, in any thread, and reads outcomes."""
 
-    def __init__(self, source: "Node[Any] | Client[Any]", host: type[Host]) -> None:
-        super().__init__(*host.guest_outcomes)
+    def __init__(self, source: "Node[Any] | Client[Any]", outer: type[HasGuest]) -> None:
+        super().__init__(*outer.guest_outcomes)
         self.take_command: Callable[[Any], Any]
         self.take_question: Callable[[Any], Any]
         if isinstance(source, Client):
@@ -129,5 +144,5 @@ class GuestCalls(_Outcomes):
     def of(cls, source: "Node[Any] | Client[Any]") -> "GuestCalls | None":
         """None if the machine of the node or client has no guest."""
         machine: Any = source._codecs.machine if isinstance(source, Client) else source.machine  # noqa: SLF001
-        host: type[Any] = machine if isinstance(machine, type) else machine.__class__
-        return cls(source, host) if issubclass(host, Host) else None
+        outer: type[Any] = machine if isinstance(machine, type) else machine.__class__
+        return cls(source, outer) if issubclass(outer, HasGuest) else None

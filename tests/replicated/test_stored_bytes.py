@@ -7,6 +7,7 @@ import trio_raft
 from tests.replicated.machines import Order, Stock
 from trio_raft._calls.machine_types import CallCodecs
 from trio_raft._calls.method_results import for_caller
+from trio_raft._classes import evolution
 
 GOLDEN = Path(__file__).parent.parent / "golden" / "replicated_1.json"
 
@@ -22,7 +23,7 @@ def written():
         "calls": [codecs.commands.encode(call).hex() for call in CALLS],
         "outcomes": [each.hex() for each in outcomes],
         "snapshot": b"".join(stock.snapshot()).hex(),
-        "outline": stock._raft_outline(b"").hex(),
+        "outline": evolution.outline_of(Stock.__raft_declaration__, b"").hex(),
     }
 
 
@@ -34,7 +35,7 @@ def test_the_stored_bytes_are_read():
     stored, codecs, stock = json.loads(GOLDEN.read_text()), CallCodecs.of(Stock), Stock()
     assert [codecs.commands.decode(bytes.fromhex(each)) for each in stored["calls"]] == CALLS
     assert [for_caller(codecs.results.decode(bytes.fromhex(each))) for each in stored["outcomes"]] == RESULTS
-    stock._raft_require_same_defaults(bytes.fromhex(stored["outline"]))
+    evolution.require_same_defaults(Stock.__raft_declaration__, bytes.fromhex(stored["outline"]))
     stock.restore(trio_raft.SavedState(1, 1, 1, iter([bytes.fromhex(stored["snapshot"])])))
     assert vars(stock) == {"counts": {"tea": 1}, "orders": [Order("tea", ["hot"])] * 2}
     assert stock.orders[0] is stock.orders[1]

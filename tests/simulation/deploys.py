@@ -20,7 +20,7 @@ import trio_raft
 from tests.store.simulated import SHAPES, main
 from trio_raft import IncompatibleVersion, RaftError, Timeouts
 from trio_raft._calls import command_codec
-from trio_raft._server.machine.versioning import code_of
+from trio_raft._server.machine.host import host_of
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import SIMULATION_LIMITS, OwnStorage, run, running_cluster
 from trio_raft.testing._faults.nemesis import Nemesis
@@ -277,7 +277,7 @@ class Deploys:
             assert able >= set(members), f"the switch at {switch} came before {set(members) - able} had the code"
             self.counts[f"switches from {switch.previous.version} to {switch.version}"] += 1
         if len(machines) == len(cluster.configuration.members):
-            assert committed[-1].version == min(code_of(machine).announced for machine in machines)
+            assert committed[-1].version == min(host_of(machine).code().announced for machine in machines)
         self.counts["ends with two classes"] += len(set(map(type, machines))) > 1
         self.counts += Counter(f"writes in version {version}" for _, version in self.results)
 

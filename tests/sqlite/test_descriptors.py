@@ -9,8 +9,7 @@ import trio
 import trio_raft
 from tests.support.ports import held_ports
 from tests.support.without_descriptors import no_descriptors
-from trio_raft._server.core import database_reads
-from trio_raft._sqlite import descriptors
+from trio_raft._sqlite import descriptors, reads
 
 ROWS = 100
 
@@ -118,7 +117,7 @@ async def test_query_waits_for_a_connection(tmp_path, monkeypatch):
         await node.propose(Counters.add([0]))
         with no_descriptors():
             with monkeypatch.context() as patch:
-                patch.setattr(database_reads, "DESCRIPTOR_PAUSES", [0.01])
+                patch.setattr(reads, "DESCRIPTOR_PAUSES", [0.01])
                 with pytest.raises(OSError, match="too many open files") as failure:
                     await node.query(Counters.state())
             assert failure.value.errno == errno.EMFILE

@@ -23,7 +23,7 @@ from trio_raft.store.raw import RawStore, Write
 
 
 def blocked_at(nodes):
-    return [node._server.blocks.is_blocked("shop") for node in nodes.values()]
+    return [node._server.host.is_blocked("shop") for node in nodes.values()]
 
 
 @pytest.mark.slow

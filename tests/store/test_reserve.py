@@ -2,6 +2,7 @@
 
 import random
 from contextlib import AsyncExitStack, suppress
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -15,7 +16,6 @@ from tests.support import outcomes
 from tests.support.extent import seeds
 from tests.support.status import problem, until_status
 from trio_raft import PermissionDenied
-from trio_raft._server.core.housekeeping import PAUSE_SECONDS
 from trio_raft.store import InvalidArgument, NamespaceUsage, StoreFull, StoreMachine, use_store
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
@@ -23,6 +23,7 @@ from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.namespaces import lease_id_in
 from trio_raft.store._format.operations import Write, pack_operation
+from trio_raft.store._host import housekeeping
 from trio_raft.store._machine import figures, leases, namespaces, numbered_leases, schedules
 from trio_raft.store.raw import RawStore
 
@@ -307,28 +308,28 @@ async def test_a_subclass_that_refuses_the_switch_goes_on(raft_cluster, namespac
         async with use_store(await cluster.wait_leader(), namespace=namespace) as store:
             await store.set_quota(40_000)
             await fill_quota(store)
-            await trio.sleep(2 * PAUSE_SECONDS)
+            await trio.sleep(2 * housekeeping.PAUSE_SECONDS)
             assert await store.delete("0")
 
 
 async def test_a_member_tries_again_while_another_refuses_the_switch(raft_cluster, monkeypatch, caplog):
     asked = []
 
-    def refuse(machine, names):
+    def refuse(names):
         asked.append(trio.current_time())
         raise ValueError("a member cannot decode it")
 
     async with raft_cluster(StoreMachine, SETTINGS, size=1) as cluster, client_store(cluster) as store:
         with monkeypatch.context() as patch:
-            patch.setattr(StoreMachine, "_housekeeping_command", refuse)
-            (await cluster.wait_leader())._server.housekeeping.note_writer("web")  # As for a limited client of 0.5.0.
+            patch.setattr(housekeeping, "v4", SimpleNamespace(StoreNamespacesV4=refuse))
+            (await cluster.wait_leader())._server.host.note_writer("web")  # As for a limited client of 0.5.0.
             await store.set_quota(40_000)
             await fill_quota(store, "web/")
             with pytest.raises(StoreFull):
                 await store.put("shop/key", bytes(2000))
             await trio.sleep(10)
-        assert len(asked) <= 1 + (asked[-1] - asked[0] + 0.1) / PAUSE_SECONDS
-        await trio.sleep(PAUSE_SECONDS)
+        assert len(asked) <= 1 + (asked[-1] - asked[0] + 0.1) / housekeeping.PAUSE_SECONDS
+        await trio.sleep(housekeeping.PAUSE_SECONDS)
         await store.put("shop/key", bytes(2000))
     assert "cannot decode" not in caplog.text
 

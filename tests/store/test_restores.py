@@ -290,7 +290,7 @@ async def test_own_machine_stays_with_its_cluster(autojump_clock, open_site):
     """(C1)"""
 
     class Own(StoreMachine):
-        _clients_follow_restores = False
+        _raft_clients_follow_restores = False
 
     async with open_site() as site:
         await site.found("n1")

@@ -11,12 +11,12 @@ from tests.store.promises import BrokenPromise
 from tests.store.schedules import run_faults, run_seed
 from tests.support import outcomes
 from tests.support.extent import seeds
-from trio_raft._server.core import calendar_watch
-from trio_raft._server.core.calendar_watch import CalendarWatch
 from trio_raft.store._background.run import Run
 from trio_raft.store._client.last_runs import LastRuns
 from trio_raft.store._client.lock_group import Place
 from trio_raft.store._format.run_history import RunHistory
+from trio_raft.store._host import calendar_watch
+from trio_raft.store._host.calendar_watch import CalendarWatch
 from trio_raft.store._machine import run_rules, schedules
 from trio_raft.store._machine.schedules import Schedules
 

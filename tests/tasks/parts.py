@@ -10,12 +10,14 @@ import attrs
 import pytest
 import trio
 
+from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Environment
 from trio_raft._runtime.event_hub import EventReceiver
 from trio_raft._server.core.election_timer import ElectionTimer
 from trio_raft._server.core.server import Server
 from trio_raft._server.elections.election import campaign, follow
+from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.peer_service import PeerService
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
@@ -52,6 +54,7 @@ from trio_raft.abc import (
     SaveBootstrap,
     SaveVote,
     SnapshotStore,
+    StateMachine,
     StoreIdentity,
 )
 from trio_raft.events import Event
@@ -184,6 +187,15 @@ def make_config(
     )
 
 
+class Idle(StateMachine[bytes, None]):
+    def apply(self, entry):
+        raise AssertionError("this machine belongs to no apply task")
+
+
+def idle_host():
+    return host_of(Idle())
+
+
 async def make_server(
     *,
     terms: Sequence[int] = (),
@@ -221,9 +233,9 @@ async def make_server(
     transport = (network or MemoryNetwork()).transport(config.node_id)
     environment = test_environment(seed, latency=0.0)
     stores = Stores(store, snapshots or MemorySnapshotStore())
-    machine = machine or MachineInfo(snapshots=True, applied_index=None)
+    machine = machine or MachineInfo(idle_host(), snapshots=True, applied_index=None)
     opened = await open_stores(config, stores, machine, environment)
-    server = await recover(config, stores, opened, machine, transport, environment)
+    server = await recover(config, stores, opened, machine, transport, environment, CommandCodec(bytes))
     workers(environment).latency = latency
     if not just_started:
         server.election_timer = ElectionTimer(environment, config.timeouts)

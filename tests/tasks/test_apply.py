@@ -36,7 +36,7 @@ from trio_raft._errors import (
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.apply import TURN_SECONDS, Applier
-from trio_raft._server.machine.lifetime import defines_snapshots
+from trio_raft._server.machine.host import host_of
 from trio_raft._settings.config import Limits
 from trio_raft._types.entry import NO_TIME, Entry, LogIndex, Term, log_time, seconds_of
 from trio_raft.abc import Committed, StateMachine, StoredSnapshot
@@ -88,7 +88,7 @@ class Setup:
     def __init__(self, server: Server, machine: Recording | None = None) -> None:
         self.server = server
         self.machine = machine or Recording()
-        self.applier = Applier(server, self.machine, CommandCodec[bytes](bytes))
+        self.applier = Applier(server, host_of(self.machine), CommandCodec[bytes](bytes))
         self.applier._stopwatch = lambda: self.machine.now
 
     async def applied(self, index: int) -> None:
@@ -230,7 +230,7 @@ async def test_run_command_that_does_not_decode(autojump_clock: MockClock) -> No
     """A command that cannot be decoded stops the node, like an exception of the state machine (X4)."""
     async with trio.open_nursery() as nursery:
         setup = await set_up(nursery, applies=False)
-        setup.applier = Applier(setup.server, setup.machine, CommandCodec(int))
+        setup.applier = Applier(setup.server, host_of(setup.machine), CommandCodec(int))
         setup.server.proposals.submit_nowait(b"\xc1")
         with pytest.raises(StateMachineError) as caught:
             await setup.applier.run()
@@ -397,7 +397,7 @@ class Restoring:
         self.server = server
         self.store = store
         self.machine = Saving()
-        self.applier = Applier(server, self.machine, CommandCodec[bytes](bytes))
+        self.applier = Applier(server, host_of(self.machine), CommandCodec[bytes](bytes))
         self.recorder = record(server)
 
 
@@ -443,7 +443,7 @@ async def test_run_drops_entries_read_before_an_install(autojump_clock: MockCloc
     server = await make_server(terms=[1] * 10, term=1, config=config, snapshots=store, latency=1.0)
     server.state.raise_commit(LogIndex(10))
     machine = Saving()
-    nursery.start_soon(Applier(server, machine, CommandCodec[bytes](bytes)).run)
+    nursery.start_soon(Applier(server, host_of(machine), CommandCodec[bytes](bytes)).run)
     await trio.sleep(0.5)
     # The first read was for the log time of the last entry.
     assert store_of(server).reads == [(10, 10), (1, 10)]
@@ -504,6 +504,6 @@ def test_defines_snapshots_both_or_neither() -> None:
         def snapshot(self) -> list[bytes]:
             return []
 
-    assert (defines_snapshots(Recording()), defines_snapshots(Saving())) == (False, True)
+    assert (host_of(Recording()).takes_snapshots(), host_of(Saving()).takes_snapshots()) == (False, True)
     with pytest.raises(ConfigurationError, match="Half defines snapshot but not restore"):
-        defines_snapshots(Half())
+        host_of(Half()).takes_snapshots()

@@ -23,6 +23,7 @@ from tests.tasks.parts import N1, lead_term, make_config, make_server
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import StateMachineError
 from trio_raft._server.machine.apply import Applier
+from trio_raft._server.machine.host import host_of
 from trio_raft.abc import Committed, StateMachine
 
 Name = NewType("Name", str)
@@ -268,7 +269,7 @@ async def test_apply_stops_at_what_newer_code_wrote(autojump_clock: MockClock) -
         lead_term(server, 1)
         server.proposals.submit_nowait(data)
         with pytest.raises(StateMachineError, match="carries the field 'upper', which Put does not have") as caught:
-            await Applier(server, _Store(), CommandCodec[Put](Put)).run()
+            await Applier(server, host_of(_Store()), CommandCodec[Put](Put)).run()
         nursery.cancel_scope.cancel()
     assert (caught.value.index, caught.value.term) == (2, 1)
 

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 import trio
 
-from tests.tasks.parts import CLUSTER, N1, N2, N3, THREE, commands, incarnation, make_config
+from tests.tasks.parts import CLUSTER, N1, N2, N3, THREE, commands, idle_host, incarnation, make_config
 from trio_raft import FileLogStore, LogCorrupt, MemoryLogStore
+from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.startup import recover
@@ -65,9 +66,9 @@ async def running(make_store: MakeStore, snapshots: MemorySnapshotStore) -> Asyn
     stores = Stores(make_store(), snapshots)
     transport = MemoryNetwork().transport(N1)
     try:
-        config, machine, environment = make_config(), MachineInfo(True, None), test_environment(1)
+        config, machine, environment = make_config(), MachineInfo(idle_host(), True, None), test_environment(1)
         opened = await open_stores(config, stores, machine, environment)
-        server = await recover(config, stores, opened, machine, transport, environment)
+        server = await recover(config, stores, opened, machine, transport, environment, CommandCodec(bytes))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server.journal.run, server)
             yield server

@@ -19,6 +19,7 @@ from trio_raft._rules.state import Role
 from trio_raft._runtime.ctrl_c import protected_from_ctrl_c
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.apply import Applier
+from trio_raft._server.machine.host import host_of
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._types.messages import Heartbeat, Purpose
 from trio_raft.abc import Committed, StateMachine
@@ -191,7 +192,7 @@ def test_ctrl_c_in_an_apply() -> None:
     async def main() -> None:
         server = await make_server(terms=[1, 1, 1], term=1)
         machine = PressingMachine()
-        applier = Applier(server, machine, CommandCodec[bytes](bytes))
+        applier = Applier(server, host_of(machine), CommandCodec[bytes](bytes))
         log = server.state.log
         records = log.records(log.first_index, log.last_index, max_bytes=1000)
         assert records

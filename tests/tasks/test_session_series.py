@@ -15,6 +15,7 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.session_table import encode_lifetime, encode_sessions
 from trio_raft._calls.tickets import Ticket
 from trio_raft._server.machine.apply import TURN_SECONDS, Applier
+from trio_raft._server.machine.host import host_of
 from trio_raft._types.entry import EntryKind, LogIndex, Term, in_session, log_time, make_entry
 
 
@@ -69,7 +70,7 @@ async def effects_of(records: list[bytes]) -> tuple[list[object], int]:
     tickets = [Ticket[Any](LogIndex(index), Term(1)) for index in range(1, len(records) + 1)]
     server.require_leadership().tickets.update({ticket.index: ticket for ticket in tickets})
     machine, sessions, series = Varied(), server.sessions, 0
-    applier = Applier(server, machine, CommandCodec[bytes](bytes))
+    applier = Applier(server, host_of(machine), CommandCodec[bytes](bytes))
     applier._stopwatch = lambda: machine.now
     tables: list[object] = []
     while batch := records[server.state.last_applied : server.state.last_applied + 12]:

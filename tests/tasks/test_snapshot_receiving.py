@@ -15,6 +15,7 @@ from tests.tasks.parts import (
     Recorder,
     commands,
     connect,
+    idle_host,
     listen_for,
     make_config,
     make_server,
@@ -33,6 +34,7 @@ from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.peers import CONNECTIONS_PER_PURPOSE
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.apply import Applier
+from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.snapshots.receiving import CHUNKS_READ_AHEAD, SnapshotInstaller
 from trio_raft._settings.config import Snapshots
@@ -171,7 +173,7 @@ async def test_restored_after_the_install(autojump_clock: MockClock, nursery: tr
     setup = await set_up(nursery)
     machine = Saving()
     setup.server.state.raise_commit(LogIndex(3))
-    nursery.start_soon(Applier(setup.server, machine, CommandCodec[bytes](bytes)).run)
+    nursery.start_soon(Applier(setup.server, host_of(machine), CommandCodec[bytes](bytes)).run)
     await until(lambda: machine.commands == [b"x"] * 3)
     await setup.send_all(MADE)
     await until(lambda: setup.server.state.last_applied == 40)
@@ -190,7 +192,9 @@ async def test_answer_before_bootstrap_is_done(autojump_clock: MockClock, nurser
 
 async def test_answer_without_a_restore(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """A server whose state machine defines no ``restore`` refuses a snapshot with this reason."""
-    server = await make_server(config=make_config(N2), machine=MachineInfo(snapshots=False, applied_index=None))
+    server = await make_server(
+        config=make_config(N2), machine=MachineInfo(idle_host(), snapshots=False, applied_index=None)
+    )
     reply = await SnapshotInstaller(server).answer(MADE.message())
     assert reply == InstallSnapshotReply(Term(0), REFUSED, 0, "n2 defines no restore in its state machine")
 

@@ -7,7 +7,7 @@ import trio
 
 import trio_raft
 from trio_raft import Snapshots
-from trio_raft._server.core import snapshot_state
+from trio_raft._server.core import snapshot_timing
 from trio_raft.testing import ClusterSettings
 
 STATE_BYTES = 12_000
@@ -62,5 +62,5 @@ async def test_low_thresholds_hold_for_a_snapshot_of_up_to_64_mib(raft_cluster, 
 @each_threshold
 async def test_thresholds_grow_in_proportion_to_a_larger_snapshot(raft_cluster, monkeypatch, machine, snapshots):
     """Here the default is not 64 MiB, but a little more than a third of the snapshot."""
-    monkeypatch.setattr(snapshot_state, "_DEFAULTS", Snapshots(threshold_bytes=4400))
+    monkeypatch.setattr(snapshot_timing, "_DEFAULT_BYTES", 4400)
     assert await gaps_between_snapshots(raft_cluster, machine, snapshots) == {6}

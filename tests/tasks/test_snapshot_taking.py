@@ -9,7 +9,18 @@ import trio
 from trio.testing import MockClock
 
 from tests.tasks.cancelling import every_cut
-from tests.tasks.parts import N1, Recorder, lead_term, make_config, make_server, record, settle, until, workers
+from tests.tasks.parts import (
+    N1,
+    Recorder,
+    idle_host,
+    lead_term,
+    make_config,
+    make_server,
+    record,
+    settle,
+    until,
+    workers,
+)
 from tests.tasks.saving import Saving, SnapshotsUnderControl, make_snapshot
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import RaftInternalError, SnapshotUnavailable, StorageError, StorageFull
@@ -17,6 +28,7 @@ from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.apply import Applier
+from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.snapshots.taking import STEP_BYTES, SnapshotTaker
 from trio_raft._settings.config import Snapshots
@@ -35,7 +47,7 @@ class Setup:
         self.server = server
         self.store = store
         self.machine = Saving()
-        self.applier = Applier(server, self.machine, CommandCodec[bytes](bytes))
+        self.applier = Applier(server, host_of(self.machine), CommandCodec[bytes](bytes))
         self.snapshotter = SnapshotTaker(server, self.machine)
         self.recorder: Recorder = record(server)
 
@@ -58,7 +70,7 @@ async def set_up(nursery: trio.Nursery, settings: Snapshots = NEVER, *, supporte
     """Start a single server as leader.  Its no-op is entry 1."""
     store = SnapshotsUnderControl()
     config = make_config(members=(N1,), snapshots=settings)
-    abilities = MachineInfo(snapshots=supported, applied_index=None)
+    abilities = MachineInfo(idle_host(), snapshots=supported, applied_index=None)
     setup = Setup(await make_server(config=config, snapshots=store, machine=abilities), store)
     nursery.start_soon(setup.server.journal.run, setup.server)
     lead_term(setup.server, 1)
@@ -354,7 +366,7 @@ async def test_run_repeats_with_growing_pauses(autojump_clock: MockClock, nurser
     assert [round(gap, 1) for gap in gaps] == [1, 2, 4, 8, 16, 32, 60, 60]
     setup.store.failures.clear()
     await until(lambda: setup.newest == 2)
-    assert (setup.server.snapshots.entries_since_newest, setup.server.snapshots.due) == (0, False)
+    assert (setup.server.snapshots.timing.entries, setup.server.snapshots.due) == (0, False)
 
 
 async def test_run_failure_after_another_was_installed(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
@@ -376,7 +388,7 @@ async def test_run_failure_after_another_was_installed(autojump_clock: MockClock
         await until(lambda: setup.failures)
         await until(lambda: setup.machine.commands == [b"all"])
         await trio.sleep(10)
-    assert setup.server.snapshots.entries_since_newest == 0
+    assert setup.server.snapshots.timing.entries == 0
     assert setup.newest == 50
 
 

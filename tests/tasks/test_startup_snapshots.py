@@ -6,9 +6,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.tasks.parts import CLUSTER, N1, StoreUnderControl, commands, incarnation, make_config
+from tests.tasks.parts import CLUSTER, N1, StoreUnderControl, commands, idle_host, incarnation, make_config
 from tests.tasks.saving import Saving, SnapshotsUnderControl, opened_store, save
 from trio_raft import MemoryLogStore, Snapshots, open_node
+from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import ConfigurationError, LogCorrupt, SnapshotCorrupt
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.lifetime import MachineInfo
@@ -55,7 +56,7 @@ CUT_AT_20 = (appended(1, 30), Compact(LogIndex(20)))
 
 
 def in_memory(index: int | None = None) -> MachineInfo:
-    return MachineInfo(snapshots=True, applied_index=None if index is None else LogIndex(index))
+    return MachineInfo(idle_host(), snapshots=True, applied_index=None if index is None else LogIndex(index))
 
 
 CONFIG = make_config(members=(N1,))
@@ -65,7 +66,9 @@ async def start(store: StoreUnderControl, snapshots: SnapshotsUnderControl, mach
     environment = test_environment(1, latency=0.0)
     stores = Stores(store, snapshots)
     opened = await open_stores(CONFIG, stores, machine, environment)
-    return await recover(CONFIG, stores, opened, machine, MemoryNetwork().transport(N1), environment)
+    return await recover(
+        CONFIG, stores, opened, machine, MemoryNetwork().transport(N1), environment, CommandCodec(bytes)
+    )
 
 
 # ------------------------------------------------------------------------------------------- the source of the state
@@ -149,7 +152,7 @@ async def test_snapshot_without_a_restore_is_refused() -> None:
     steps: list[str] = []
     snapshots.tidy = lambda: steps.append("tidied")  # type: ignore[method-assign]
     store.inner.open = lambda *_, **__: steps.append("opened the log")  # type: ignore[assignment, method-assign]
-    machine = MachineInfo(snapshots=False, applied_index=None)
+    machine = MachineInfo(idle_host(), snapshots=False, applied_index=None)
     with pytest.raises(ConfigurationError, match="machine defines no restore"):
         await start(store, snapshots, machine)
     assert steps == []

@@ -2,20 +2,17 @@
 
 import functools
 import inspect
-from abc import abstractmethod
-from collections.abc import Iterable
-from contextlib import AbstractContextManager, nullcontext
-from typing import Any, ClassVar, ForwardRef, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, ForwardRef, Protocol, TypeVar, cast
 
 import attrs
 
 from trio_raft._calls.command_codec import CommandCodec
+from trio_raft._calls.machine_kinds import kind_of
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import ConfigurationError
-from trio_raft._settings.config import Snapshots
 from trio_raft._values.annotations import hints_of
 from trio_raft._values.hints import Hint
-from trio_raft.abc import Committed, StateMachine
+from trio_raft.abc import StateMachine
 
 Machine = StateMachine[Any, Any] | type[StateMachine[Any, Any]]
 """A state machine or its class."""
@@ -30,123 +27,6 @@ class Answers(Protocol[QuestionT_contra, AnswerT_co]):
     def query(self, question: QuestionT_contra, /) -> AnswerT_co:
         """See ``StateMachine.query``."""
         ...
-
-
-class Host:
-    """A state machine that runs another one, its guest (``_guest.py``)."""
-
-    own: Any
-    """The guest."""
-    query_types: ClassVar[tuple[Any, Any]]
-    """Of the host's questions and answers.  They depend on the guest, so no annotation can say them."""
-    guest_outcomes: ClassVar[tuple[Any, Any]]
-    """The types of the guest's results and answers."""
-    latest_format: ClassVar[int]
-    """Of the host's own part of a snapshot."""
-
-    @property
-    @abstractmethod
-    def guest_version(self) -> int:
-        """The ``state_version`` of the guest's part of a snapshot that is taken now; 1 if it has none."""
-
-    @abstractmethod
-    def guest_state(self, pieces: Iterable[bytes]) -> Iterable[bytes] | None:
-        """The guest's part of a snapshot, if it has one."""
-
-    @abstractmethod
-    def note_version(self, version: int) -> None:
-        """As ``set_version`` in ``_server/machine/versioning.py``."""
-
-    @abstractmethod
-    def switch_guest(self, entry: Committed[None]) -> None:
-        """As ``switch_version`` there."""
-
-
-class DeclaredByMethods:
-    """What a node and a client ask only of ``Replicated``.  Programs subclass that, so the names are private."""
-
-    __slots__ = ()
-
-    _raft_query_types: ClassVar[Any]
-    """Of its questions and answers."""
-
-    @abstractmethod
-    def _raft_during(self, entry: Committed[None]) -> AbstractContextManager[None]:
-        """The block calls a hook for this entry."""
-
-    @abstractmethod
-    def _raft_changed_attribute(self) -> str:
-        """One that does not have its default; empty if there is none."""
-
-    @abstractmethod
-    def _raft_outline(self, earlier: bytes) -> bytes:
-        """It changes with the class's types and defaults.  ``earlier``: the last one that this node had, or empty."""
-
-    @abstractmethod
-    def _raft_require_same_defaults(self, earlier: bytes) -> None:
-        """Raises ValueError if a default has changed since this outline, and stored data relies on it."""
-
-    @abstractmethod
-    def _raft_require_readable(self, pieces: Iterable[bytes]) -> None:
-        """Raises ValueError if ``restore`` would fail on this snapshot."""
-
-
-class CalendarReading(NamedTuple):
-    """How a store's calendar stands to log time."""
-
-    offset: float
-    """Seconds by which it is ahead."""
-    rate: float
-    """Its seconds in one second of log time."""
-    is_in_doubt: bool
-    """Does the store wait for this leader to set it?"""
-
-
-class StoreHooks:
-    """What a node and a client ask only of the store's machine.  Programs subclass that, so the names are private."""
-
-    _clients_follow_restores: ClassVar[bool]
-    """May a client go on with a cluster that was restored from a backup, and has lost writes?"""
-
-    _digest_version: ClassVar[int]
-    """Stands for ``state_version`` where members compare their states.  It changes only when the digests do."""
-
-    _command_after_restore: ClassVar[object]
-    """The first command of such a cluster.  It is applied before anything expires there."""
-
-    @abstractmethod
-    def _question_after(self, question: Any, answer: Any) -> object:
-        """For a query that stays open: what its client would ask next, or None."""
-
-    # The next five run on the event loop, also while the machine's thread applies or restores.
-
-    @abstractmethod
-    def _blocked_namespaces(self) -> frozenset[str]:
-        """Those whose limited clients the members must refuse."""
-
-    @abstractmethod
-    def _knows_namespace(self, namespace: str) -> bool:
-        """Has the store been told that clients write in it?"""
-
-    @abstractmethod
-    def _housekeeping_command(self, namespaces: list[str]) -> object:
-        """It changes the store to the format with a reserve, and tells it these names."""
-
-    @abstractmethod
-    def _read_calendar(self, time: float, term: int) -> CalendarReading | None:
-        """At this log time.  None if the store has no use for it."""
-
-    @abstractmethod
-    def _calendar_command(self, term: int, offset: float, rate: float) -> object:
-        """It sets the calendar."""
-
-    @abstractmethod
-    def _is_plain_store(self) -> bool:
-        """False if the machine has code of the program, which may block the event loop."""
-
-    @abstractmethod
-    def _store_replay_seconds(self, settings: Snapshots) -> float:
-        """A snapshot is due when the entries since the last one took so long to apply."""
 
 
 def result_type(machine: Machine) -> Any:
@@ -197,16 +77,6 @@ def latest_state_version(machine: StateMachine[Any, Any]) -> int:
     return max(declared, machine.state_version) if isinstance(declared, int) else machine.state_version
 
 
-def compared_version(machine: StateMachine[Any, Any]) -> int:
-    """Members compare their digests only if this is equal.  Those of a replicated class hold for all its versions."""
-    return 0 if isinstance(machine, DeclaredByMethods) else latest_state_version(machine)
-
-
-def during(machine: object, entry: Committed[None]) -> AbstractContextManager[None]:
-    """The block calls ``expire`` or ``switch_version``.  A replicated class shows the entry to its methods."""
-    return machine._raft_during(entry) if isinstance(machine, DeclaredByMethods) else nullcontext()  # noqa: SLF001
-
-
 def _declared_types(machine: Machine) -> tuple[Any, ...]:
     """The types of commands and results in the machine's class statement; empty if it does not say them."""
     for base in _class_of(machine).bases():
@@ -222,10 +92,8 @@ def _declared_types(machine: Machine) -> tuple[Any, ...]:
 
 def query_types(machine: Machine) -> tuple[Any, Any]:
     """The types of the question and the answer of a machine's ``query``."""
-    if issubclass(kind := machine if isinstance(machine, type) else type(machine), Host):
-        return kind.query_types
-    if issubclass(kind, DeclaredByMethods):
-        return cast("tuple[Any, Any]", kind._raft_query_types)  # noqa: SLF001
+    if declared := kind_of(machine)._raft_query_types:  # noqa: SLF001
+        return cast("tuple[Any, Any]", declared)
     if not callable(cast("object", machine.query)):
         return Any, Any  # The machine uses this name for something else.
     owner = next(cls for cls in _class_of(machine).origin.__mro__ if "query" in vars(cls))
@@ -279,7 +147,12 @@ class CallCodecs:
         )
 
 
+def codecs_for_client(machine: type[StateMachine[Any, Any]]) -> CallCodecs:
+    """Raises as ``CallCodecs.of`` does."""
+    is_shared = kind_of(machine)._raft_clients_share_codecs  # noqa: SLF001
+    return _shared_codecs(machine) if is_shared else CallCodecs.of(machine)
+
+
 @functools.lru_cache(maxsize=16)
-def codecs_of_store(machine: type[StateMachine[Any, Any]]) -> CallCodecs:
-    """For all clients in a process.  The store has so many commands that this costs far more than a connection."""
+def _shared_codecs(machine: type[StateMachine[Any, Any]]) -> CallCodecs:
     return CallCodecs.of(machine)

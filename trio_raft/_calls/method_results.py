@@ -6,7 +6,7 @@ other result encoded by the method's own codec.  The caller decodes it, and so n
 A large result is decoded in a thread, because the caller's event loop may be the one that sends the heartbeats (K1).
 
 House rule: encoding never raises, because the command is applied already.  A database differs
-(``database_results.py``).
+(``_sqlite/result_codec.py``).
 """
 
 from collections.abc import Mapping

@@ -8,13 +8,12 @@ Notes keep the switches, too, so that older code is refused at its start, and re
 """
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import NamedTuple
 
 import attrs
 
 from trio_raft._errors import IncompatibleVersion
-from trio_raft._log_text import with_log_text
 from trio_raft._types.entry import LogIndex, no_op_data_in
 from trio_raft.abc import SnapshotMeta
 
@@ -24,12 +23,9 @@ _SWITCH = b"version "
 """Followed by the number.  So the data is longer than that of a placeholder."""
 
 _SECOND_FORMAT = b" needs trio_raft 0.7"
-"""Follows the number if a database also takes its second format there, and with it new rules for outcomes.
+"""Follows the number if the machine also takes its second format there, and with it new rules for outcomes.
 
 Release 0.6.0 cannot read that number, and stops.  It would pass over an entry of another kind."""
-
-_MIGRATIONS = b"migrations "
-"""Followed by a version, and the hash of the migrations that the leader's database has run up to it."""
 
 
 def switch_to(version: int, *, second_format: bool = False) -> bytes:
@@ -48,11 +44,6 @@ def has_second_format(record: bytes) -> bool:
     return no_op_data_in(record).endswith(_SECOND_FORMAT)
 
 
-def record_of_migrations(version: int, digest: str) -> bytes:
-    """The data of the entry."""
-    return _MIGRATIONS + b"%d %s" % (version, digest.encode())
-
-
 @attrs.frozen
 class Code:
     """What this server's machine can do.  In a store, that is the program's own machine beside it."""
@@ -66,8 +57,6 @@ class Code:
     """Of a snapshot as a whole.  In a store, that is the store format."""
     migrates: bool = False
     """Does it define ``switch_version``?"""
-    migration_hash: Callable[[int], str] | None = None
-    """Of a database, by version."""
 
     @property
     def latest_for_peers(self) -> int:
@@ -78,17 +67,6 @@ class Code:
         """Raises IncompatibleVersion."""
         if version > self.latest:
             raise IncompatibleVersion("the cluster's state", found=version, supported=int(self.latest), code=self.name)
-
-    def require_same_migrations(self, record: bytes) -> None:
-        """Raises ValueError if this entry says that the cluster has run others."""
-        data = no_op_data_in(record)
-        if self.migration_hash is None or not data.startswith(_MIGRATIONS):
-            return
-        version = int(data.split()[1])
-        if data != record_of_migrations(version, self.migration_hash(version)):
-            problem = f"one of the first {version - FIRST_VERSION} migrations of {self.name} was edited"
-            advice = "Put back the text that the leader has run, and move this member's database away"
-            raise with_log_text(ValueError(f"{problem}. {advice}"))
 
     def require_readable(self, meta: SnapshotMeta) -> None:
         """Raises IncompatibleVersion."""

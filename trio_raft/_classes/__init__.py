@@ -1,6 +1,7 @@
 """Replicated methods: a ``StateMachine`` whose commands, queries and snapshots come from its class statement.
 
 * ``machine.py``: ``Replicated``, which applies a call by calling its method.
+* ``host.py``: what a node does for such a class, such as the checks at its start.
 * ``methods.py``: the decorators ``command`` and ``query``.
 * ``class_body.py``: finds the methods and the state in a class statement, and refuses mistakes.
 * ``declaration.py``: their types and codecs.

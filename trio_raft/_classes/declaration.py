@@ -8,8 +8,6 @@ from typing import Any
 import attrs
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.database_hooks import DatabaseHooks
-from trio_raft._calls.database_results import DatabaseResultCodec
 from trio_raft._calls.method_results import MethodResult, ResultCodec
 from trio_raft._classes.class_body import ClassBody
 from trio_raft._classes.methods import Method
@@ -29,11 +27,11 @@ class TypedMethod:
 class Declaration:
     """Raises TypeError for an annotation that cannot be encoded, or a default that does not fit it."""
 
-    def __init__(self, cls: type, body: ClassBody) -> None:
+    def __init__(self, cls: type, body: ClassBody, result_codec: type[ResultCodec]) -> None:
         self.name = cls.__name__
         if hasattr(cls, "__attrs_attrs__") or getattr(getattr(cls, "__dataclass_params__", None), "frozen", False):
             raise TypeError(f"{self.name} needs no decorator of attrs or dataclasses: its annotations are enough")
-        self._result_codec = DatabaseResultCodec if DatabaseHooks in cls.__mro__ else ResultCodec
+        self._result_codec = result_codec
         self._bases = {base.origin: base for base in reversed(list(Hint(cls).bases()))}
         self.attributes = {name: self._attribute(cls, owner, name) for name, owner in body.attributes.items()}
         self.methods = {name: self._method(definitions) for name, definitions in body.methods.items()}

@@ -1,15 +1,16 @@
 """``Replicated``: the state machine that applies a call by calling its method."""
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
-from trio_raft._calls.machine_types import DeclaredByMethods
-from trio_raft._classes import evolution, snapshots
+from trio_raft._calls.method_results import ResultCodec
+from trio_raft._classes import snapshots
 from trio_raft._classes.capture import Copier
 from trio_raft._classes.class_body import ClassBody, read_class
 from trio_raft._classes.declaration import Declaration, TypedMethod
 from trio_raft._classes.failures import is_of_this_host, rejection_for
+from trio_raft._classes.host import ClassHost
+from trio_raft._classes.methods import HasMethods
 from trio_raft._classes.query_guard import QueryGuard
 from trio_raft._errors import NotYet
 from trio_raft._runtime.topics import is_off_limits, is_run_by_node
@@ -23,7 +24,7 @@ def _declaration_of(cls: Any) -> Declaration:
     """Raises TypeError."""
     declaration: Declaration | None = cls.__raft_declaration__
     if declaration is None:
-        declaration = cls.__raft_declaration__ = Declaration(cls, cls.__raft_body__)
+        declaration = cls.__raft_declaration__ = Declaration(cls, cls.__raft_body__, cls.__raft_result_codec__)
     return declaration
 
 
@@ -37,7 +38,7 @@ class _Declared:
         return self._read(_declaration_of(owner))
 
 
-class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
+class Replicated(StateMachine[Command[Any], object], HasMethods):
     """Replicate a class: its annotated attributes are the state, and its decorated methods can be called from outside.
 
     ::
@@ -72,6 +73,7 @@ class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
     """Those that begin as None."""
     __raft_settings__: ClassVar[tuple[str, ...]] = ("state_version", "runs_in_thread")
     """They are no state, also with an annotation."""
+    __raft_result_codec__: ClassVar[type[ResultCodec]] = ResultCodec
 
     command_type = _Declared(lambda declaration: declaration.command_type)
     result_type = _Declared(lambda declaration: declaration.result_type)
@@ -189,31 +191,12 @@ class Replicated(StateMachine[Command[Any], object], DeclaredByMethods):
 
     # ------------------------------------------------------------------------------------ for the node
 
-    @contextmanager
-    def _raft_during(self, entry: Committed[None]) -> Iterator[None]:
-        _set_entry(self, entry)
-        try:
-            yield
-        finally:
-            _set_entry(self, None)
+    def _raft_host(self) -> ClassHost:
+        return ClassHost(self, _declaration_of(type(self)))
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
         """``ResultCodec.prepare`` for a command.  What this raises counts as raised by the method."""
         return typed.results.prepare(result)
-
-    def _raft_changed_attribute(self) -> str:
-        attributes = _declaration_of(type(self)).attributes
-        return next((each.title for name, each in attributes.items() if not each.is_default(vars(self)[name])), "")
-
-    def _raft_outline(self, earlier: bytes) -> bytes:
-        return evolution.outline_of(self.__raft_declaration__, earlier)
-
-    def _raft_require_same_defaults(self, earlier: bytes) -> None:
-        evolution.require_same_defaults(self.__raft_declaration__, earlier)
-
-    def _raft_require_readable(self, pieces: Iterable[bytes]) -> None:
-        declaration: Declaration = self.__raft_declaration__
-        snapshots.read(declaration.name, declaration.attributes, pieces)
 
 
 _set_entry = vars(Replicated)["_raft_entry"].__set__

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 
 import attrs
 
-from trio_raft._calls.database_hooks import DatabaseHooks
-from trio_raft._calls.machine_types import DeclaredByMethods
+from trio_raft._calls.machine_kinds import MachineKind
 from trio_raft._runtime.topics import is_applying, is_off_limits
 from trio_raft._values.annotations import signature_of
 from trio_raft._values.method_calls import Command, Query
@@ -25,6 +24,20 @@ if TYPE_CHECKING:
 
     class QueryCall(Query[ResultT], Generic[P, ResultT]):
         def __init__(self, *args: P.args, **kwargs: P.kwargs) -> None: ...
+
+
+class HasMethods(MachineKind):
+    """What a decorated method asks of its instance."""
+
+    __slots__ = ()
+
+    def _raft_checking(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:  # noqa: ARG002
+        """What a program gets for the bound command or query with this name.  It may check its result."""
+        return method
+
+    def _raft_as_transaction(self, command: Callable[..., Any]) -> Callable[..., Any]:
+        """What a program gets for a command that it calls on the instance, as in a unit test."""
+        return command
 
 
 class Method:
@@ -67,7 +80,7 @@ class Method:
 
     def _new_call(self, call_class: type[object], /, *arguments: object, **_: object) -> object:
         """In these two cases the program means to run the method, and would drop the call."""
-        if is_applying() or (arguments and isinstance(arguments[0], DeclaredByMethods)):
+        if is_applying() or (arguments and isinstance(arguments[0], HasMethods)):
             advice = f"To run the method, write self.{self.name}(...) or super().{self.name}(...)"
             raise TypeError(f"{self.title}(...) only makes a call for a node. {advice}")
         return object.__new__(call_class)
@@ -82,7 +95,7 @@ class Method:
 
     def _bound(self, instance: object, owner: type | None) -> Any:
         bound = self.function.__get__(instance, owner)
-        if not isinstance(instance, DatabaseHooks) or instance._raft_checking(self.name, bound) is bound:  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        if not isinstance(instance, HasMethods) or instance._raft_checking(self.name, bound) is bound:  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
             return bound
         return MethodType(self._checking, instance)
 
@@ -90,7 +103,7 @@ class Method:
         """It asks again at each call, because a program may keep a bound method until a node has the instance."""
 
         @wraps(self.function)
-        def call(machine: DatabaseHooks, /, *arguments: Any, **named: Any) -> Any:
+        def call(machine: HasMethods, /, *arguments: Any, **named: Any) -> Any:
             bound = self.function.__get__(machine, type(machine))
             checking = machine._raft_checking(self.name, bound)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
             return checking(*arguments, **named)
@@ -110,7 +123,7 @@ class CommandMethod(Method, Generic[P, ResultT]):
         if is_off_limits(instance):
             return self._refuse
         bound = self._bound(instance, owner)
-        return instance._raft_as_transaction(bound) if isinstance(instance, DatabaseHooks) else bound  # noqa: SLF001
+        return instance._raft_as_transaction(bound) if isinstance(instance, HasMethods) else bound  # noqa: SLF001
 
     def _refuse(self, *_: object, **__: object) -> None:
         raise RuntimeError(

@@ -19,7 +19,8 @@ import trio
 from trio_raft._calls.arguments import CONSTANTS, Encoded
 from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.command_key import CommandKey
-from trio_raft._calls.machine_types import Answers, CallCodecs, StoreHooks, codecs_of_store
+from trio_raft._calls.machine_kinds import kind_of
+from trio_raft._calls.machine_types import Answers, CallCodecs, codecs_for_client
 from trio_raft._calls.session import SESSION_LIFETIME, Session
 from trio_raft._client.link import Link, OpenQuery, PendingCall
 from trio_raft._client.members import COMMAND, QUERY, Members
@@ -316,14 +317,12 @@ async def open_client(
     config = settings_of(members, cluster_id, tls, timeouts or Timeouts(), insecure=insecure)
     if transport is not None and tls is not None:
         raise ConfigurationError("tls", "belongs to the built-in transport; a transport of your own has its own TLS")
-    kind = cast("type[object]", machine)
-    codecs = codecs_of_store(machine) if issubclass(kind, StoreHooks) else CallCodecs.of(machine)
+    codecs = codecs_for_client(machine)
     if environment is None:
         refuse_simulated_time()
         environment = client_environment()
     transport = transport or await own_transport(config, environment)
-    # Only the store's callers are known to notice lost writes.  Other programs rely on staying with one cluster.
-    follows_restores = issubclass(kind, StoreHooks) and kind._clients_follow_restores  # noqa: SLF001
+    follows_restores = kind_of(machine)._raft_clients_follow_restores  # noqa: SLF001
     connection = Members(config, transport, environment, codecs, follows_restores=follows_restores)
     client = Client[MachineT](connection, codecs)
     if isinstance(transport, TLSTransport):

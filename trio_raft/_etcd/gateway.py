@@ -145,7 +145,8 @@ class Gateway:
     async def _make_known(self, caller: Caller) -> None:
         """The status names only namespaces that the store knows, and the id of a lease has only a hash of the name."""
         if caller.namespace:
-            await self._node._server.housekeeping.make_known(caller.namespace)  # noqa: SLF001
+            host: Any = self._node._server.host  # noqa: SLF001
+            await host.housekeeping.make_known(caller.namespace)
 
     async def _answer(self, fields: str) -> str:
         """With the revision that this member has reached."""

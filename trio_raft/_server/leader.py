@@ -15,7 +15,6 @@ import math
 import trio
 
 from trio_raft._runtime.environment import sleep_past_pause, woke_late
-from trio_raft._server.core.calendar_watch import CalendarWatch, Dates
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
@@ -25,7 +24,6 @@ from trio_raft._server.membership.reconfiguration import manage_members
 from trio_raft._server.reads.confirming import watch_rounds
 from trio_raft._server.replication.sending import start_followers
 from trio_raft._server.version_switch import VersionSwitch
-from trio_raft._types.entry import seconds_of
 from trio_raft._types.messages import ServerId
 from trio_raft.events import ClockSkew, ReplicationResumed, ReplicationStalled
 
@@ -57,7 +55,6 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
     began = clock.now()
     second_look = excused = -math.inf
     tolerated_skew = REPORTED_SKEW
-    calendar_watch = CalendarWatch()
     version_switch = VersionSwitch(server, leadership)
     while server.leadership is leadership:
         now, contact = clock.now(), max(_quorum_contact(server, leadership), began)
@@ -69,7 +66,7 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
             return
         version_switch.look()
         server.advance_log_time(leadership)
-        _check_calendar(server, leadership, calendar_watch)
+        server.host.look(leadership)
         if abs(skew := server.log_clock.skew) > tolerated_skew:
             server.events.publish(ClockSkew(skew))
             tolerated_skew = 2 * abs(skew)
@@ -77,13 +74,6 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
         await clock.sleep_until(alarm)
         if woke_late(clock, alarm, interval=interval) and contact > excused:
             second_look, excused = clock.now() + interval, contact
-
-
-def _check_calendar(server: Server, leadership: Leadership, watch: CalendarWatch) -> None:
-    is_current = server.state.last_applied >= leadership.no_op_index
-    if is_current and server.knows_log_time(leadership) and leadership.time:
-        dates = Dates(seconds_of(leadership.time), *server.log_clock.dates)
-        server.housekeeping.check_calendar(watch, dates, leadership.term)
 
 
 def _lease_end(server: Server, contact: float, *, is_new: bool) -> float:

@@ -36,6 +36,7 @@ from trio_raft._server.elections.standing_by import keep_standbys
 from trio_raft._server.elections.transfer import hand_over_before_closing
 from trio_raft._server.leader import lead
 from trio_raft._server.listening import watch_names
+from trio_raft._server.machine.host import ExtraTask
 from trio_raft._server.membership.bootstrap import settle_first_configuration
 from trio_raft._server.membership.joining import keep_membership
 from trio_raft._server.membership.reconfiguration import end_if_removed
@@ -53,9 +54,6 @@ CLEAN_UP_TIMEOUT = 0.5
 """Seconds to remove unfinished snapshot files after a forced end.  Normally this takes a small part of it."""
 
 _ROLES = {Role.FOLLOWER: follow, Role.CANDIDATE: campaign, Role.LEADER: lead}
-
-ExtraTask = tuple[str, Callable[[], Awaitable[None]]]
-"""The name and the function of a task that only some nodes have."""
 
 
 @attrs.define(eq=False, repr=False, slots=False)
@@ -231,10 +229,9 @@ class Services:
             await self._server.journal.run(self._server)
             await self._server.snapshots.io.remove_abandoned()
             # The work was cancelled, but its threads may still run and hold the directory's lock.  Wait for them.
-            for worker in (Worker.PREPARE, Worker.READ, Worker.SNAPSHOT, Worker.TRANSFER, Worker.MACHINE):
+            usual = Worker.PREPARE, Worker.READ, Worker.SNAPSHOT, Worker.TRANSFER, Worker.MACHINE
+            for worker in (*usual, *self._server.host.workers):
                 await self._server.environment.run_blocking(worker, no_work)
-            if self._server.database_reads is not None:
-                await self._server.environment.run_blocking(Worker.QUERY, no_work)
 
     async def _run_roles(self) -> None:
         """Run the current role until a transition cancels its scope, and then the next one."""

@@ -9,10 +9,11 @@ unfinished files, and publishes an event about each.
 
 import logging
 import shlex
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
 from trio_raft._rules.bootstrap import Bootstrap
 from trio_raft._rules.log import Log
@@ -43,7 +44,6 @@ from trio_raft.abc import (
     LogStore,
     Recovered,
     SnapshotsFound,
-    StateMachine,
     StoredSnapshot,
     Transport,
 )
@@ -57,24 +57,21 @@ async def recover(
     machine: MachineInfo,
     transport: Transport,
     environment: Environment,
+    codec: CommandCodec[Any],
     *,
     may_begin_alone: bool = True,
     command_check: CommandCheck | None = None,
-    runs_in_thread: bool = False,
-    after_restore: Callable[[], bytes] | None = None,
-    check_stored: Callable[[StoredData], Awaitable[None]] | None = None,
 ) -> Server:
     """Create the server from the contents of the stores.
 
     ``may_begin_alone``: may an empty log begin a cluster of one server (O1)?
-
-    ``after_restore`` makes the command with which a restored or recovered cluster begins.
 
     Raises the errors of reading, and ConfigurationError if the state machine does not fit the stored data.
 
     Cancelled, or after an error: the caller closes the stores.
     """
     run_blocking = environment.run_blocking
+    host = machine.host
     found = opened.snapshots
     recovered = opened.log
     await _check_own_storage(config, machine, stores, recovered, found.newest, environment)
@@ -83,8 +80,8 @@ async def recover(
     configurations = _configurations(stores, bootstrap, found.newest, recovered)
     if bootstrap.done and not configurations[-1].index:
         _check_no_new_members(config, configurations[-1])
-    if check_stored is not None:
-        await check_stored(StoredData(stores.log, recovered, stores.snapshots, found.newest, run_blocking))
+    stored = StoredData(stores.log, recovered, stores.snapshots, found.newest, run_blocking, codec.decode)
+    await host.require_readable(stored)
     await run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
     events = _new_event_hub(config, environment)
     _publish_findings(events, config, found, recovered, configurations[-1])
@@ -125,34 +122,38 @@ async def recover(
             newest=found.newest,
             restore_index=found.newest.position.index if found.newest is not None else LogIndex(0),
             supported=machine.snapshots,
-            restores_only=machine.restores_only and stores.keeps_snapshots,
+            restores_only=host.restores_only and stores.keeps_snapshots,
             journal=journal,
             events=events,
         ),
+        host=host,
         directory=_describe_directory(stores, is_new=opened.is_new),
         command_check=command_check,
-        runs_in_thread=runs_in_thread,
+        runs_in_thread=host.machine.runs_in_thread,
         has_caught_up=recovered.commit_index > 0,
     )
     server.versions = opened.versions
+    host.attach(server)
     server.log_clock.note_entry(newest_time)
-    _begin_restored_cluster(server, after_restore, newest_time)
+    _begin_restored_cluster(server, codec, newest_time)
     _recover_upgrade(server, recovered, found.newest)
     await _recover_standing(server)
     environment.observe(server)
     return server
 
 
-def _begin_restored_cluster(server: Server, command: Callable[[], bytes] | None, time: LogTime) -> None:
-    """Append the command if this is a restored cluster that has not had an election yet.
+def _begin_restored_cluster(server: Server, codec: CommandCodec[Any], time: LogTime) -> None:
+    """Append the host's command if this is a restored cluster that has not had an election yet.
 
     Nobody leads its first term, and this server is its only member.  A leader could not do this: its first entry
     advances log time, so leases would expire before the command.
     """
     state, lineage = server.state, server.standing.bootstrap.lineage
+    command = server.host.command_after_restore
     if command is not None and lineage is not None and 0 < lineage.generation == state.current_term:
         index = LogIndex(state.log.last_index + 1)
-        entry = make_entry(index=index, term=state.current_term, kind=EntryKind.COMMAND, data=command(), time=time)
+        data = codec.encode(command)
+        entry = make_entry(index=index, term=state.current_term, kind=EntryKind.COMMAND, data=data, time=time)
         state.log.extend([entry])
         server.journal.supersede([entry])
 
@@ -177,12 +178,12 @@ def _vocabulary_notes(server: Server, stores: Stores) -> Notes:
 
 
 async def recover_notes(
-    server: Server, stores: Stores, instance: StateMachine[Any, Any], machine: MachineInfo, *, has_expiry: bool
+    server: Server, stores: Stores, machine: MachineInfo, *, has_expiry: bool
 ) -> tuple[MachineHistory, MachineNotes | None]:
     """Read a quarantine, vocabularies, the history, and a stored machine's notes.  Raises LogCorrupt, StorageError."""
     state, run_blocking = server.state, server.environment.run_blocking
     await load_quarantine(server, stores.log, stores.directory)
-    server.vocabularies.use(instance)
+    server.vocabularies.use(server.host.machine)
     if server.vocabularies.is_used:
         # Before any task runs: a server that leads at once must already know the members that are down.
         await server.vocabularies.load(_vocabulary_notes(server, stores), server.environment)
@@ -197,7 +198,7 @@ async def recover_notes(
             type(stores.log).__name__,
         )
     notes = MachineNotes(Notes(stores.log, "machine", state.incarnation, stores.directory), server, history)
-    next_expiry = await ask_next_expiry(instance, server.versions.at(machine.applied_index), server.environment)
+    next_expiry = await ask_next_expiry(server.host, server.versions.at(machine.applied_index), server.environment)
     affected_by = await run_blocking(Worker.JOURNAL, notes.load, machine.applied_index, next_expiry)
     # Only committed entries reach the machine.
     server.start_index = max(server.start_index, min(affected_by, state.log.last_index))
@@ -275,8 +276,7 @@ async def _check_own_storage(
     applied = machine.applied_index or LogIndex(0)
     last: int = recovered.last_index
     # A snapshot replaces an older state.  No other state ends at a placeholder, unless it has applied a lost entry.
-    # A database does end there, but the claim has refused one from before the recovery.
-    may_be_lost = last >= PLACEHOLDERS and not machine.is_database
+    may_be_lost = last >= PLACEHOLDERS and not machine.host.may_end_at_placeholder
     if may_be_lost and (snapshot.position.index if snapshot else 0) < applied <= last:
         plan = stores.log.plan_read(applied, applied, max_bytes=config.limits.max_batch_bytes)
         [entry] = await environment.run_blocking(Worker.READ, stores.log.execute_read, plan)

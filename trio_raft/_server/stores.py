@@ -5,12 +5,12 @@ House rule: the lock comes first.  Until then, a predecessor may still change al
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import attrs
 
-from trio_raft._calls.database_hooks import Claim, Owner
 from trio_raft._calls.versions import Switch, Versions
 from trio_raft._deprecated import open_log_store
 from trio_raft._errors import ConfigurationError, LogCorrupt, RaftError
@@ -18,6 +18,7 @@ from trio_raft._rules.bootstrap import incarnation_in
 from trio_raft._runtime.environment import Environment, Worker, random_id
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.machine.lifetime import MachineInfo
+from trio_raft._server.machine.stored_data import Claim, Owner
 from trio_raft._settings.config import Config
 from trio_raft._types.messages import Incarnation
 from trio_raft.abc import LogStore, Recovered, SnapshotsFound, SnapshotStore, StoredSnapshot, StoreIdentity
@@ -82,7 +83,8 @@ async def open_stores(config: Config, stores: Stores, machine: MachineInfo, envi
     recovered, switches = await _open_log(config, stores, identity, found, environment)
     versions = _recovered_versions(machine, found.newest, switches)
     owner = Owner(config.cluster_id, config.node_id, recovered.incarnation)
-    claim = Claim(owner, Notes(stores.log, "database", recovered.incarnation, stores.directory), recovered.last_index)
+    notes = partial(Notes, stores.log, incarnation=recovered.incarnation, directory=stores.directory)
+    claim = Claim(owner, notes, recovered.last_index)
     return Opened(found, recovered, versions, claim, is_new=recovered.incarnation == identity.new_incarnation)
 
 

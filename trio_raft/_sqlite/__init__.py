@@ -1,16 +1,18 @@
 """``ReplicatedSQLite``: replicated methods whose state is an SQLite database.  Each member runs each command's SQL.
 
-* ``machine.py``: the class, and its hooks for the node.  Only it can be imported in a Python without ``sqlite3``.
+* ``machine.py``: the class.  It can be imported in a Python without ``sqlite3``.
+* ``host.py``: what a node does for it.
 * ``database.py``: opens and closes one member's file.
 * ``own_tables.py``: what that file says about itself, and whether a node may use it.
 * ``owned_file.py``: its lock, its checkpoints, and the proof that it is whole.
 * ``writer.py``: commands as savepoints in a shared transaction.
-* ``results.py``: a result must fit its annotation.
+* ``results.py`` and ``result_codec.py``: a result must fit its annotation.
 * ``descriptors.py``: waits when SQLite cannot open a temporary file.
 * ``migrations.py``: runs the new ones, and refuses edited ones.
 * ``switching.py``: a switch of the version, and its trial.
 * ``probes.py``: ``next_expiry`` and ``status_figures``.
-* ``readers.py``: queries beside the commands.
+* ``readers.py``: the connections of queries, beside the commands.
+* ``reads.py`` and ``client_queries.py``: the threads and tasks that use them.
 * ``snapshots.py`` and ``digest.py``: a pinned state as bytes, and as a hash.
 * ``integrity.py``: tells damage from SQLite's other complaints.
 

@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 import attrs
 
 from trio_raft._calls.arguments import CONSTANTS, copy_of
-from trio_raft._calls.database_hooks import Claim
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._errors import ConfigurationError, MethodFailed, StorageError, error_text
+from trio_raft._server.machine.stored_data import Claim
 from trio_raft._sqlite import migrations, own_tables, snapshots
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.descriptors import lacks_descriptors, patiently
@@ -155,7 +155,7 @@ class Database:
         writer = self.writer
         owner = claim.owner
         own_tables.require_owner(writer.db, _label_of(writer.db), owner)
-        file = OwnedFile(writer.db, claim.notes)
+        file = OwnedFile(writer.db, claim.notes("database"))
         with ExitStack() as unless_taken:
             unless_taken.callback(file.release)
             # A node of an earlier release has no lock on the file, but its transaction has.

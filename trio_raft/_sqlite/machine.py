@@ -1,23 +1,20 @@
 """``ReplicatedSQLite``: the class.  It imports ``sqlite3`` at its first use, because Python may be built without it."""
 
-import hashlib
 import inspect
-import json
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Iterable, Sequence
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
-from trio_raft._calls.database_hooks import Claim, DatabaseHooks, DatabaseRead
-from trio_raft._calls.database_results import DatabaseResultCodec
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._classes.declaration import TypedMethod
 from trio_raft._classes.machine import Replicated
 from trio_raft._runtime.topics import is_run_by_node
 from trio_raft._sqlite import results
+from trio_raft._sqlite.host import DatabaseHost
 from trio_raft._sqlite.probes import guard_probes
+from trio_raft._sqlite.result_codec import DatabaseResultCodec
 from trio_raft._types.entry import LogIndex
 from trio_raft._values.annotations import signature_of
 from trio_raft._values.method_calls import Command, Query
@@ -27,10 +24,10 @@ if TYPE_CHECKING:
     import sqlite3
 
     from trio_raft._sqlite.database import Database
-    from trio_raft._sqlite.readers import Pin
+    from trio_raft._sqlite.readers import Pin, QueryRun
 
 
-class ReplicatedSQLite(Replicated, DatabaseHooks):
+class ReplicatedSQLite(Replicated):
     """Replicate an SQLite database: commands change it through ``self.db``, and queries read it.
 
     ::
@@ -66,6 +63,7 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
         """Set in the read-only copy of the machine that a query gets."""
     __raft_slots__ = (*Replicated.__raft_slots__, *__slots__)
     __raft_settings__ = (*Replicated.__raft_settings__, "migrations")
+    __raft_result_codec__ = DatabaseResultCodec
 
     runs_in_thread = True
 
@@ -154,67 +152,25 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
 
     # ------------------------------------------------------------------------------------ for the node
 
-    def _raft_claim(self, claim: Claim) -> None:
-        tried = self._raft_migration_hash(type(self).state_version)
-        self._raft_open().claim(claim, tried, self._raft_call_switch_version)
+    def _raft_host(self) -> DatabaseHost:
+        return DatabaseHost(self)
 
     def _raft_close(self) -> None:
+        """Idempotent."""
         database = self._raft_database
         object.__setattr__(self, "_raft_database", None)
         if database is not None:
             database.close()
 
-    def _raft_switch(self, entry: Committed[None]) -> None:
-        self._raft_open().switch(entry, self._raft_call_switch_version)
-
-    def _raft_call_switch_version(self, before: int, entry: Committed[None]) -> None:
-        in_force = self.state_version
-        object.__setattr__(self, "state_version", before)
-        try:
-            with super()._raft_during(entry):
-                self.switch_version(entry)
-        finally:
-            object.__setattr__(self, "state_version", in_force)
-
-    def _raft_take_second_format(self, entry: Committed[None]) -> None:
-        self._raft_open().take_second_format(entry)
-
-    def _raft_patiently(self, call: Callable[[], None]) -> None:
-        from trio_raft._sqlite.descriptors import patiently  # noqa: PLC0415
-
-        patiently(call)
-
-    def _raft_batch(self) -> AbstractContextManager[None]:
-        return self._raft_open().batch()
-
-    def _raft_reach(self, index: LogIndex) -> None:
-        self._raft_open().writer.reach(index)
-
-    def _raft_migration_hash(self, version: int) -> str:
-        return hashlib.sha256(json.dumps(self.migrations[: version - FIRST_VERSION]).encode()).hexdigest()
-
-    def _raft_read(self, time: float) -> DatabaseRead:
+    def _raft_read(self, time: float) -> "QueryRun":
+        """``time``: the present log time, in seconds since 1970.  Never waits."""
         return self._raft_open().read(time, self._raft_view)
-
-    def _raft_is_blank(self) -> bool:
-        database = self._raft_database
-        return database is not None and database.is_blank
 
     def _raft_view(self, pin: "Pin") -> Self:
         view = self.__new__(type(self))
         vars(view).update(vars(self), state_version=pin.version)
         object.__setattr__(view, "_raft_pin", pin)
         return view
-
-    @contextmanager
-    def _raft_during(self, entry: Committed[None]) -> Iterator[None]:
-        with super()._raft_during(entry), self._raft_open().hook(entry):
-            yield
-
-    def _raft_require_readable(self, pieces: Iterable[bytes]) -> None:
-        from trio_raft._sqlite.database import contents_of  # noqa: PLC0415
-
-        contents_of(pieces, type(self).__name__, self.migrations)
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
         codec = cast("DatabaseResultCodec", typed.results)
@@ -223,6 +179,7 @@ class ReplicatedSQLite(Replicated, DatabaseHooks):
         return codec.prepare_in_first_format(result)
 
     def _raft_checking(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        """It does if no node has the instance."""
         database = self._raft_database
         if self._raft_pin or is_run_by_node(self) or not (database is None or database.is_without_node):
             return method

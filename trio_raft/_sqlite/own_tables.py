@@ -8,8 +8,8 @@ House rule: a file that is refused is left as it is.
 import sqlite3
 from typing import NamedTuple
 
-from trio_raft._calls.database_hooks import Owner
 from trio_raft._errors import ConfigurationError, IncompatibleVersion
+from trio_raft._server.machine.stored_data import Owner
 from trio_raft._sqlite.connection import Connection, code_of
 
 FIRST_FORMAT = 1

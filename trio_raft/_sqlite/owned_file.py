@@ -24,10 +24,10 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from trio_raft._calls.database_hooks import DatabaseNotes
 from trio_raft._errors import DirectoryInUse, StorageError, StorageFull
 from trio_raft._runtime.forks import close_descriptor, open_descriptor
 from trio_raft._runtime.platform import lock_nowait
+from trio_raft._server.core.notes import Notes
 from trio_raft._sqlite.connection import BUSY_SECONDS, Connection, host_error
 from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.own_tables import PAGE_BYTES, READ_INDEX, Label
@@ -54,7 +54,7 @@ _NO_FILE_FITS = Stage(2**63 - 1, 0)
 class OwnedFile:
     """The thread of the commands uses it.  Its methods raise OSError, sqlite3.Error and StorageError."""
 
-    def __init__(self, db: Connection, notes: DatabaseNotes) -> None:
+    def __init__(self, db: Connection, notes: Notes) -> None:
         """Raises DirectoryInUse if another node has the file."""
         self._db = db
         self._notes = notes

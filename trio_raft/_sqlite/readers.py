@@ -135,7 +135,7 @@ class Pin:
 
 
 class QueryRun:
-    """The ``DatabaseRead`` of ``_calls/database_hooks.py``."""
+    """One read of the database, beside the commands."""
 
     def __init__(self, readers: Readers, time: float, view: Callable[[Pin], object]) -> None:
         """``view`` makes the read-only machine."""
@@ -147,6 +147,10 @@ class QueryRun:
         self._is_interrupted = False
 
     def run(self, function: Callable[[Any], T]) -> T:
+        """Call the function with a read-only machine.  Blocks, in any thread.  Raises what the function raises.
+
+        That machine has the state of the last batch that ended before this call, or of a later one.
+        """
         with Pin(self._readers) as pin:
             with self._lock:
                 if self._is_interrupted:
@@ -162,6 +166,7 @@ class QueryRun:
                 pin.require_current()
 
     def interrupt(self) -> None:
+        """Let ``run`` fail soon, also if it has not begun.  Any thread may call this, at any time.  Never waits."""
         with self._lock:
             self._is_interrupted = True
             if self._running is not None:

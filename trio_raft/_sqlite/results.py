@@ -10,8 +10,8 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, cast
 
-from trio_raft._calls.database_results import DatabaseResultCodec
 from trio_raft._log_text import with_log_text
+from trio_raft._sqlite.result_codec import DatabaseResultCodec
 
 _HOOKS = ("check", "expire", "next_expiry", "status_figures", "switch_version")
 

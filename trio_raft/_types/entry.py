@@ -60,6 +60,9 @@ LogTime = NewType("LogTime", int)
 NO_TIME = LogTime(0)
 """The time of entries that were written before there was log time."""
 
+SLEW = 0.05
+"""The share by which log time runs faster or slower than the leader's timer, to meet the date."""
+
 
 def log_time(seconds: float) -> LogTime:
     """The log time of so many seconds since 1970.  Clocks that are far off count as 1970 or 2106."""

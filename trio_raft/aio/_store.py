@@ -41,8 +41,8 @@ from trio_raft.store._client.blocks import AsyncBlocks, for_other_thread, receiv
 from trio_raft.store._client.leases import ValueT
 from trio_raft.store._client.own import Answers, AnswerT, CommandT, QuestionT, ResultT
 from trio_raft.store._client.values import Duration, Packed, TypeForm, held_id
-from trio_raft.store._machine.machine import OwnT, OwnT_co
 from trio_raft.store._store import Expect, take_changes, take_expect
+from trio_raft.store._store_machine import OwnT, OwnT_co
 from trio_raft.store._typed.values import ANY
 
 T = TypeVar("T")

@@ -9,8 +9,9 @@ have both functions for asyncio and for plain Python.
 """
 
 # Reading order, from the bottom up: _errors; _format (what users' logs contain); _log; _machine (the replicated
-# state); _typed (typed values); _client (the caller's side); _background (mirrors, singletons and workers); _store (the
-# calls); _opening.  raw is a second view of the keys, in etcd's terms.
+# state); _host (what a member does beside it); _store_machine (the public class of both); _typed (typed values);
+# _client (the caller's side); _background (mirrors, singletons and workers); _store (the calls); _opening.  raw is a
+# second view of the keys, in etcd's terms.
 
 import sys
 
@@ -46,9 +47,9 @@ from trio_raft.store._client.values import (
 )
 from trio_raft.store._client.watch import Watch
 from trio_raft.store._errors import Conflict, HistoryGone, InvalidArgument, LeaseLost, StoreFull
-from trio_raft.store._machine.machine import StoreMachine
 from trio_raft.store._opening import connect_store, open_store, use_store
 from trio_raft.store._store import Store
+from trio_raft.store._store_machine import StoreMachine
 
 __all__ = [
     "open_store",

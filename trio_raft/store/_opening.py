@@ -28,10 +28,10 @@ from trio_raft.store._client.calls import RETRY_SECONDS, Calls, Send
 from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._format.commands_v1 import StoreCommitV1
 from trio_raft.store._format.own import OwnMachineCommand
-from trio_raft.store._machine.machine import OwnT, StoreMachine, class_for_clients
 from trio_raft.store._machine.snapshot_timing import with_store_thresholds
 from trio_raft.store._machine.state import NOT_A_STORE
 from trio_raft.store._store import Store
+from trio_raft.store._store_machine import OwnT, StoreMachine, class_for_clients
 
 stand_ins: list[Callable[[Timeouts | None, Any, bool, str | None], AbstractAsyncContextManager[Store]]] = []
 """While a test has a ``MemoryStore``: what ``connect_store`` opens in place of a client."""

@@ -70,7 +70,7 @@ from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format import results
 from trio_raft.store._format.commands_v1 import as_text
-from trio_raft.store._machine.machine import OwnT_co, StoreMachine
+from trio_raft.store._store_machine import OwnT_co, StoreMachine
 from trio_raft.store._typed.values import ANY, check_value_type, from_plain
 
 Expect = str | None | EllipsisType

@@ -29,7 +29,7 @@ from trio_raft._errors import IncompatibleVersion, LogCorrupt, RaftError, Remove
 from trio_raft._node import Node
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.apply import restore_machine
-from trio_raft._server.machine.versioning import code_of
+from trio_raft._server.machine.host import host_of
 from trio_raft._types.entry import Entry, EntryKind
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import Recovered, SnapshotStore, StateMachine, StoredSnapshot, StoreIdentity
@@ -399,7 +399,7 @@ def _check_states(cluster: AnyCluster, contents: Mapping[str, DiskContents]) -> 
                 if type(machine) is not type(reference.machine) or not _can_read(machine, snapshot):
                     continue
                 try:
-                    restore_machine(machine, store, snapshot)
+                    restore_machine(host_of(machine), store, snapshot)
                     replay.advance(position.index)
                     difference = equality.difference(restored, reference, SNAPSHOT_AND_LOG)
                     if difference and replay.move_to_stored_index(machine):
@@ -448,7 +448,7 @@ def _row_difference(cluster: AnyCluster, one: Compared, other: Compared, names: 
 
 def _can_read(machine: StateMachine[Any, Any], snapshot: StoredSnapshot) -> bool:
     try:
-        code_of(machine).require_readable(snapshot.meta)
+        host_of(machine).code().require_readable(snapshot.meta)
     except IncompatibleVersion:
         return False
     return True

@@ -148,8 +148,8 @@ class Leadership:
     """Where the task for transfers waits for the next one."""
     awaits_versions: bool = False
     """Do commands wait, because a new cluster may be about to switch its version (``version_switch.py``)?"""
-    awaits_tables: bool = False
-    """Do they wait for that switch however long it takes, because a database gets its tables there?"""
+    needs_switch: bool = False
+    """Do they wait for that switch however long it takes, because the machine is of no use before it?"""
     needs_lease: bool = False
     """Has a lease read ever asked for the promises of the voters?"""
     lease_until: float = NEVER

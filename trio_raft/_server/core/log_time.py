@@ -21,11 +21,8 @@ from collections.abc import Callable
 from trio_raft._runtime.environment import Clock
 from trio_raft._server.core.features import MemberFeatures
 from trio_raft._types.configuration import Configuration
-from trio_raft._types.entry import NO_TIME, LogTime, log_time, seconds_of
+from trio_raft._types.entry import NO_TIME, SLEW, LogTime, log_time, seconds_of
 from trio_raft._types.messages import Feature, ServerId
-
-SLEW = 0.05
-"""The share by which log time runs faster or slower than the leader's timer, to meet the date."""
 
 RESOLUTION = 0.05
 """Seconds for which the leader gives new commands the same log time."""

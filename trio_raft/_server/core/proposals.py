@@ -141,7 +141,7 @@ class Proposals:
             or (kind is not _COMMAND and not urgent and not leadership.pace.has_room(leadership.pending_bytes))
             or (self._command_check is not None and self._checks_wait(leadership))
             or leadership.awaits_versions
-            or leadership.awaits_tables
+            or leadership.needs_switch
             or not self._server.knows_log_time(leadership)
         )
 

@@ -16,7 +16,6 @@ import trio
 
 from trio_raft._runtime.environment import Clock
 from trio_raft._runtime.platform import open_file_limit
-from trio_raft._server.core.blocks import Blocks
 from trio_raft._types.clients import ASK_TO_LIFT, LISTED_NAMESPACES, ClientConnection, ClientUsage
 from trio_raft._types.places import Places
 
@@ -49,8 +48,10 @@ class Listed:
 class Roster:
     """Of one member."""
 
-    def __init__(self, node_id: str, clock: Clock, blocks: Blocks, most_clients: Callable[[], int]) -> None:
-        self.is_blocked = blocks.is_blocked
+    def __init__(
+        self, node_id: str, clock: Clock, is_blocked: Callable[[str], bool], most_clients: Callable[[], int]
+    ) -> None:
+        self.is_blocked = is_blocked
         self._node_id = node_id
         self._clock = clock
         self._most_clients = most_clients

@@ -22,6 +22,7 @@ server may take part in its cluster.
 import math
 from collections.abc import Callable, Mapping
 from functools import partial
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -40,17 +41,14 @@ from trio_raft._runtime.environment import Environment
 from trio_raft._runtime.event_hub import EventHub
 from trio_raft._runtime.stalls import Stalls
 from trio_raft._server.core.addresses import AddressBook
-from trio_raft._server.core.blocks import Blocks
 from trio_raft._server.core.candidacy import Candidacy
 from trio_raft._server.core.change_lot import ChangeLot
 from trio_raft._server.core.command_check import CommandCheck
 from trio_raft._server.core.counts import Counts
-from trio_raft._server.core.database_reads import DatabaseReads
 from trio_raft._server.core.digests import Digests
 from trio_raft._server.core.election_timer import LATE_HEARTBEATS, ElectionTimer
 from trio_raft._server.core.features import MemberFeatures
 from trio_raft._server.core.follower_progress import LONGEST_STALL, Follower, new_follower
-from trio_raft._server.core.housekeeping import Housekeeping
 from trio_raft._server.core.journal import Journal
 from trio_raft._server.core.late_commands import LateCommands
 from trio_raft._server.core.leader_link import LeaderLinks
@@ -89,6 +87,9 @@ from trio_raft._types.messages import (
 from trio_raft.abc import SaveVote, StoredSnapshot, Transport
 from trio_raft.events import ConfigurationChanged, LeaderChanged, LeaderGone, LoopBlocked, OnlyLoopback, RoleChanged
 
+if TYPE_CHECKING:
+    from trio_raft._server.machine.host import MachineHost
+
 LONGEST_EXCUSE = 3
 """Heartbeat timeouts for which slow calls may explain that another server is silent.  In this time leader and followers
 can be blocked one after the other, each for one heartbeat timeout."""
@@ -103,9 +104,6 @@ class Server:
 
     only_loopback: OnlyLoopback | None = None
     """Set if members on other machines cannot connect to this server."""
-
-    database_reads: DatabaseReads | None = None
-    """Present if the state machine is a database, whose reads do not use ``machine_thread``."""
 
     closed = False
     crash: BaseException | None = None
@@ -126,6 +124,7 @@ class Server:
         handshake: Handshake,
         events: EventHub,
         snapshots: ServerSnapshots,
+        host: "MachineHost",
         directory: str = "the data directory",
         command_check: CommandCheck | None = None,
         runs_in_thread: bool = False,
@@ -138,8 +137,9 @@ class Server:
         self.journal = journal
         self.transport = transport
         self.vocabularies = MemberVocabularies(config.node_id)
-        self.blocks = Blocks(config.node_id, lambda: self.state.last_applied)
-        self.roster = Roster(config.node_id, environment.clock, self.blocks, lambda: handshake.most_clients)
+        self.host = host
+        """Of the state machine."""
+        self.roster = Roster(config.node_id, environment.clock, host.is_blocked, lambda: handshake.most_clients)
         self.handshake = self._completed(handshake)
         self.events = events
         self.snapshots = snapshots
@@ -194,7 +194,6 @@ class Server:
         self.apply_now: Callable[[], object] = self.apply_lot.unpark_all
         """Apply what is committed.  Called at the end of a step that raised the commit index or the durable index."""
         self.change_lot, self.waiters = ChangeLot(), Waiters()
-        self.housekeeping = Housekeeping(environment.clock)
         """Where callers wait for a change that is visible from outside, and queries for their topics."""
         self.reply_queues: list[ReplyQueue] = []
         """One for each open replication connection of a leader to this server."""
@@ -285,7 +284,7 @@ class Server:
         pace = Pace(self.environment.clock, self.config, PERIOD_OF_LOG)
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
         leadership.awaits_versions = not self.state.commit_index and self.versions.code.announced > FIRST_VERSION
-        leadership.awaits_tables = self.lacks_tables()
+        leadership.needs_switch = self.needs_first_switch()
         self.logs_agree = {}
         self.counts.leader_changes += 1
         self.knows_log_time(leadership)
@@ -296,10 +295,10 @@ class Server:
         # In the same step, so that the no-op comes before every command and every read (paper section 8).
         leadership.no_op_index = self.append_no_op(leadership)
 
-    def lacks_tables(self) -> bool:
-        """Is the machine a database that has no tables before its first migration?"""
+    def needs_first_switch(self) -> bool:
+        """Is the first switch of the version still to come, and the machine of no use before it?"""
         is_before_switch = self.versions.newest == FIRST_VERSION < self.versions.code.announced
-        return is_before_switch and self.database_reads is not None and self.database_reads.is_blank()
+        return is_before_switch and self.host.needs_first_switch()
 
     def knows_log_time(self, leadership: Leadership) -> bool:
         """Bring ``leadership.time`` up to date.  False if that needs new dates of the voters, as after a pause (C2)."""
@@ -791,7 +790,7 @@ class Server:
             link.admit_waiting()
         self.change_lot.unpark_all()
         self.waiters.note_applied()
-        self.blocks.note_applied()
+        self.host.note_applied()
 
     def not_leader(self) -> NotLeader:
         """The error for a call that only the leader can serve.  It names the leader, if one is known."""
@@ -832,6 +831,5 @@ class Server:
         self.waiters.close(self.not_leader())
         if self.machine_thread is not None:
             self.machine_thread.close()
-        if self.database_reads is not None:
-            self.database_reads.close()
+        self.host.detach()
         self.jobs.lot.unpark_all()

@@ -22,7 +22,6 @@ House rules:
 * Many entries are removed in steps, one per turn of the event loop (K1).  The task that takes snapshots does that.
 """
 
-import math
 from collections.abc import Callable, Iterable
 
 import attrs
@@ -38,6 +37,7 @@ from trio_raft._runtime.event_hub import EventHub
 from trio_raft._server.core.journal import Journal
 from trio_raft._server.core.log_sizes import LogSizes
 from trio_raft._server.core.snapshot_io import SnapshotIO, failure_reason
+from trio_raft._server.core.snapshot_timing import SnapshotTiming
 from trio_raft._settings.config import Snapshots
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
@@ -127,16 +127,7 @@ class ServerSnapshots:
         self.sending: dict[ServerId, SnapshotTransfer] = {}
         """By follower."""
         self.receiving: SnapshotTransfer | None = None
-        self.entries_since_newest = 0
-        """Entries applied since the newest snapshot was taken or installed."""
-        self.bytes_since_newest = 0
-        """Bytes of these entries."""
-        self.seconds_since_newest = 0.0
-        """How long they took to apply, and so about how long a start would replay them."""
-        self.is_of_database = False
-        """Is the state machine a ``ReplicatedSQLite``?"""
-        self.replay_seconds = math.inf
-        """The threshold for that time.  Only a store has one."""
+        self.timing = SnapshotTiming(self.settings)
         self._sizes = LogSizes()
         self._wanted = LogIndex(0)
         """A follower, or a switch of the version, needs a snapshot that covers this entry."""
@@ -153,35 +144,9 @@ class ServerSnapshots:
     @property
     def due(self) -> bool:
         """Have enough entries or bytes been applied to take the next snapshot?"""
-        settings = self.settings
         if 0 < self._wanted <= self._state.last_applied and not self.covers(self._wanted):
             return True
-        spacing = self._spacing
-        return (0 < settings.threshold_entries * spacing <= self.entries_since_newest) or (
-            0 < settings.threshold_bytes * spacing <= self.bytes_since_newest
-        )
-
-    @property
-    def _spacing(self) -> float:
-        """Both thresholds grow by this factor.  Otherwise a growing state would be written a quadratic number of times.
-
-        Other machines than a database may rely on low thresholds, as for a short replay.  So there they hold up to the
-        default size.
-        """
-        size = self.settings.threshold_bytes or _DEFAULTS.threshold_bytes
-        if not self.is_of_database:
-            size = max(size, _DEFAULTS.threshold_bytes)
-        return 1.0 if self.newest is None or self.newest.size <= size else self.newest.size / size
-
-    @property
-    def replay_is_long(self) -> bool:
-        """Has applying taken long enough to take the next snapshot?"""
-        return self.seconds_since_newest >= self.replay_seconds
-
-    def count_anew(self) -> None:
-        """A snapshot holds all that was applied so far."""
-        self.entries_since_newest = self.bytes_since_newest = 0
-        self.seconds_since_newest = 0.0
+        return self.timing.has_enough(0 if self.newest is None else self.newest.size)
 
     def covers(self, index: LogIndex) -> bool:
         """Does the newest snapshot cover this entry?"""
@@ -195,12 +160,10 @@ class ServerSnapshots:
 
     def note_applied(self, entries: int, size: int, seconds: float) -> None:
         """The state machine applied so many entries after ``last_applied``, of ``size`` bytes together."""
-        was_long = self.replay_is_long
+        was_long = self.timing.replay_is_long
         self._sizes.add(self._state.last_applied, entries, size)
-        self.entries_since_newest += entries
-        self.bytes_since_newest += size
-        self.seconds_since_newest += seconds
-        if self.snapshot_lot and (self.due or self.replay_is_long != was_long):
+        self.timing.count(entries, size, seconds)
+        if self.snapshot_lot and (self.due or self.timing.replay_is_long != was_long):
             self.snapshot_lot.unpark_all()
 
     def note_taken(self, snapshot: StoredSnapshot, seconds: float) -> None:
@@ -233,7 +196,7 @@ class ServerSnapshots:
         self.marker_position = self._journal.save_snapshot(point, keep=installed.kept)
         self.installed += 1
         self.newest = snapshot
-        self.count_anew()
+        self.timing.count_anew()
         self.restore_index = point.index
         self._events.publish(SnapshotInstalled(point.index, point.term, snapshot.size, kept_log=installed.kept))
         return True

@@ -4,7 +4,7 @@ A waiter costs nothing until one of its topics is notified.  ``requests/waiting.
 there are waiters.
 
 House rule: a waiter is added in the step in which its query raised, so that no command is applied in between (Q6).
-A database applies commands while its queries run; ``database_reads.py`` makes up for that.
+A host whose reads run beside the commands must make up for that (``MachineHost.read``).
 """
 
 from collections import deque

@@ -1,5 +1,5 @@
 """Committed entries reach the program.
 
-Reading order: ``apply``, ``expiry``, ``hooks``, ``lifetime``, ``claims``, ``tenant``, ``stored_data``, ``versioning``,
-``switches``, ``machine_notes``, ``changes``, ``history``.
+Reading order: ``apply``, ``host`` (all that differs between the kinds of machines), ``expiry``, ``hooks``,
+``lifetime``, ``claims``, ``tenant``, ``stored_data``, ``switches``, ``machine_notes``, ``changes``, ``history``.
 """

@@ -23,7 +23,6 @@ from typing import Any, Generic, NoReturn, TypeVar, cast
 import trio
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.machine_types import latest_state_version, result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec, is_result
 from trio_raft._calls.session_table import Sessions, take_sessions
@@ -49,10 +48,10 @@ from trio_raft._server.core.tenancy import Tenancy
 from trio_raft._server.machine.expiry import Expiry
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import defines_digest, machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.machine.switches import Switches
-from trio_raft._server.machine.versioning import set_version
 from trio_raft._types.entry import (
     LogIndex,
     LogPosition,
@@ -78,9 +77,6 @@ TURN_SECONDS = 0.005
 APPLIED_AT_ONCE = 64
 """Entries, at most, that are applied in the step in which they are committed."""
 
-GATHER_SECONDS = 0.02
-"""A follower without callers lets entries gather for a database, to which a transaction costs more than a command."""
-
 READ_AHEAD_BATCHES = 4
 """Batches that one read from the log store brings.  Four times as many make a long replay no faster."""
 
@@ -103,7 +99,7 @@ class Applier(Generic[CommandT, ResultT]):
     def __init__(
         self,
         server: Server,
-        machine: StateMachine[CommandT, ResultT],
+        host: MachineHost,
         codec: CommandCodec[CommandT],
         *,
         history: MachineHistory | None = None,
@@ -112,7 +108,9 @@ class Applier(Generic[CommandT, ResultT]):
         tenancy: Tenancy | None = None,
     ) -> None:
         """``notes`` are present if the machine has its own storage."""
+        machine: StateMachine[CommandT, ResultT] = host.machine
         self._server = server
+        self._host = host
         self._machine = machine
         self._history = history or MachineHistory()
         self._notes = notes
@@ -126,12 +124,12 @@ class Applier(Generic[CommandT, ResultT]):
             has_old_readers=lambda: not server.features.is_upgraded,
         )
         has_expiry = hooks_of(machine).expiry
-        self._expiry = Expiry(machine, self._history, notes) if has_expiry else None
+        self._expiry = Expiry(host, self._history, notes) if has_expiry else None
         self._apply = machine.apply if self._expiry is None else self._expiry.apply
         if notes is not None:
             self._apply = self._apply_unless_stored
         self._has_digest = defines_digest(machine)
-        self._switches = Switches(server, machine, switch_notes, self._stored_through)
+        self._switches = Switches(server, host, switch_notes, self._stored_through)
         self._seconds = 0.0
         """The log time of the last applied entry, in seconds since 1970."""
         self._expires_at = math.inf
@@ -249,7 +247,7 @@ class Applier(Generic[CommandT, ResultT]):
         thread, index = server.machine_thread, snapshot.position.index
         restore = partial(
             restore_machine,
-            self._machine,
+            self._host,
             work.store,
             snapshot,
             stored_through=self._stored_through,
@@ -374,8 +372,8 @@ class Applier(Generic[CommandT, ResultT]):
             self._time_in_thread = sum(self._server.log_clock.last_known())
             outcomes = await thread.run("apply", self._call_in_batch, records, applied, term)
             self._settle_batch(records, outcomes, applied, term)
-        if isinstance(self._machine, DatabaseHooks) and self._is_only_a_copy():
-            self._rest = max(self._rest, GATHER_SECONDS)
+        if self._host.gather_seconds and self._is_only_a_copy():
+            self._rest = max(self._rest, self._host.gather_seconds)
 
     def _is_only_a_copy(self) -> bool:
         """Does this server keep up with its leader, and has it forwarded no call whose caller would wait for it?"""
@@ -383,15 +381,12 @@ class Applier(Generic[CommandT, ResultT]):
         return server.leadership is None and not server.links.open and not server.waiters and not server.is_behind
 
     def _call_in_batch(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
-        """A database commits after the outcomes are noted.  So no crash comes between a commit and its note."""
-        machine: object = self._machine
-        if not isinstance(machine, DatabaseHooks):
-            return self._call_machine(records, applied, term)
-        with machine._raft_batch():  # noqa: SLF001
+        """The machine's batch ends after the outcomes are noted.  So no crash comes between a commit and its note."""
+        with self._host.batch():
             outcomes = self._call_machine(records, applied, term)
             reached = LogIndex(applied + len(outcomes))
             if outcomes and not _is_failure(outcomes[-1][1]) and reached > self._stored_through:
-                machine._raft_reach(reached)  # noqa: SLF001  # Or a start would restore a snapshot that ends here.
+                self._host.reach(reached)  # Or a start would restore a snapshot that ends here.
         return outcomes
 
     def _call_machine(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
@@ -448,7 +443,7 @@ class Applier(Generic[CommandT, ResultT]):
         if version and has_second_format(record):
             self._switches.take_second_format(index, term, self._seconds)
         if version <= self._switches.version:
-            self._server.versions.code.require_same_migrations(record)
+            self._host.check_record(record)
             self._capture_at_mark(index, record, time)
             return True
         if not self._switches.apply(Committed(index, term, None, self._seconds, version)):
@@ -628,7 +623,7 @@ class Applier(Generic[CommandT, ResultT]):
             for link in self._server.links.open:
                 link.note_applied(index, term, None, outcome)
             return
-        if isinstance(error, StorageError) and self._is_disk_to_blame():
+        if isinstance(error, StorageError) and self._is_disk_to_blame(error):
             raise error
         if isinstance(error, StateMachineError):
             failure = error
@@ -643,9 +638,9 @@ class Applier(Generic[CommandT, ResultT]):
             del leadership.tickets[index]
         raise failure
 
-    def _is_disk_to_blame(self) -> bool:
-        """For a StorageError.  Otherwise the program's own code has raised it."""
-        return isinstance(self._machine, DatabaseHooks) or (self._notes is not None and self._notes.has_failed)
+    def _is_disk_to_blame(self, error: StorageError) -> bool:
+        """Otherwise the program's own code has raised it."""
+        return self._host.is_fault_of_storage(error) or (self._notes is not None and self._notes.has_failed)
 
 
 def _is_failure(problem: Exception | None) -> bool:
@@ -670,7 +665,7 @@ def _check_positions(records: list[bytes], applied: LogIndex, term: Term) -> Non
 
 
 def restore_machine(
-    machine: StateMachine[Any, Any],
+    host: MachineHost,
     store: SnapshotStore,
     snapshot: StoredSnapshot,
     *,
@@ -685,6 +680,7 @@ def restore_machine(
     Raises StateMachineError if the machine's ``restore`` fails, IncompatibleVersion if a later ``state_version`` wrote
     the snapshot, SnapshotCorrupt, and StorageError.
     """
+    machine = host.machine
     point, version = snapshot.position, snapshot.meta.state_version
     if version > (supported := latest_state_version(machine)):
         what = f"the state in {snapshot.name}"
@@ -700,9 +696,9 @@ def restore_machine(
         sessions.time = snapshot.meta.time
         if point.index > stored_through:
             in_force = in_force or snapshot.meta.version_in_force
-            set_version(machine, in_force)
+            host.set_version(in_force)
             machine.restore(SavedState(point.index, point.term, version, pieces))
-            set_version(machine, in_force)  # ``restore`` may have replaced all attributes.
+            host.set_version(in_force)  # ``restore`` may have replaced all attributes.
         return sessions
     except (IncompatibleVersion, SnapshotCorrupt, StorageError):
         raise

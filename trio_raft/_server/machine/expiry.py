@@ -8,26 +8,24 @@ switch still to come, and then crashed, would lose that command or that migratio
 """
 
 import math
-from functools import partial
 from typing import Any
 
-from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.versions import switch_in
 from trio_raft._errors import Rejected, StateMachineError, StorageError, StorageFull, is_about_descriptors
 from trio_raft._server.machine.history import ExpiryPlace, MachineHistory
-from trio_raft._server.machine.hooks import expire_of
-from trio_raft._server.machine.lifetime import is_fault_of_database, machine_failure
+from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.machine.lifetime import machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._types.entry import LOG_START, LogIndex, LogPosition, Term, commands_in, is_in_session
-from trio_raft.abc import Committed, StateMachine
+from trio_raft.abc import Committed
 
 
 class Expiry:
     """Calls the ``expire`` of one machine.  Its methods raise StateMachineError and StorageError."""
 
-    def __init__(self, machine: StateMachine[Any, Any], history: MachineHistory, notes: MachineNotes | None) -> None:
-        self._machine = machine
-        self._expire = expire_of(machine)
+    def __init__(self, host: MachineHost, history: MachineHistory, notes: MachineNotes | None) -> None:
+        self._host = host
+        self._machine = host.machine
         self._history = history
         self._notes = notes
         self.before_batch = LOG_START
@@ -94,15 +92,10 @@ class Expiry:
         if self._notes is not None:
             self._notes.note_expiry(place, arguments, self._changed_at)
         self._history.note_expiry(place, arguments)
-        machine: object = self._machine
-        expire = partial(self._expire, time, covered.index, covered.term)
         try:
-            if isinstance(machine, DatabaseHooks):
-                machine._raft_patiently(expire)  # noqa: SLF001
-            else:
-                expire()
+            self._host.expire(time, covered.index, covered.term)
         except Exception as error:
-            if is_fault_of_database(self._machine, error):
+            if self._host.is_fault_of_storage(error):
                 raise
             raise _failure(place[0], term, error) from error
 

@@ -16,11 +16,10 @@ from typing import Any
 
 import attrs
 
-from trio_raft._calls.machine_types import during
 from trio_raft._errors import ConfigurationError
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import evaluated_signature, signature_of
-from trio_raft.abc import Committed, StateMachine
+from trio_raft.abc import StateMachine
 
 
 @attrs.frozen
@@ -53,6 +52,16 @@ def hooks_of(machine: StateMachine[Any, Any]) -> Hooks:
     return hooks
 
 
+def defines_both(machine: StateMachine[Any, Any], *methods: str) -> bool:
+    """Does the machine define these two optional methods?  Raises ConfigurationError if it defines only one."""
+    cls = type(machine)
+    missing = [method for method in methods if getattr(cls, method) is getattr(StateMachine, method)]
+    if len(missing) == 1:
+        [has] = set(methods) - set(missing)
+        raise ConfigurationError("", f"{cls.__name__} defines {has} but not {missing[0]}: define both, or neither")
+    return not missing
+
+
 def defines_expiry(machine: StateMachine[Any, Any]) -> bool:
     """Does the machine define ``next_expiry`` and ``expire``?  Raises ConfigurationError for a wrong signature."""
     found = hooks_of(machine).expiry
@@ -77,8 +86,7 @@ def expire_of(machine: StateMachine[Any, Any]) -> Callable[[float, LogIndex, Ter
 
     def expire(time: float, index: LogIndex, term: Term) -> None:
         values = {"index": index, "term": term}
-        with during(machine, Committed(index, term, None, time, machine.state_version)):
-            machine.expire(time, *(values[name] for name in by_place), **{name: values[name] for name in by_name})
+        machine.expire(time, *(values[name] for name in by_place), **{name: values[name] for name in by_name})
 
     return expire
 

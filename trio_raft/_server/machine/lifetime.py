@@ -6,14 +6,12 @@ from typing import Any
 
 import attrs
 
-from trio_raft._calls.database_hooks import DatabaseHooks
-from trio_raft._calls.machine_types import Host
 from trio_raft._calls.versions import Code
-from trio_raft._errors import ConfigurationError, StateMachineError, StorageError, error_text
+from trio_raft._errors import ConfigurationError, StateMachineError, error_text
 from trio_raft._log_text import foreign_log_text, with_log_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.versioning import code_of, set_version, switch_version
+from trio_raft._server.machine.host import MachineHost
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import (
     Committed,
@@ -25,44 +23,32 @@ from trio_raft.abc import (
 class MachineInfo:
     """What recovery needs to know about the state machine."""
 
+    host: MachineHost
     snapshots: bool
     """Does it define ``snapshot`` and ``restore``?"""
     applied_index: LogIndex | None
     """``StateMachine.applied_index``: the last entry in the state that the machine itself keeps on disk, or None.
     It is known only once the node has its directory."""
-    restores_only: bool = False
-    """Does it take no snapshots, but restore those that exist?"""
     code: Code = attrs.field(factory=Code)
-    is_database: bool = False
 
     @property
     def restores(self) -> bool:
-        return self.snapshots or self.restores_only
+        return self.snapshots or self.host.restores_only
 
 
-def describe_machine(machine: StateMachine[Any, Any]) -> MachineInfo:
+def describe_machine(host: MachineHost) -> MachineInfo:
     """What its class says.  Raises ConfigurationError."""
-    code = code_of(machine)
-    is_database = isinstance(machine, DatabaseHooks)
-    return MachineInfo(defines_snapshots(machine), None, _restores_only(machine), code, is_database)
+    code = host.code()
+    return MachineInfo(host, host.takes_snapshots(), None, code)
 
 
-async def ask_next_expiry(machine: StateMachine[Any, Any], version: int, environment: Environment) -> float:
+async def ask_next_expiry(host: MachineHost, version: int, environment: Environment) -> float:
     """Of a machine with its own storage, whose state has this version.  Raises what the machine raises."""
-    set_version(machine, version)
+    machine = host.machine
+    host.set_version(version)
     if not machine.runs_in_thread:
         return next_expiry_of(machine)
     return await environment.run_blocking(Worker.MACHINE, next_expiry_of, machine)
-
-
-def defines_snapshots(machine: StateMachine[Any, Any]) -> bool:
-    """Does the machine define ``snapshot`` and ``restore``?  Raises ConfigurationError if it defines only one."""
-    return not _restores_only(machine) and defines_both(machine, "snapshot", "restore")
-
-
-def _restores_only(machine: StateMachine[Any, Any]) -> bool:
-    """A host whose guest has no snapshots still restores those from before it had the guest."""
-    return type(machine).snapshot is StateMachine[Any, Any].snapshot and isinstance(machine, Host)
 
 
 def next_expiry_of(machine: StateMachine[Any, Any]) -> float:
@@ -81,20 +67,15 @@ def machine_failure(error: Exception, index: int, term: int, doing: str = "entry
     return with_log_text(failure, str(logged))
 
 
-def is_fault_of_database(machine: object, error: Exception) -> bool:
-    """Such as a full disk.  The program's code is not to blame for it."""
-    return isinstance(error, StorageError) and isinstance(machine, DatabaseHooks)
-
-
-def migrate(machine: StateMachine[Any, Any], before: int, entry: Committed[None]) -> None:
+def migrate(host: MachineHost, before: int, entry: Committed[None]) -> None:
     """Switch a machine from the version ``before`` to the entry's.  Raises StateMachineError, also for ``Rejected``.
 
-    A database raises StorageError, too.
+    Raises StorageError for a fault of the machine's own storage.
     """
     try:
-        switch_version(machine, entry)
+        host.switch_version(entry)
     except Exception as error:
-        if is_fault_of_database(machine, error):
+        if host.is_fault_of_storage(error):
             raise
         doing = f"the switch from version {before} to {entry.version} at entry"
         raise machine_failure(error, entry.index, entry.term, doing) from error
@@ -109,16 +90,6 @@ def problem_of(error: Exception, text: Callable[[Exception], str] = error_text) 
 def is_wrong_thread(error: Exception) -> bool:
     """Was a ``sqlite3`` connection used outside its thread?"""
     return "SQLite objects created in a thread" in error_text(error)
-
-
-def defines_both(machine: StateMachine[Any, Any], *methods: str) -> bool:
-    """Does the machine define these two optional methods?  Raises ConfigurationError if it defines only one."""
-    cls = type(machine)
-    missing = [method for method in methods if getattr(cls, method) is getattr(StateMachine, method)]
-    if len(missing) == 1:
-        [has] = set(methods) - set(missing)
-        raise ConfigurationError("", f"{cls.__name__} defines {has} but not {missing[0]}: define both, or neither")
-    return not missing
 
 
 def defines_digest(machine: StateMachine[Any, Any]) -> bool:

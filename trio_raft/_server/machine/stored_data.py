@@ -1,109 +1,80 @@
-"""Refuses to start a replicated class that would break the stored data (C8).
-
-The node keeps an outline of the class in its notes.  If that has changed, it decodes its snapshot and its log once,
-before it serves.  So a method or an attribute may go as soon as no stored data has it, and not before.
-"""
+"""What a node has found at its start, as it shows that to the host of its machine."""
 
 from collections.abc import Callable, Iterable
-from contextlib import closing, suppress
-from typing import Any, cast
+from contextlib import closing
+from typing import Any, NamedTuple, cast
 
 import attrs
 
-from trio_raft._calls.machine_types import DeclaredByMethods, Host
 from trio_raft._calls.session_table import take_sessions
-from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft._server.core.notes import Notes
 from trio_raft._types.entry import COMMAND_ID_BYTES, Entry, EntryKind, LogIndex, sequence_of
-from trio_raft.abc import LogStore, Recovered, SnapshotStore, StateMachine, StoredSnapshot
+from trio_raft.abc import LogStore, Recovered, SnapshotStore, StoredSnapshot
 
 READ_BYTES = 1 << 20
 
 
-def declared_part(machine: object) -> DeclaredByMethods | None:
-    """The machine, or its guest, if that is a replicated class."""
-    own = machine.own if isinstance(machine, Host) else machine
-    return own if isinstance(own, DeclaredByMethods) else None
+class Owner(NamedTuple):
+    """The data directory to which a machine's own storage belongs."""
+
+    cluster_id: str
+    node_id: str
+    incarnation: str
 
 
-def require_defaults(machine: StateMachine[Any, Any]) -> None:
-    """Raises ConfigurationError if the state of a replicated class was changed before a node got it."""
-    own = declared_part(machine)
-    if own is not None and (title := own._raft_changed_attribute()):  # noqa: SLF001
-        raise ConfigurationError(
-            "",
-            f"{title} does not have its default, so this replica would differ from the others. Pass a new instance, "
-            f"and change its state only by commands",
-        )
+class Claim(NamedTuple):
+    """What a node knows when it has locked its directory."""
+
+    owner: Owner
+    notes: Callable[[str], Notes]
+    """Those of the directory, by name."""
+    last_index: LogIndex
+    """Of its log."""
 
 
 @attrs.frozen
 class StoredData:
-    """What a node has found at its start."""
+    """The snapshot and the log after it, before anything is applied.  Its methods raise the errors of reading."""
 
     log: LogStore[Any, Any, Any]
     recovered: Recovered
     snapshots: SnapshotStore
     snapshot: StoredSnapshot | None
     run_blocking: RunBlocking
+    decode: Callable[[bytes], object]
+    """For the machine's commands."""
+    part_of: Callable[[Iterable[bytes]], Iterable[bytes] | None] = iter
+    """Gives the machine's part of a snapshot, if it has one."""
 
+    def notes(self, name: str) -> Notes:
+        return Notes(self.log, name, self.recovered.incarnation)
 
-async def require_readable(machine: object, decode: Callable[[bytes], object], stored: StoredData) -> None:
-    """Raises ConfigurationError, and the errors of reading.  ``decode``: for the machine's commands."""
-    own = declared_part(machine)
-    if own is None:
-        return
-    notes = Notes(stored.log, "class", stored.recovered.incarnation)
-    earlier = await stored.run_blocking(Worker.JOURNAL, _read_outline, notes)
-    outline = own._raft_outline(earlier)  # noqa: SLF001
-    if outline == earlier:
-        return
-    try:
-        has_commands = await _decode_log(stored, decode)
-        if stored.snapshot is not None:
-            await stored.run_blocking(
-                Worker.SNAPSHOT, _decode_snapshot, stored.snapshots, stored.snapshot, machine, own
-            )
-        if not has_commands and stored.snapshot is None:
-            outline = own._raft_outline(b"")  # noqa: SLF001
-        elif earlier:
-            own._raft_require_same_defaults(earlier)  # noqa: SLF001
-    except ValueError as error:
-        problem = f"{type(own).__name__} does not fit the stored data, which was left as it is: {error}"
-        raise ConfigurationError("", problem) from None
-    with suppress(RaftError):  # Then the next start checks again.
-        await stored.run_blocking(Worker.JOURNAL, notes.replace, [outline])
+    async def decode_log(self) -> bool:
+        """Decode each command after the snapshot.  True if there is one.  Raises ValueError."""
+        has_commands = False
+        last = self.recovered.last_index
+        index = max(self.recovered.base.index, self.snapshot.position.index if self.snapshot else 0)
+        while index < last:
+            plan = self.log.plan_read(LogIndex(index + 1), last, max_bytes=READ_BYTES)
+            entries = await self.run_blocking(Worker.READ, self.log.execute_read, plan)
+            has_commands |= await self.run_blocking(Worker.READ, _decode_all, entries, self.decode)
+            index = entries[-1].index
+        return has_commands
 
+    async def read_snapshot(self, read: Callable[[Iterable[bytes]], object]) -> None:
+        """Call the function in a thread, with the machine's part of the snapshot, if there is one."""
+        if self.snapshot is not None:
+            await self.run_blocking(Worker.SNAPSHOT, self._read_snapshot, self.snapshot, read)
 
-async def _decode_log(stored: StoredData, decode: Callable[[bytes], object]) -> bool:
-    """True if it has a command after the snapshot."""
-    has_commands = False
-    index = max(stored.recovered.base.index, stored.snapshot.position.index if stored.snapshot else 0)
-    while index < stored.recovered.last_index:
-        plan = stored.log.plan_read(LogIndex(index + 1), stored.recovered.last_index, max_bytes=READ_BYTES)
-        entries = await stored.run_blocking(Worker.READ, stored.log.execute_read, plan)
-        has_commands |= await stored.run_blocking(Worker.READ, _decode_all, entries, decode)
-        index = entries[-1].index
-    return has_commands
-
-
-def _decode_snapshot(store: SnapshotStore, snapshot: StoredSnapshot, machine: object, own: DeclaredByMethods) -> None:
-    with closing(store.read(snapshot)) as reader:
-        pieces: Iterable[bytes] | None = reader.state()
-        if snapshot.meta.has_sessions:
-            _, pieces = take_sessions(cast("Any", pieces))
-        if isinstance(machine, Host):
-            pieces = machine.guest_state(cast("Any", pieces))
-        if pieces is not None:
-            own._raft_require_readable(pieces)  # noqa: SLF001
-
-
-def _read_outline(notes: Notes) -> bytes:
-    with suppress(RaftError, ValueError):
-        [outline] = notes.read()
-        return cast("bytes", outline)
-    return b""
+    def _read_snapshot(self, snapshot: StoredSnapshot, read: Callable[[Iterable[bytes]], object]) -> None:
+        with closing(self.snapshots.read(snapshot)) as reader:
+            pieces: Iterable[bytes] = reader.state()
+            if snapshot.meta.has_sessions:
+                _, pieces = take_sessions(cast("Any", pieces))
+            part = self.part_of(pieces)
+            if part is not None:
+                read(part)
 
 
 def _decode_all(entries: Iterable[Entry], decode: Callable[[bytes], object]) -> bool:

@@ -11,18 +11,16 @@ House rule: the note comes before the migration.  So older code never starts on 
 import logging
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
-from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.versions import FIRST_VERSION, Switch
 from trio_raft._errors import StorageError, StorageFull
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
+from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import migrate
-from trio_raft._server.machine.versioning import set_version
 from trio_raft._types.entry import LogIndex, Term
-from trio_raft.abc import Committed, SnapshotMeta, StateMachine
+from trio_raft.abc import Committed, SnapshotMeta
 
 FOUNDING_ENTRIES = 2
 """A switch among the first so many entries follows no command."""
@@ -31,11 +29,9 @@ FOUNDING_ENTRIES = 2
 class Switches:
     """Of one machine.  It has stored the entries up to ``stored_through`` itself, and so their migrations."""
 
-    def __init__(
-        self, server: Server, machine: StateMachine[Any, Any], notes: Notes | None, stored_through: LogIndex
-    ) -> None:
+    def __init__(self, server: Server, host: MachineHost, notes: Notes | None, stored_through: LogIndex) -> None:
         self._server = server
-        self._machine = machine
+        self._host = host
         self._notes = notes
         self._stored_through = stored_through
         self.version = FIRST_VERSION
@@ -43,7 +39,7 @@ class Switches:
         self.ahead: Switch | None = None
         self._prepared: Switch | None = None
         self.is_just_applied = False
-        set_version(machine, server.versions.at(stored_through))
+        host.set_version(server.versions.at(stored_through))
 
     async def prepare_restore(self, meta: SnapshotMeta) -> None:
         """The next entry will follow this snapshot.  Raises IncompatibleVersion if the machine is older than that."""
@@ -66,18 +62,17 @@ class Switches:
         if self.must_prepare(entry.index, entry.version):
             return False
         if entry.index <= self._stored_through:
-            set_version(self._machine, self._server.versions.at(self._stored_through))
+            self._host.set_version(self._server.versions.at(self._stored_through))
         else:
-            migrate(self._machine, self.version, entry)
+            migrate(self._host, self.version, entry)
         self.version = entry.version
         self.is_just_applied = True
         return True
 
     def take_second_format(self, index: LogIndex, term: Term, time: float) -> None:
         """Before the switch at this index is applied.  Runs where the machine is called.  Raises StorageError."""
-        machine: object = self._machine
-        if index > self._stored_through and isinstance(machine, DatabaseHooks):
-            machine._raft_take_second_format(Committed(LogIndex(index - 1), term, None, time))  # noqa: SLF001
+        if index > self._stored_through:
+            self._host.take_second_format(Committed(LogIndex(index - 1), term, None, time))
 
     async def prepare(self) -> None:
         """Raises IncompatibleVersion if the machine is older than the switch that is ahead."""
@@ -103,8 +98,7 @@ class Switches:
     def follow_up(self) -> None:
         """An earlier release passes over a switch.  Only a snapshot of the new version keeps it from starting.
 
-        A machine without ``switch_version`` may know nothing of switches, and keeps its log as long as before.  No
-        earlier release has a database, and its snapshot must not come before the hash of its migrations is checked.
+        A machine without ``switch_version`` may know nothing of switches, and keeps its log as long as before.
         """
         self.is_just_applied = False
         server, snapshots = self._server, self._server.snapshots
@@ -112,6 +106,6 @@ class Switches:
         server.waiters.wake_all()
         settings = snapshots.settings
         is_automatic = bool(settings.threshold_entries or settings.threshold_bytes or settings.interval)
-        is_needed = server.versions.code.migrates and server.versions.code.migration_hash is None
+        is_needed = server.versions.code.migrates and self._host.needs_snapshot_after_switch
         if is_needed and is_automatic and self._prepared is not None and self._prepared.index > FOUNDING_ENTRIES:
             snapshots.want(self._prepared.index)

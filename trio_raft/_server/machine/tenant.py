@@ -4,12 +4,13 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
-from trio_raft._calls.database_hooks import Claim, DatabaseHooks
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._server.core.tenancy import Tenancy
 from trio_raft._server.machine.claims import release_machine
 from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import is_wrong_thread
+from trio_raft._server.machine.stored_data import Claim
 from trio_raft._types.entry import LogIndex
 from trio_raft.abc import StateMachine
 
@@ -19,30 +20,29 @@ class Tenant:
 
     def __init__(
         self,
-        machine: StateMachine[Any, Any],
+        host: MachineHost,
         environment: Environment,
         keep_locked: Callable[[], AbstractContextManager[None]],
         *,
         close_timeout: float,
     ) -> None:
-        self._machine = machine
+        self._host = host
+        self._machine = host.machine
         self._environment = environment
         self._close_timeout = close_timeout
         self.tenancy = Tenancy(keep_locked, self._close)
-        self.is_opened = not _may_have_storage(machine)
+        self.is_opened = not _may_have_storage(host.machine)
         """Until then, ``node_closed`` may miss what ``applied_index`` would have opened."""
         self.failure: Exception | None = None
         """What ``node_closed`` has raised."""
 
     async def open(self, claim: Claim) -> LogIndex | None:
         """Ask for ``applied_index``, once the directory is locked.  Raises what the machine raises."""
-        machine: object = self._machine
         self.is_opened = True
-        if isinstance(machine, DatabaseHooks):
-            await self._in_thread(machine._raft_claim, claim)  # noqa: SLF001
+        await self._host.claim(claim, self._in_thread)
         index = await self._ask_applied_index()
         if index is not None:
-            release_machine(self._machine)
+            release_machine(self._host)
         return index
 
     async def _ask_applied_index(self) -> LogIndex | None:
@@ -80,13 +80,11 @@ class Tenant:
         return await self._environment.run_blocking(Worker.MACHINE, self.tenancy.call, function, *arguments)
 
     def _close(self) -> None:
-        machine: object = self._machine
         try:
             if hooks_of(self._machine).node_closed:
                 self._machine.node_closed()
         finally:
-            if isinstance(machine, DatabaseHooks):
-                machine._raft_close()  # noqa: SLF001  # An override may not have called ours.
+            self._host.release()
 
 
 def _may_have_storage(machine: StateMachine[Any, Any]) -> bool:

@@ -45,7 +45,7 @@ class Guard:
             raise NoLeader(0.0, f"{server.node_id} has just started, and is replaying its log")
         if not self._has_written:
             self._has_written = True
-            server.housekeeping.note_writer(namespace)
+            server.host.note_writer(namespace)
         command_id, rest = split_session_command(data)
         if not command_id.session_index and not command_id.sequence:
             return in_session(command_id, with_owner(rest, namespace))

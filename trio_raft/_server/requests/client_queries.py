@@ -8,13 +8,13 @@ import math
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from itertools import islice
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, TypeVar
 
 import attrs
 import trio
 
 from trio_raft._calls.command_encoder import QUICK_BYTES
-from trio_raft._calls.machine_types import MOST_WAITING_QUERIES, CallCodecs, StoreHooks
+from trio_raft._calls.machine_types import MOST_WAITING_QUERIES, CallCodecs
 from trio_raft._errors import (
     NotYet,
     ProtocolError,
@@ -291,9 +291,9 @@ class Queries:
             return connection.failure(query.number, connection.too_large(answers.subject, data))
         # After a large answer, or one that is only a page, the client asks again when it is ready.
         is_small = stays_open and len(data) + BATCH_ITEM_BYTES <= connection.batch_bytes
-        if is_small and isinstance(machine, StoreHooks) and (later := machine._question_after(question, answer)):  # noqa: SLF001
+        if is_small and (later := self._server.host.question_after(question, answer)):
             try:
-                cast("Any", machine).query(later)
+                machine.query(later)
             except NotYet as wait:
                 self._shared.add(query.data, more := _More(data, self._codec.encode(later), wait.topics))
                 return more

@@ -1,7 +1,7 @@
 """Taking snapshots of this server's own state machine (paper section 7).
 
 A snapshot is taken after so many entries, so many bytes or so much time (``Config.snapshots``), or when the program
-asks for one (``Node.snapshot``).  A store also takes one when a start would replay the log for too long.
+asks for one (``Node.snapshot``).  A machine's host may also want one when a start would replay the log for too long.
 ``core/snapshot_state.py`` tests the thresholds.
 
 1. Capture: ``StateMachine.snapshot`` is called on the event loop, between two commands.  So the state is consistent.
@@ -26,7 +26,6 @@ from typing import Any
 import attrs
 import trio
 
-from trio_raft._calls.machine_types import Host
 from trio_raft._calls.session_table import encode_sessions
 from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable, error_text
 from trio_raft._log_text import foreign_log_text, log_text, with_log_text
@@ -158,15 +157,15 @@ class SnapshotTaker:
                 await trio.lowlevel.checkpoint()
                 continue
             now = self._clock.now()
-            by_time = now >= due_at and snapshots.entries_since_newest > 0
-            by_replay = now >= spaced_at and snapshots.replay_is_long
+            by_time = now >= due_at and snapshots.timing.entries > 0
+            by_replay = now >= spaced_at and snapshots.timing.replay_is_long
             if snapshots.supported and (snapshots.due or by_time or by_replay):
                 if now >= not_before:
                     return
                 wake_at = not_before
             else:
                 wake_at = due_at if now < due_at else now + interval
-                if now < spaced_at and snapshots.replay_is_long:
+                if now < spaced_at and snapshots.timing.replay_is_long:
                     wake_at = min(wake_at, spaced_at)
             with self._clock.move_on_at(wake_at):
                 await snapshots.snapshot_lot.park()
@@ -213,14 +212,14 @@ class SnapshotTaker:
                 newest, index = snapshots.newest, server.state.last_applied
                 if newest is not None and newest.position.index >= index:
                     # Nothing was applied since: the newest snapshot holds the current state.
-                    snapshots.count_anew()
+                    snapshots.timing.count_anew()
                     return newest
                 if not index:
                     return SnapshotUnavailable("no entry was applied yet")
                 meta = self._meta()
-                entries, size = snapshots.entries_since_newest, snapshots.bytes_since_newest
-                seconds = snapshots.seconds_since_newest
-                snapshots.count_anew()
+                entries, size = snapshots.timing.entries, snapshots.timing.size
+                seconds = snapshots.timing.seconds
+                snapshots.timing.count_anew()
                 pieces = self._capture_now() if thread is None else await thread.run("snapshot", self._capture)
                 save_history = self._history.capture(index)
             if save_history is not None:
@@ -228,9 +227,7 @@ class SnapshotTaker:
             stored = await self._write(meta, pieces)
         except BaseException:
             if snapshots.newest is newest:
-                snapshots.entries_since_newest += entries
-                snapshots.bytes_since_newest += size
-                snapshots.seconds_since_newest += seconds
+                snapshots.timing.count(entries, size, seconds)
             raise
         snapshots.note_taken(stored, self._clock.now() - began)
         await snapshots.retain()
@@ -244,7 +241,6 @@ class SnapshotTaker:
         """The header for a snapshot of the current state, with the configuration in force there (N6)."""
         state = self._server.state
         configuration = state.configuration_at(state.last_applied)
-        whole: object = self._machine
         # The first configuration tells the lineage itself.
         lineage = self._server.standing.bootstrap.lineage if configuration.index else None
         return SnapshotMeta(
@@ -257,7 +253,7 @@ class SnapshotTaker:
             upgraded=self._server.features.is_upgraded,
             lineage=str(lineage or ""),
             version_in_force=self._server.versions.at(state.last_applied),
-            guest_version=whole.guest_version if isinstance(whole, Host) else 1,
+            guest_version=self._server.host.guest_version(),
         )
 
     def _capture(self) -> Iterator[bytes]:

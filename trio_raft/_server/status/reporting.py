@@ -14,7 +14,6 @@ from trio_raft._errors import NO_INCARNATION, is_about_descriptors, one_line, sh
 from trio_raft._runtime.environment import Worker, date_of, unix_time
 from trio_raft._server.core.digests import report_key
 from trio_raft._server.core.follower_progress import Follower
-from trio_raft._server.core.log_time import SLEW
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import Statistics, take_statistics, why_no_leader
 from trio_raft._server.status.figures import Figures
@@ -23,6 +22,7 @@ from trio_raft._transport.channel import Channel, expect
 from trio_raft._transport.client_list import send_list
 from trio_raft._transport.frames import encode_message
 from trio_raft._types.clients import ClientList
+from trio_raft._types.entry import SLEW
 from trio_raft._types.figure import amount_text
 from trio_raft._types.messages import ClientsRequest, LogIndex, Problem, ServerId, StatusReply, StatusRequest
 from trio_raft._version import VERSION
@@ -52,8 +52,6 @@ class Reporter:
     """Why the files of ``Config.tls`` cannot be loaded; empty if they can."""
     figures: Figures | None = None
     """None if the machine reports none."""
-    store_format: Callable[[], int] = int
-    """Gives 0 if the machine is no store."""
     _began: float = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -129,7 +127,7 @@ class Reporter:
             usage=server.roster.usage(),
             state_version=server.versions.code.announced,
             version_in_force=server.versions.at(state.last_applied),
-            store_format=self.store_format(),
+            store_format=server.host.format_in_force(),
             has_just_started=clock.now() < self._began + server.config.timeouts.heartbeat_timeout,
         )
         if not _fits(reply):
@@ -230,18 +228,14 @@ class Reporter:
             yield Problem("member_awaited", member, text, remedy, degrades=False)
 
     def _skew_remedy(self, skew: float) -> str:
-        housekeeping = self.server.housekeeping
         effect = "longer" if skew > 0 else "shorter"
         remedy = (
             "If those clocks are wrong, synchronize them, for example with NTP. If they are right, log time was set by "
             f"a wrong one earlier: leases and periods are 5 % {effect} until it has met them, in "
             f"{amount_text('_seconds', round(abs(skew) / SLEW))}"
         )
-        if housekeeping.is_calendar_wrong:
-            return f"{remedy}. Cron is wrong too, until all members run trio_raft 0.6 or later: upgrade them"
-        if housekeeping.has_store:
-            return f"{remedy}. That needs no action. Cron follows the wall clocks within a minute, and repeats no run"
-        return remedy
+        advice = self.server.host.skew_advice()
+        return f"{remedy}. {advice}" if advice else remedy
 
     def _machine(self) -> Iterator[Problem]:
         """A problem that only an event shows lasts for a while, or until an event that ends it."""

@@ -2,8 +2,8 @@
 
 House rule: the state and every result depend on nothing but the log.  Nothing here reads a clock.
 
-Reading order: ``machine`` (the public class) and ``apply`` (what each command and query does); ``state`` (what a
-snapshot contains) with ``keys``, ``history`` (for watches), ``leases`` (with locks and waiting workers) and ``jobs``;
+Reading order: ``apply`` (what each command and query does); ``state`` (what a snapshot contains)
+with ``keys``, ``history`` (for watches), ``leases`` (with locks and waiting workers) and ``jobs``;
 ``attempts`` and ``failure_quota`` (what becomes of a job that fails); ``workers`` (the command of a worker);
 ``lock_groups`` (the locks of a process's singletons); ``schedules`` with ``run_rules``, ``agenda`` and ``calendar``;
 ``tally`` (each namespace's part of a limit, and the reserve) and ``namespaces`` (known or blocked);

@@ -1,7 +1,7 @@
 """Calendar time: the date by the members' wall clocks, as a function of log time.  Cron follows it.
 
 Log time never goes back, and meets corrected clocks only slowly.  So the leader tells the store the difference
-(``_server/core/calendar_watch.py``).  While all clocks were always right, the two times are equal.
+(``store/_host/calendar_watch.py``).  While all clocks were always right, the two times are equal.
 
 Log time steps forward to the wall clocks when all members restart.  A calendar that was ahead of it would step beyond
 them, and so would one that runs faster.  In a later term such a calendar is *in doubt*, and no cron run starts until

@@ -13,7 +13,7 @@ import attrs
 import msgpack
 
 from trio_raft import Committed, ConfigurationError, Figure, IncompatibleVersion, NotYet, SavedState
-from trio_raft._guest import Guest, Host
+from trio_raft._guest import Guest, HasGuest
 from trio_raft.store._format.commands_v1 import Result
 from trio_raft.store._format.own import LocalQuery, OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.apply import PlainStore
@@ -23,10 +23,8 @@ _STORE = object()
 """Sets the store's topics apart.  Those of the own machine stay as they are, for the functions of ``Node.read``."""
 
 
-class StoreWithOwn(PlainStore, Host):
-    """A node reads types and hooks from the class, so each class of own machines gets a subclass (``machine.py``)."""
-
-    latest_format = PlainStore.state_version
+class StoreWithOwn(PlainStore, HasGuest):
+    """A node reads types and hooks from the class, so each class of own machines gets a subclass of this one."""
 
     def __init__(self, machine: Any = None) -> None:
         PlainStore.__init__(self)
@@ -36,7 +34,7 @@ class StoreWithOwn(PlainStore, Host):
         """Has the own machine had a command?"""
         self._version = 1
         """The version in force."""
-        self._guest.set_version(1)
+        self._guest.host.set_version(1)
 
     def notify(self, topic: Hashable) -> None:
         super().notify((_STORE, topic))
@@ -92,6 +90,7 @@ class StoreWithOwn(PlainStore, Host):
 
     @property
     def guest_version(self) -> int:
+        """The ``state_version`` of the own machine's part of a snapshot that is taken now; 1 if it has none."""
         version: int = self.own.state_version
         return version if self._has_begun else 1
 
@@ -102,7 +101,7 @@ class StoreWithOwn(PlainStore, Host):
         """Before its first command, the own machine stays at version 1.  It catches up with that command."""
         self._version = entry.version
         if self._has_begun:
-            self._guest.switch_version(entry)
+            self._guest.host.switch_version(entry)
 
     # ------------------------------------------------------------------------------------ expiry
 
@@ -150,6 +149,7 @@ class StoreWithOwn(PlainStore, Host):
         self._note_format()
 
     def guest_state(self, pieces: Iterable[bytes]) -> Iterable[bytes] | None:
+        """The own machine's part of a snapshot, if it has one."""
         items = (item for _, _, items in takewhile(_is_own, unpacked(pieces)) for item in items)
         has_version = next(items, None) is not None
         return items if has_version else None
@@ -164,9 +164,9 @@ class StoreWithOwn(PlainStore, Host):
                 f"snapshot and restore, as in the version of the program that took the snapshot",
             )
         _check_version(name, version, self._guest.latest_version, name)
-        self._guest.set_version(self._version)
+        self._guest.host.set_version(self._version)
         self.own.restore(attrs.evolve(state, version=version, pieces=items))
-        self._guest.set_version(self._version)  # ``restore`` may have replaced all attributes.
+        self._guest.host.set_version(self._version)  # ``restore`` may have replaced all attributes.
         self._has_begun = True
 
 

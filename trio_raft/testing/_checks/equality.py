@@ -13,10 +13,8 @@ from typing import Any, TypeVar
 
 import attrs
 
-from trio_raft._calls.database_hooks import DatabaseHooks
 from trio_raft._calls.versions import FIRST_VERSION
-from trio_raft._server.machine.lifetime import defines_snapshots
-from trio_raft._server.machine.versioning import code_of, set_version, switch_version
+from trio_raft._server.machine.host import host_of
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft.abc import Committed, SavedState, StateMachine
 from trio_raft.testing._checks.sqlite_rows import connections_of, database_of, rows_of
@@ -153,15 +151,15 @@ def _position_places(one: Compared, other: Compared) -> set[str]:
     """Where a machine stores its index and term: in the first version, and in its latest one."""
     places: set[str] = set()
     # If a new machine is not empty, its storage belongs to another one.
-    if one.machine.applied_index() or not defines_snapshots(one.machine):
+    if one.machine.applied_index() or not host_of(one.machine).takes_snapshots():
         return places
     with suppress(Exception):  # The checks of snapshots report it.
         places |= _restore_apart(one, other, version=FIRST_VERSION, index=1)
     with suppress(Exception):
-        latest = code_of(one.machine).announced
+        latest = host_of(one.machine).code().announced
         if latest > FIRST_VERSION:
             for each in (one, other):
-                switch_version(each.machine, Committed(LogIndex(3), Term(3), None, version=latest))
+                host_of(each.machine).switch_version(Committed(LogIndex(3), Term(3), None, version=latest))
             places |= _restore_apart(one, other, version=latest, index=4)
     return places
 
@@ -169,7 +167,7 @@ def _position_places(one: Compared, other: Compared) -> set[str]:
 def _restore_apart(one: Compared, other: Compared, *, version: int, index: int) -> set[str]:
     """Restore the same state at two positions.  Returns the places that differ then."""
     for each in (one, other):
-        set_version(each.machine, version)
+        host_of(each.machine).set_version(version)
     written_in = one.machine.state_version
     pieces = list(one.machine.snapshot())
     for position, each in enumerate((one, other), start=index):
@@ -211,8 +209,7 @@ def close_machine(machine: AnyMachine) -> None:
 
 def close_connections(machine: AnyMachine) -> None:
     """As the end of its process would."""
-    if isinstance(machine, DatabaseHooks):
-        machine._raft_close()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    host_of(machine).release()
     for connection in connections_of(machine):
         with suppress(Exception):  # It may belong to another thread.
             connection.close()

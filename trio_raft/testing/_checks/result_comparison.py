@@ -7,8 +7,9 @@ results have are compared.
 from itertools import pairwise
 from typing import Any, NamedTuple, cast
 
-from trio_raft._calls.machine_types import Host, result_type
+from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.method_results import for_caller
+from trio_raft._guest import HasGuest
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.value_comparison import Parts, compare
 
@@ -23,7 +24,7 @@ class ResultType(NamedTuple):
     @classmethod
     def of(cls, machine: StateMachine[Any, Any]) -> "ResultType":
         whole = cast("object", machine)
-        return cls(result_type(machine), result_type(whole.own) if isinstance(whole, Host) else None)
+        return cls(result_type(machine), result_type(whole.own) if isinstance(whole, HasGuest) else None)
 
 
 class SeenResult(NamedTuple):

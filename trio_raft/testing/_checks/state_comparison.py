@@ -14,13 +14,14 @@ from typing import Any, cast
 import attrs
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.machine_types import Host, command_type
+from trio_raft._calls.machine_types import command_type
 from trio_raft._calls.versions import FIRST_VERSION, switch_in
 from trio_raft._errors import Rejected, error_text
+from trio_raft._guest import HasGuest
 from trio_raft._runtime.environment import unix_time
-from trio_raft._server.machine.hooks import expire_of, hooks_of
+from trio_raft._server.machine.hooks import hooks_of
+from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import next_expiry_of
-from trio_raft._server.machine.versioning import set_version, switch_version
 from trio_raft._types.entry import EntryKind, LogIndex, Term, command_in, is_in_session
 from trio_raft.abc import Committed, SavedState
 from trio_raft.testing._checks.equality import AnyMachine, Compared, Equality, defines_equality, find_equality, spare
@@ -95,7 +96,7 @@ def difference(
             return ""
         for machine, captured in pairs:
             try:
-                set_version(machine, slot.version)
+                host_of(machine).set_version(slot.version)
                 restore_state(machine, [captured.state], version=captured.version, index=slot.index, term=slot.term)
             except Exception as error:
                 return f"a state on which restore() raises {error_text(error)}"
@@ -113,7 +114,7 @@ def reader_of(one: CapturedState, other: CapturedState) -> type[AnyMachine]:
 def defines_switch(machine: AnyMachine) -> bool:
     """Whether it defines ``switch_version``, and so writes its snapshots in the version in force."""
     whole = cast("object", machine)
-    return hooks_of(whole.own if isinstance(whole, Host) else machine).switch_version
+    return hooks_of(whole.own if isinstance(whole, HasGuest) else machine).switch_version
 
 
 def late_difference(make_machine: MakeMachine, captured: CapturedState, committed: Sequence[Slot], index: int) -> str:
@@ -128,7 +129,7 @@ def late_difference(make_machine: MakeMachine, captured: CapturedState, committe
             return ""
         replay = Replay(machine, committed)
         try:
-            set_version(machine, committed[index].version)
+            host_of(machine).set_version(committed[index].version)
             restore_state(machine, [captured.state], version=captured.version, index=index)
             version = machine.state_version
             at_once, pieces = b"".join(machine.snapshot()), machine.snapshot()
@@ -156,7 +157,7 @@ class Replay:
         self._decode = CommandCodec[Any](command_type(machine)).decode
         self._reached = 0
         self._version = FIRST_VERSION
-        set_version(machine, FIRST_VERSION)
+        host_of(machine).set_version(FIRST_VERSION)
 
     def advance(self, index: int) -> AnyMachine:
         """Apply commands up to ``index``, which must not decrease from call to call, and return the machine."""
@@ -189,7 +190,7 @@ class Replay:
             index, term = LogIndex(slot.index), Term(slot.term)
             if slot.version > self._version:
                 self._version = slot.version
-                switch_version(self.machine, Committed(index, term, None, slot.time, self._version))
+                host_of(self.machine).switch_version(Committed(index, term, None, slot.time, self._version))
                 self._expire(slot.time, covered=slot)
             if slot.is_applied:
                 command = self._decode(command_in(slot.record))
@@ -199,4 +200,4 @@ class Replay:
 
     def _expire(self, time: float, *, covered: Slot) -> None:
         if next_expiry_of(self.machine) <= time:
-            expire_of(self.machine)(time, LogIndex(covered.index), Term(covered.term))
+            host_of(self.machine).expire(time, LogIndex(covered.index), Term(covered.term))

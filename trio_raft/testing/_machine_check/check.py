@@ -29,8 +29,7 @@ from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._classes.machine import Replicated
 from trio_raft._errors import Rejected, error_text
 from trio_raft._server.machine.hooks import hooks_of
-from trio_raft._server.machine.lifetime import defines_snapshots
-from trio_raft._server.machine.versioning import code_of
+from trio_raft._server.machine.host import host_of
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.equality import DEFINE_EQUALITY
@@ -215,10 +214,10 @@ class _Check:
         self._name = type(first).__name__
         self._commands = commands
         self._steps = replicas.timeline.steps
-        self._version = code_of(first).announced
+        self._version = host_of(first).code().announced
         self._outcomes = OutcomeCodec[Any](result_type(first))
         self._results_travel = results_travel(result_type(first))
-        self._has_snapshots = defines_snapshots(first)
+        self._has_snapshots = host_of(first).takes_snapshots()
         self._empty: Parts = {}
         """The state of a new machine, before any command."""
         self._repeated: list[Replica] = []
@@ -478,7 +477,7 @@ def report_commands(make_machine: MakeMachine, timeline: Timeline) -> Iterator[R
     # The codec first: annotations in quotes must find the real classes of ``datetime``.
     with closing(Replicas(make_machine, timeline)) as replicas, replaced_clocks():
         replica = replicas.new()
-        with_snapshot = replicas.equality.by_method and defines_snapshots(replica.machine)
+        with_snapshot = replicas.equality.by_method and host_of(replica.machine).takes_snapshots()
         for index, step in enumerate(timeline.steps, start=1):
             outcome = replica.apply(index, step).parts
             snapshot = b""

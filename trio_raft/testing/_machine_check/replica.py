@@ -13,8 +13,8 @@ from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
 from trio_raft._errors import Rejected, error_text
 from trio_raft._server.machine.hooks import expire_of, hooks_of
+from trio_raft._server.machine.host import check_state_version, host_of
 from trio_raft._server.machine.lifetime import next_expiry_of
-from trio_raft._server.machine.versioning import check_state_version, set_version, switch_version
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import signature_of
 from trio_raft.abc import Committed
@@ -154,7 +154,7 @@ class Replica:
 
     def note_index(self, index: int) -> None:
         """The state is that of this index, or is about to be."""
-        set_version(self.machine, self._replicas.timeline.version_at(index))
+        host_of(self.machine).set_version(self._replicas.timeline.version_at(index))
 
     def apply(self, index: int, step: Step) -> ApplyOutcome:
         """Apply a command or the switch, as a node does."""
@@ -167,7 +167,7 @@ class Replica:
                 self._expire(time, index - 1)
                 result = None
                 if step.data is None:
-                    switch_version(self.machine, entry)
+                    host_of(self.machine).switch_version(entry)
                 else:
                     result = self.machine.apply(entry)
                 self._expire(time, index)
@@ -184,7 +184,7 @@ class Replica:
 
     def _expire(self, time: float, index: int) -> None:
         if next_expiry_of(self.machine) <= time:
-            expire_of(self.machine)(time, LogIndex(index), Term(1))
+            host_of(self.machine).expire(time, LogIndex(index), Term(1))
 
     def read_snapshot(self, pieces: Iterable[bytes] | None = None, version: int | None = None) -> Pieces:
         """All pieces of a snapshot that was captured earlier with this version, or of one that is captured now."""

@@ -12,7 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 from operator import methodcaller
 
 from trio_raft._errors import Rejected, error_text
-from trio_raft._server.machine.lifetime import defines_snapshots, next_expiry_of, problem_of
+from trio_raft._server.machine.host import host_of
+from trio_raft._server.machine.lifetime import next_expiry_of, problem_of
 from trio_raft.testing._checks.equality import close_machine
 from trio_raft.testing._checks.value_comparison import compare
 from trio_raft.testing._machine_check.replica import (
@@ -180,7 +181,7 @@ def check_threads(replicas: Replicas, steps: Sequence[Step]) -> None:
             failures = [(step, call.result()) for step, call in zip(steps, calls, strict=True) if call.result().failed]
             method, error = next(((step.method, outcome.value) for step, outcome in failures), ("", None))
             thread.submit(close_machine, replica.machine)
-        elif defines_snapshots(replica.machine):
+        elif host_of(replica.machine).takes_snapshots():
             replica.start()
             for index, step in enumerate(steps, start=1):
                 replica.apply(index, step)

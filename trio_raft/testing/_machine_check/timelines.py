@@ -19,7 +19,7 @@ from typing import NamedTuple
 import attrs
 
 from trio_raft._calls.versions import FIRST_VERSION
-from trio_raft._server.machine.versioning import code_of
+from trio_raft._server.machine.host import host_of
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.testing._checks.equality import AnyMachine
 from trio_raft.testing._checks.state_comparison import defines_switch
@@ -69,7 +69,7 @@ TryOut = Callable[[Timeline], Trial]
 def timelines(machine: AnyMachine, encoded: Sequence[bytes], try_out: TryOut) -> list[Timeline]:
     """That of a new cluster comes first.  Raises ConfigurationError for a wrong ``state_version``."""
     steps = [Step(number, data) for number, data in enumerate(encoded, start=1)]
-    version = code_of(machine).announced
+    version = host_of(machine).code().announced
     if version == FIRST_VERSION:
         return [Timeline(steps)]
     if isinstance(machine, ReplicatedSQLite):

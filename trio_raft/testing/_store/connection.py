@@ -15,7 +15,7 @@ from trio_raft import Client, Limits, NoLeader, NotYet, Rejected, Timeouts
 from trio_raft._calls.arguments import Encoded
 from trio_raft._calls.command_encoder import CommandEncoder
 from trio_raft._calls.leader_outcomes import decode_outcome, encode_error
-from trio_raft._calls.machine_types import codecs_of_store
+from trio_raft._calls.machine_types import codecs_for_client
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._client.client import LARGEST_COMMAND
 from trio_raft._errors import error_text
@@ -27,7 +27,7 @@ from trio_raft.store._client.renewal import HeldLeases
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
-from trio_raft.store._machine.machine import class_for_clients
+from trio_raft.store._store_machine import class_for_clients
 from trio_raft.testing._store.server import Server
 from trio_raft.testing._store.skipping import tell_former_holders
 
@@ -51,7 +51,7 @@ class Connection(Client[Any]):
 
     def __init__(self, server: Server, timeouts: Timeouts, machine: Any) -> None:
         self._server, self._outage = server, server.outage
-        self._codecs = codecs_of_store(StoreMachine if machine is None else class_for_clients(machine))
+        self._codecs = codecs_for_client(StoreMachine if machine is None else class_for_clients(machine))
         self._run_blocking = _in_place
         self._encoder = CommandEncoder(self._codecs.commands, TrioClock(), timeouts, most_bytes=LARGEST_COMMAND)
         if machine is not None:

@@ -16,8 +16,8 @@ from trio_raft._client.outage import Outage
 from trio_raft._runtime.environment import TrioClock, unix_time
 from trio_raft._runtime.topics import applying, listeners
 from trio_raft._server.machine.hooks import expire_of
+from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import machine_failure
-from trio_raft._server.machine.versioning import code_of
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.annotations import signature_of
 from trio_raft.store import StoreMachine
@@ -69,7 +69,7 @@ class Server:
     def add_machine(self, own: StateMachine[Any, Any]) -> None:
         """The store may have state and waiters by now, so its own calls go on to use the first machine."""
         whole = StoreMachine(own)
-        self._version = code_of(whole).announced
+        self._version = host_of(whole).code().announced
         self._whole = whole
         self._whole._state = self.machine._state  # noqa: SLF001
         self._expire = expire_of(self._whole)

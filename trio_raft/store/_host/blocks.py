@@ -1,14 +1,14 @@
 """The namespaces that an operator has blocked, as the store's machine on this server has them.
 
-The machine does not know who has sent a command.  So the member enforces a block (``roster.py``).
+The machine does not know who has sent a command.  So the member enforces a block (``_server/core/roster.py``).
 """
 
 import logging
 from collections.abc import Callable, Set
 from contextlib import suppress
 
-from trio_raft._calls.machine_types import StoreHooks
 from trio_raft._errors import one_line
+from trio_raft.store._machine.apply import PlainStore
 
 LOGGED_NAMES = 10
 """In one line.  A snapshot may bring thousands."""
@@ -17,27 +17,22 @@ logger = logging.getLogger("trio_raft.node")
 
 
 class Blocks:
-    """Empty for any other machine."""
+    """Of one member."""
 
-    def __init__(self, node_id: str, last_applied: Callable[[], int]) -> None:
+    def __init__(self, store: PlainStore, node_id: str, last_applied: Callable[[], int]) -> None:
+        self._store = store
         self._node_id = node_id
         self._last_applied = last_applied
-        self._store: StoreHooks | None = None
         self._blocked = frozenset[str]()
         """After the last applied entry.  The machine's own may be half restored."""
-
-    def use(self, store: StoreHooks) -> None:
-        self._store = store
         self.note_applied()
 
     def is_blocked(self, namespace: str) -> bool:
         return namespace in self._blocked
 
     def note_applied(self) -> None:
-        if self._store is None:
-            return
         before = self._blocked
-        self._blocked = self._store._blocked_namespaces()  # noqa: SLF001
+        self._blocked = self._store._state.namespaces.blocked
         if self._blocked is not before:
             self._log("blocks", self._blocked - before)
             self._log("no longer blocks", before - self._blocked)

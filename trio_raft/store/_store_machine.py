@@ -2,13 +2,13 @@
 
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
-from trio_raft import ConfigurationError, Snapshots, StateMachine
-from trio_raft._guest import CalendarReading, Guest, GuestT, StoreHooks, declarations
+from trio_raft import ConfigurationError, StateMachine
+from trio_raft._guest import Guest, GuestT, MachineKind, declarations
 from trio_raft.store._format import commands_v4 as v4
-from trio_raft.store._format.commands_v1 import Answer, StoreWatchV1
+from trio_raft.store._format.commands_v1 import Answer
 from trio_raft.store._format.own import OwnMachineCommand, OwnMachineQuery
+from trio_raft.store._host.host import StoreHost, StoreWithOwnHost
 from trio_raft.store._machine.apply import PlainStore
-from trio_raft.store._machine.snapshot_timing import replay_seconds
 from trio_raft.store._machine.with_own import StoreWithOwn
 
 if TYPE_CHECKING:
@@ -20,22 +20,19 @@ else:
     OwnT = TypeVar("OwnT")
     OwnT_co = TypeVar("OwnT_co", covariant=True)
 
-_DIGEST_VERSION = 2
-
 _classes: dict[type[Any], list[tuple[dict[str, Any], type["StoreMachine"]]]] = {}
 """By the class of the own machine.  The simulator compares only machines of the same class."""
 
 
-class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
+class StoreMachine(PlainStore, MachineKind, Generic[OwnT_co]):
     """The replicated state of a store.  You need it only for ``open_node`` and the simulator: see ``use_store``.
 
     ``machine``: your own state machine, as for ``open_store``.
     """
 
-    _clients_follow_restores = True
+    _raft_clients_share_codecs = True
+    _raft_clients_follow_restores = True
     """Callers learn what a restore has lost from HistoryGone, LeaseLost and Conflict."""
-    _digest_version = _DIGEST_VERSION
-    _command_after_restore = v4.StoreRestoredV4()
 
     own: OwnT_co
     """That machine, if there is one."""
@@ -50,36 +47,11 @@ class StoreMachine(PlainStore, StoreHooks, Generic[OwnT_co]):
             raise TypeError("a subclass of StoreMachine takes no machine")
         super().__init__()
 
-    def _question_after(self, question: Any, answer: Any) -> object:
-        if type(question) is not StoreWatchV1:
-            return None
-        reached = answer[0]
-        return StoreWatchV1(question.prefix, reached, wait=True)
-
-    def _blocked_namespaces(self) -> frozenset[str]:
-        return self._state.namespaces.blocked
-
-    def _knows_namespace(self, namespace: str) -> bool:
-        return namespace in self._state.namespaces.known
-
-    def _housekeeping_command(self, namespaces: list[str]) -> object:
-        return v4.StoreNamespacesV4(namespaces)
-
-    def _read_calendar(self, time: float, term: int) -> CalendarReading | None:
-        schedules = self._state.schedules
-        calendar = schedules.calendar
-        if calendar.is_log_time and not schedules.has_cron:
-            return None
-        return CalendarReading(calendar.offset_at(time), calendar.rate, calendar.in_term(term, time).is_in_doubt)
-
-    def _calendar_command(self, term: int, offset: float, rate: float) -> object:
-        return v4.StoreCalendarV4(term, offset, rate)
-
-    def _is_plain_store(self) -> bool:
-        return type(self) is StoreMachine
-
-    def _store_replay_seconds(self, settings: Snapshots) -> float:
-        return replay_seconds(settings)
+    def _raft_host(self) -> StoreHost:
+        store: PlainStore = self
+        if isinstance(store, StoreWithOwn):
+            return StoreWithOwnHost(store)
+        return StoreHost(store, has_own_code=type(self) is not StoreMachine)
 
 
 def _declared(own: Any) -> dict[str, Any]:
@@ -112,10 +84,9 @@ def _attributes_for(own: StateMachine[Any, Any]) -> dict[str, Any]:
     if not guest.has_snapshots:
         attributes["snapshot"] = StateMachine.snapshot  # pyright: ignore[reportUnknownMemberType]
     attributes["runs_in_thread"] = own.runs_in_thread
-    # These change with either machine.  A snapshot has the store's format, from the instance.
+    # It changes with either machine.  A snapshot has the store's format, from the instance.
     own_part = 1000 * (guest.latest_version + 1)
     attributes["state_version"] = own_part + StoreMachine.state_version
-    attributes["_digest_version"] = 1000 * (guest.compared_version + 1) + _DIGEST_VERSION
     if type(own).__eq__ is object.__eq__:
         attributes["__eq__"] = object.__eq__  # The simulator then compares the attributes of the own machine.
     return attributes

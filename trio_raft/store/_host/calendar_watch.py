@@ -1,7 +1,7 @@
 """Keeping a store's calendar on the members' wall clocks (``store/_machine/calendar.py``).
 
 The leader compares the two in each heartbeat interval.  The calendar is right while it lies between the earliest and
-the latest date that a majority vouches for, as in ``log_time.py``.  So one wrong clock among three changes nothing.
+the latest date that a majority vouches for, as for log time.  So one wrong clock among three changes nothing.
 
     the leader finds                                              and then
     the calendar wrong, by the same amount for PATIENCE_SECONDS   sets it to the nearest such date
@@ -13,8 +13,7 @@ the latest date that a majority vouches for, as in ``log_time.py``.  So one wron
 import math
 from typing import NamedTuple
 
-from trio_raft._calls.machine_types import CalendarReading
-from trio_raft._server.core.log_time import SLEW
+from trio_raft._guest import SLEW
 
 TOLERANCE = 0.5
 """Seconds by which the calendar may be wrong."""
@@ -32,6 +31,17 @@ class Dates(NamedTuple):
     log_time: float
     earliest: float
     latest: float
+
+
+class CalendarReading(NamedTuple):
+    """How the calendar stands to log time."""
+
+    offset: float
+    """Seconds by which it is ahead."""
+    rate: float
+    """Its seconds in one second of log time."""
+    is_in_doubt: bool
+    """Does the store wait for this leader to set it?"""
 
 
 class Setting(NamedTuple):

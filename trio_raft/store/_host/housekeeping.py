@@ -6,16 +6,20 @@ leader, it also corrects the calendar (``calendar_watch.py``).
 The leader refuses both while a member runs an earlier version.  No caller is told of that, and this server tries again.
 """
 
-from collections.abc import Awaitable, Callable
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING
 
 import trio
 
-from trio_raft._calls.machine_types import StoreHooks
-from trio_raft._errors import RaftError
-from trio_raft._runtime.environment import Clock
-from trio_raft._server.core.calendar_watch import CalendarWatch, Dates
+from trio_raft import RaftError
+from trio_raft._guest import Propose, seconds_of
+from trio_raft.store._format import commands_v4 as v4
+from trio_raft.store._host.calendar_watch import CalendarReading, CalendarWatch, Dates
+from trio_raft.store._machine.apply import PlainStore
+
+if TYPE_CHECKING:
+    from trio_raft._server.core.leadership import Leadership
+    from trio_raft._server.core.server import Server
 
 PAUSE_SECONDS = 2.0
 """After a command has failed."""
@@ -29,19 +33,20 @@ NAMES_AT_ONCE = 50
 MOST_NAMES = 10_000
 """That wait to be told."""
 
-Propose = Callable[[Any], Awaitable[object]]
-
 
 class Housekeeping:
-    """Does nothing for any other machine."""
+    """Of one member.  It reads the state on the event loop, also while the machine's thread applies or restores."""
 
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._store: StoreHooks | None = None
+    def __init__(self, store: PlainStore, server: "Server") -> None:
+        self._store = store
+        self._server = server
+        self._clock = server.environment.clock
         self._names: dict[str, None] = {}
         """Those to tell, as an ordered set."""
         self._has_failed = False
         """Has the last command?"""
+        self._watch = CalendarWatch()
+        self._watched_term = 0
         self._correction: object = None
         """The command for the calendar that waits or is under way."""
         self.is_calendar_wrong = False
@@ -49,16 +54,9 @@ class Housekeeping:
         self._idle_lot = trio.lowlevel.ParkingLot()
         self._tried_lot = trio.lowlevel.ParkingLot()
 
-    def use(self, store: StoreHooks) -> None:
-        self._store = store
-
-    @property
-    def has_store(self) -> bool:
-        return self._store is not None
-
     def note_writer(self, namespace: str) -> None:
         """A client that is limited to this namespace writes."""
-        if self._store is None or self._store._knows_namespace(namespace):  # noqa: SLF001
+        if namespace in self._store._state.namespaces.known:
             return
         if len(self._names) < MOST_NAMES:
             self._names[namespace] = None
@@ -73,18 +71,33 @@ class Housekeeping:
             while namespace in self._names and not self._has_failed:
                 await self._tried_lot.park()
 
-    def check_calendar(self, watch: CalendarWatch, dates: Dates, term: int) -> None:
-        """For a leader whose machine has applied the entries of earlier terms."""
-        if self._store is None or self._correction is not None:
-            return
-        setting = watch.correction(self._store._read_calendar(dates.log_time, term), dates)  # noqa: SLF001
+    def check_calendar(self, leadership: "Leadership") -> None:
+        """The leader calls this once per heartbeat interval."""
+        server = self._server
+        is_current = server.state.last_applied >= leadership.no_op_index
+        if is_current and server.knows_log_time(leadership) and leadership.time and self._correction is None:
+            self._compare(Dates(seconds_of(leadership.time), *server.log_clock.dates), leadership.term)
+
+    def _compare(self, dates: Dates, term: int) -> None:
+        if term != self._watched_term:
+            self._watched_term = term
+            self._watch = CalendarWatch()
+        setting = self._watch.correction(self._read_calendar(dates.log_time, term), dates)
         if setting is None:
             self.is_calendar_wrong = False
             return
-        self._correction = self._store._calendar_command(term, setting.offset, setting.rate)  # noqa: SLF001
+        self._correction = v4.StoreCalendarV4(term, setting.offset, setting.rate)
         self._idle_lot.unpark_all()
 
-    async def run(self, store: StoreHooks, propose: Propose) -> None:
+    def _read_calendar(self, time: float, term: int) -> CalendarReading | None:
+        """At this log time.  None if the store has no use for it."""
+        schedules = self._store._state.schedules
+        calendar = schedules.calendar
+        if calendar.is_log_time and not schedules.has_cron:
+            return None
+        return CalendarReading(calendar.offset_at(time), calendar.rate, calendar.in_term(term, time).is_in_doubt)
+
+    async def run(self, propose: Propose) -> None:
         """Until cancelled."""
         while True:
             while not self._names and self._correction is None:
@@ -92,7 +105,7 @@ class Housekeeping:
             if self._correction is not None:
                 await self._correct_calendar(propose)
             if self._names:
-                await self._tell_names(store, propose)
+                await self._tell_names(propose)
 
     async def _correct_calendar(self, propose: Propose) -> None:
         try:
@@ -105,10 +118,10 @@ class Housekeeping:
             await self._clock.sleep(PAUSE_SECONDS)
         self._correction = None
 
-    async def _tell_names(self, store: StoreHooks, propose: Propose) -> None:
+    async def _tell_names(self, propose: Propose) -> None:
         names = list(islice(self._names, NAMES_AT_ONCE))
         try:
-            await propose(store._housekeeping_command(names))  # noqa: SLF001
+            await propose(v4.StoreNamespacesV4(names))
         except Exception:  # The ``check`` of a subclass may raise anything.
             self._has_failed = True
             self._tried_lot.unpark_all()

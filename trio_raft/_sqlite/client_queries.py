@@ -1,4 +1,4 @@
-"""Answering the queries of a client from a database, where one may take long (``core/database_reads.py``).
+"""Answering the queries of a client from a database, where one may take long (``reads.py``).
 
     a query is   shown by          until
     new          ``_new``          it has its read index: *queued*
@@ -22,12 +22,12 @@ import trio
 from trio_raft._calls.machine_types import CallCodecs
 from trio_raft._errors import NotYet
 from trio_raft._runtime.environment import QUERIES_AT_ONCE
-from trio_raft._server.core.database_reads import DatabaseReads
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.waiters import Waiter
 from trio_raft._server.requests.bounds import Bounds
 from trio_raft._server.requests.client_connection import NOT_HERE, NOWHERE, Connection
 from trio_raft._server.requests.client_queries import ClientQuery, Outcome, Queries, SharedAnswers
+from trio_raft._sqlite.reads import DatabaseReads
 from trio_raft._types.messages import WAITS, Reply
 
 
@@ -37,9 +37,9 @@ class DatabaseQueries(Queries):
     def __init__(
         self,
         server: Server,
+        reads: DatabaseReads,
         codecs: CallCodecs,
         connection: Connection,
-        reads: DatabaseReads,
         bounds: Bounds,
         shared: SharedAnswers,
         nursery: trio.Nursery,

@@ -1,4 +1,4 @@
-"""Reads of a database (``DatabaseHooks``).  They run in threads of their own, beside the commands and each other.
+"""Reads of a database.  They run in threads of their own, beside the commands and each other.
 
 A query may raise ``NotYet`` for a state that a command has changed since.  Its notification then found no waiter.  So
 if commands were applied meanwhile, the query runs once more, and this time a waiter listens for its topics (Q6).
@@ -6,17 +6,17 @@ if commands were applied meanwhile, the query runs once more, and this time a wa
 House rule: a read whose caller is gone is interrupted.  It counts for ``Worker.QUERY`` until its thread returns.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 import trio
 
-from trio_raft._calls.database_hooks import DatabaseHooks
+from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._errors import DESCRIPTOR_ADVICE, NotYet
-from trio_raft._rules.state import State
-from trio_raft._runtime.environment import Environment, Worker
-from trio_raft._server.core.log_time import LogClock
-from trio_raft._server.core.waiters import Waiter, Waiters
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.waiters import Waiter
+from trio_raft._sqlite.readers import QueryRun
 from trio_raft._types.entry import seconds_of
 
 T = TypeVar("T")
@@ -30,24 +30,17 @@ _CLOSED = "the node was closed before the database answered"
 class DatabaseReads:
     """Of one server."""
 
-    def __init__(
-        self,
-        database: DatabaseHooks,
-        state: State,
-        waiters: Waiters,
-        log_clock: LogClock,
-        environment: Environment,
-        wait_for_tables: Callable[[], Awaitable[None]],
-    ) -> None:
-        self._database = database
-        self._state = state
-        self._waiters = waiters
-        self._log_clock = log_clock
-        self._environment = environment
-        self._wait_for_tables = wait_for_tables
+    def __init__(self, server: Server, begin: Callable[[float], QueryRun]) -> None:
+        """``begin`` makes a read at this log time."""
+        self._server = server
+        self._begin = begin
+        self._state = server.state
+        self._waiters = server.waiters
+        self._log_clock = server.log_clock
+        self._environment = server.environment
         self._is_closed = False
         self._callers: dict[trio.CancelScope, None] = {}
-        waiters.keeps_every_topic = True
+        server.waiters.keeps_every_topic = True
 
     async def call(self, function: Callable[[Any], T]) -> T:
         """Call the function with a read-only machine, which has at least the state of ``last_applied``.
@@ -57,7 +50,7 @@ class DatabaseReads:
 
         Cancelled: the function is interrupted, but may still run.
         """
-        await self._wait_for_tables()
+        await _wait_for_first_switch(self._server)
         state, waiters = self._state, self._waiters
         listener = Waiter((), _ignore)
         try:
@@ -88,7 +81,7 @@ class DatabaseReads:
     async def _call_once(self, function: Callable[[Any], T]) -> T:
         if self._is_closed:
             raise trio.ClosedResourceError(_CLOSED)
-        read = self._database._raft_read(self._log_time())  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        read = self._begin(self._log_time())
         scope = trio.CancelScope()
         self._callers[scope] = None
         with scope:
@@ -101,10 +94,6 @@ class DatabaseReads:
                 del self._callers[scope]
         raise trio.ClosedResourceError(_CLOSED)
 
-    def is_blank(self) -> bool:
-        """Has the database never had a table of the program?"""
-        return self._database._raft_is_blank()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
-
     def _log_time(self) -> float:
         """In seconds since 1970.  A follower's estimate may be behind the entries that it has applied."""
         estimate = sum(self._log_clock.last_known()) or self._environment.clock.wall_time()
@@ -115,6 +104,23 @@ class DatabaseReads:
         self._is_closed = True
         for scope in self._callers:
             scope.cancel()
+
+
+async def _wait_for_first_switch(server: Server) -> None:
+    """Hold a read of a new cluster back, like a command, because a database has no tables before that switch.
+
+    Takes at most two heartbeat timeouts: while a member is missing, no switch comes.  This may be no checkpoint.
+    """
+    if _may_precede_first_switch(server):
+        with server.environment.clock.move_on_after(2 * server.config.timeouts.heartbeat_timeout):
+            while _may_precede_first_switch(server) and not server.closed:
+                await server.change_lot.park()
+
+
+def _may_precede_first_switch(server: Server) -> bool:
+    state, versions = server.state, server.versions
+    is_new = state.last_applied <= state.current_term  # Before it, the log has one no-op for each term at most.
+    return is_new and versions.at(state.last_applied) == FIRST_VERSION < versions.code.announced
 
 
 def _ignore(_problem: Exception | None) -> None:

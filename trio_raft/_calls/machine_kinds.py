@@ -1,0 +1,32 @@
+"""The kinds of state machines that this package defines: the store, replicated classes and databases.
+
+House rule: ``kind_of`` is the only test for a kind in the engine and the client.  A node then asks the machine's host
+(``_server/machine/host.py``).  A client has only the class, and reads the attributes below.
+"""
+
+from typing import Any, ClassVar
+
+
+class MachineKind:
+    """Their base class.  Its own values hold for a plain ``StateMachine``.
+
+    Programs subclass those machines, so the names are private.
+    """
+
+    __slots__ = ()
+
+    _raft_query_types: ClassVar[Any] = None
+    """Of its questions and answers; None if the annotations of ``query`` say them."""
+    _raft_clients_share_codecs: ClassVar[bool] = False
+    """Do all clients in a process use the same ones, because building them costs far more than a connection?"""
+    _raft_clients_follow_restores: ClassVar[bool] = False
+    """May a client go on with a cluster that was restored from a backup?  Only if its callers notice lost writes."""
+
+    def _raft_host(self) -> Any:
+        """A new ``MachineHost`` for this machine; None for the usual one."""
+
+
+def kind_of(machine: object) -> type[MachineKind]:
+    """The class of such a machine, or ``MachineKind`` for any other.  ``machine`` may be a class itself."""
+    cls = machine if isinstance(machine, type) else type(machine)
+    return cls if issubclass(cls, MachineKind) else MachineKind

@@ -1,0 +1,81 @@
+"""What a node does for a replicated class.  Above all, it refuses one that would break the stored data (C8).
+
+The node keeps an outline of the class in its notes.  If that has changed, it decodes its snapshot and its log once,
+before it serves.  So a method or an attribute may go as soon as no stored data has it, and not before.
+"""
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, cast
+
+from trio_raft._classes import evolution, snapshots
+from trio_raft._classes.declaration import Declaration
+from trio_raft._errors import ConfigurationError, RaftError
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.machine.host import MachineHost
+from trio_raft.abc import Committed, StateMachine
+
+if TYPE_CHECKING:
+    from trio_raft._server.core.notes import Notes
+    from trio_raft._server.machine.stored_data import StoredData
+
+
+class ClassHost(MachineHost):
+    """Of a ``Replicated``."""
+
+    def __init__(self, machine: StateMachine[Any, Any], declaration: Declaration) -> None:
+        super().__init__(machine)
+        self._declaration = declaration
+
+    def require_new(self) -> None:
+        state = vars(self.machine)
+        for name, attribute in self._declaration.attributes.items():
+            if not attribute.is_default(state[name]):
+                raise ConfigurationError(
+                    "",
+                    f"{attribute.title} does not have its default, so this replica would differ from the others. Pass "
+                    f"a new instance, and change its state only by commands",
+                )
+
+    async def require_readable(self, stored: "StoredData") -> None:
+        notes = stored.notes("class")
+        earlier = await stored.run_blocking(Worker.JOURNAL, _read_outline, notes)
+        outline = evolution.outline_of(self._declaration, earlier)
+        if outline == earlier:
+            return
+        try:
+            has_commands = await stored.decode_log()
+            await stored.read_snapshot(self._require_restorable)
+            if not has_commands and stored.snapshot is None:
+                outline = evolution.outline_of(self._declaration, b"")
+            elif earlier:
+                evolution.require_same_defaults(self._declaration, earlier)
+        except ValueError as error:
+            problem = f"{type(self.machine).__name__} does not fit the stored data, which was left as it is: {error}"
+            raise ConfigurationError("", problem) from None
+        with suppress(RaftError):  # Then the next start checks again.
+            await stored.run_blocking(Worker.JOURNAL, notes.replace, [outline])
+
+    def _require_restorable(self, pieces: Iterable[bytes]) -> None:
+        """Raises ValueError if ``restore`` would fail on this snapshot."""
+        snapshots.read(self._declaration.name, self._declaration.attributes, pieces)
+
+    @contextmanager
+    def during(self, entry: Committed[None]) -> Iterator[None]:
+        """The methods see the entry."""
+        object.__setattr__(self.machine, "_raft_entry", entry)
+        try:
+            yield
+        finally:
+            object.__setattr__(self.machine, "_raft_entry", None)
+
+    def digest_version(self) -> int:
+        """The digests of a class hold for all its versions."""
+        return 0
+
+
+def _read_outline(notes: "Notes") -> bytes:
+    with suppress(RaftError, ValueError):
+        [outline] = notes.read()
+        return cast("bytes", outline)
+    return b""

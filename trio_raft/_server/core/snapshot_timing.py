@@ -1,0 +1,55 @@
+"""When the next snapshot is due: by the entries since the newest one, by their bytes, or by the time that they took."""
+
+import math
+
+from trio_raft._settings.config import Snapshots
+
+_DEFAULT_BYTES = Snapshots().threshold_bytes
+
+
+class SnapshotTiming:
+    """Of one server."""
+
+    def __init__(self, settings: Snapshots) -> None:
+        self._settings = settings
+        self.entries = 0
+        """Applied since the newest snapshot was taken or installed."""
+        self.size = 0
+        """Bytes of these entries."""
+        self.seconds = 0.0
+        """How long they took to apply, and so about how long a start would replay them."""
+        self.replay_seconds = math.inf
+        """The threshold for that time.  The machine's host may set one."""
+        self.spaces_small_snapshots = False
+        """Do the thresholds also grow with a snapshot below the default ``threshold_bytes``?  The host may set this.
+        Other machines may rely on low thresholds, as for a short replay."""
+
+    def count(self, entries: int, size: int, seconds: float) -> None:
+        self.entries += entries
+        self.size += size
+        self.seconds += seconds
+
+    def count_anew(self) -> None:
+        """A snapshot holds all that was applied so far."""
+        self.entries = 0
+        self.size = 0
+        self.seconds = 0.0
+
+    def has_enough(self, newest_size: int) -> bool:
+        """Have enough entries or bytes been applied after a snapshot of so many bytes?"""
+        settings = self._settings
+        spacing = self._spacing(newest_size)
+        has_entries = 0 < settings.threshold_entries * spacing <= self.entries
+        return has_entries or 0 < settings.threshold_bytes * spacing <= self.size
+
+    def _spacing(self, newest_size: int) -> float:
+        """Both thresholds grow by this factor, or a growing state would be written a quadratic number of times."""
+        size = self._settings.threshold_bytes or _DEFAULT_BYTES
+        if not self.spaces_small_snapshots:
+            size = max(size, _DEFAULT_BYTES)
+        return max(1.0, newest_size / size)
+
+    @property
+    def replay_is_long(self) -> bool:
+        """Has applying taken long enough?"""
+        return self.seconds >= self.replay_seconds

@@ -1,0 +1,232 @@
+"""The seam between the engine and a kind of state machine.
+
+The engine calls the public methods of ``StateMachine`` itself.  For all else it asks the machine's *host*, which
+``open_node`` chooses once.  ``MachineHost`` suits a plain machine.  The other kinds override it, in
+``_classes/host.py``, ``_sqlite/host.py`` and ``store/_host/``.
+
+The simulator and ``check_machine`` use a host without a node, so that they treat a machine as a node does.
+
+House rule: clients load this module with their machine's class, so it imports no part of the server.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from trio_raft._calls.machine_kinds import kind_of
+from trio_raft._calls.machine_types import latest_state_version
+from trio_raft._calls.versions import FIRST_VERSION, Code
+from trio_raft._errors import ConfigurationError
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.machine.hooks import defines_both, expire_of, hooks_of
+from trio_raft._types.entry import LogIndex, Term
+from trio_raft.abc import Committed, StateMachine
+
+if TYPE_CHECKING:
+    from trio_raft._server.core.leadership import Leadership
+    from trio_raft._server.core.machine_thread import MachineThread
+    from trio_raft._server.core.server import Server
+    from trio_raft._server.machine.stored_data import Claim, StoredData
+
+T = TypeVar("T")
+
+LAST_VERSION = (1 << 63) - 1
+
+ExtraTask = tuple[str, Callable[[], Awaitable[None]]]
+"""The name and the function of a task that only some nodes have."""
+
+Propose = Callable[[Any], Awaitable[object]]
+
+
+def host_of(machine: StateMachine[Any, Any]) -> "MachineHost":
+    """A new host for this machine.  Never raises."""
+    host: MachineHost | None = kind_of(machine)._raft_host(cast("Any", machine))  # noqa: SLF001
+    return host or MachineHost(machine)
+
+
+class MachineHost:
+    """Of one machine.  Its methods run on the event loop, unless they say otherwise."""
+
+    def __init__(self, machine: StateMachine[Any, Any]) -> None:
+        self.machine = machine
+
+    # ------------------------------------------------------------------------------------ the start and the end
+
+    may_block_loop = False
+    """May the event loop wait a moment for the machine's thread, if its calls are quick (``_runtime/threads.py``)?"""
+    may_end_at_placeholder = False
+    """May ``applied_index`` name an entry that a recovery has lost?  Then ``claim`` must refuse a state from before."""
+    workers: Sequence[Worker] = ()
+    """Further threads for which closing waits."""
+    command_after_restore: object = None
+    """The first command of a restored or recovered cluster, if any.  It is applied before anything expires there."""
+
+    @property
+    def machines(self) -> list[StateMachine[Any, Any]]:
+        """The machine, and each that it runs inside itself."""
+        return [self.machine]
+
+    def require_new(self) -> None:
+        """Raises ConfigurationError if the program has changed the state before a node got it."""
+
+    async def claim(self, claim: "Claim", in_thread: Callable[[Callable[[], None]], Awaitable[None]]) -> None:
+        """The directory is locked, and ``applied_index`` comes next.  Raises what ``open_node`` may raise."""
+
+    async def require_readable(self, stored: "StoredData") -> None:
+        """Raises ConfigurationError if the machine does not fit the stored data, and the errors of reading."""
+
+    def attach(self, server: "Server") -> None:
+        """The server is made, and none of its tasks runs yet."""
+
+    def tasks(self, propose: Propose) -> list[ExtraTask]:
+        """They run until the node closes."""
+        return []
+
+    def detach(self) -> None:
+        """The server is closed: end every wait."""
+
+    def release(self) -> None:
+        """After ``node_closed``, where that was called, and also if it has raised."""
+
+    # ------------------------------------------------------------------------------------ applying entries
+
+    gather_seconds = 0.0
+    """So long, a follower without callers lets entries gather between two batches in the machine's thread."""
+
+    def batch(self) -> AbstractContextManager[None]:
+        """The machine's thread applies entries in the block.  Its end raises StorageError."""
+        return nullcontext()
+
+    def reach(self, index: LogIndex) -> None:
+        """In such a batch: the state is that of this entry.  Raises StorageError."""
+
+    def note_applied(self) -> None:
+        """``last_applied`` has risen."""
+
+    def during(self, entry: Committed[None]) -> AbstractContextManager[None]:
+        """The block calls ``expire`` or ``switch_version`` for this entry."""
+        return nullcontext()
+
+    def expire(self, time: float, index: LogIndex, term: Term) -> None:
+        """Runs where the machine is called.  Raises what the machine raises."""
+        with self.during(Committed(index, term, None, time, self.machine.state_version)):
+            self._expire(time, index, term)
+
+    @cached_property
+    def _expire(self) -> Callable[[float, LogIndex, Term], None]:
+        return expire_of(self.machine)
+
+    def is_fault_of_storage(self, error: Exception) -> bool:
+        """Did a call of the machine raise this because of its disk, and not of the program's code?"""
+        return False
+
+    # ------------------------------------------------------------------------------------ versions
+
+    needs_snapshot_after_switch = True
+    """If it has migrated: an earlier release passes over the switch, and only a snapshot keeps it from starting."""
+    knows_second_format = False
+    """Shall the leader put that format into a switch, once all members know it?"""
+
+    def code(self) -> Code:
+        """A machine with ``switch_version`` announces the version of its class, and any other that of its instance.
+
+        Raises ConfigurationError.
+        """
+        machine = self.machine
+        check_state_version(machine)
+        latest = int(latest_state_version(machine))  # It may be a member of an IntEnum.
+        migrates = hooks_of(machine).switch_version
+        announced = latest if migrates else int(machine.state_version)
+        return Code(type(machine).__name__, announced, latest, latest, migrates)
+
+    def set_version(self, version: int) -> None:
+        """Its state is of this version in force: at the start, and around a restore."""
+        if hooks_of(self.machine).switch_version:
+            object.__setattr__(self.machine, "state_version", version)  # It may be frozen.
+
+    def switch_version(self, entry: Committed[None]) -> None:
+        """The cluster switches to a higher version.  Runs where the machine is called, and raises what it raises."""
+        if hooks_of(self.machine).switch_version:
+            with self.during(entry):
+                self.machine.switch_version(entry)
+            self.set_version(entry.version)
+
+    def take_second_format(self, entry: Committed[None]) -> None:
+        """Its rules hold after this entry.  Runs where the machine is called.  Raises StorageError."""
+
+    def needs_first_switch(self) -> bool:
+        """Is the machine of no use before it?  Then the leader holds commands back, however long that takes."""
+        return False
+
+    def record_of(self, version: int) -> bytes:
+        """The data of a no-op entry that a leader appends when it has switched to this version; empty for none."""
+        return b""
+
+    def check_record(self, record: bytes) -> None:
+        """For each entry that is no command and no new switch.  Raises ValueError if the machine must stop there."""
+
+    # ------------------------------------------------------------------------------------ snapshots and digests
+
+    restores_only = False
+    """Does it take no snapshots, but restore those that exist?"""
+
+    def takes_snapshots(self) -> bool:
+        """Raises ConfigurationError if the machine defines only one of ``snapshot`` and ``restore``."""
+        return not self.restores_only and defines_both(self.machine, "snapshot", "restore")
+
+    def guest_version(self) -> int:
+        """``SnapshotMeta.guest_version`` of a snapshot that is taken now."""
+        return FIRST_VERSION
+
+    def digest_version(self) -> int:
+        """Members compare their digests only if this is equal."""
+        return latest_state_version(self.machine)
+
+    # ------------------------------------------------------------------------------------ reads and clients
+
+    client_queries: Callable[..., Any] | None = None
+    """Makes the ``Queries`` of one client, in place of the usual ones (``requests/client_service.py``)."""
+
+    def read(self, thread: "MachineThread", function: Callable[[Any], T]) -> Awaitable[T]:
+        """Call the function with a machine that runs in a thread, and has at least the state of ``last_applied``."""
+        return thread.call(function, self.machine)
+
+    def question_after(self, question: Any, answer: Any) -> object:
+        """For a query that stays open: what its client would ask next, or None.  Runs where the machine is called."""
+
+    def is_blocked(self, namespace: str) -> bool:
+        """Must this member refuse the clients that are limited to the namespace (A8)?"""
+        return False
+
+    def note_writer(self, namespace: str) -> None:
+        """A client that is limited to this namespace writes."""
+
+    # ------------------------------------------------------------------------------------ the leader and the status
+
+    def look(self, leadership: "Leadership") -> None:
+        """The leader calls this once per heartbeat interval."""
+
+    def format_in_force(self) -> int:
+        """Of the machine's own commands and snapshots, for the status; 0 if it has no formats."""
+        return 0
+
+    def skew_advice(self) -> str:
+        """Further sentences for the operator, when log time differs from the wall clocks."""
+        return ""
+
+
+def check_state_version(machine: StateMachine[Any, Any]) -> None:
+    """Raises ConfigurationError."""
+    name = type(machine).__name__
+    version = cast("object", machine.state_version)
+    if not isinstance(version, int) or isinstance(version, bool) or not FIRST_VERSION <= version <= LAST_VERSION:
+        problem = f"{name}.state_version is {version!r:.100}, but must be a positive integer"
+        raise ConfigurationError("", f"{problem}. The first version is {FIRST_VERSION}")
+    declared = cast("object", type(machine).state_version)
+    if hooks_of(machine).switch_version and not (isinstance(declared, int) and declared >= version):
+        raise ConfigurationError(
+            "",
+            f"{name} defines switch_version, so the node sets the state_version of its instance. Put "
+            f"state_version = {version} into the class statement, as a plain attribute and not as a field",
+        )

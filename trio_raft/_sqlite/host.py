@@ -1,0 +1,147 @@
+"""What a node does for a database: it claims the file, applies entries in transactions, and reads beside them.
+
+After a switch, the leader logs the hash of the migrations that it has run.  A member with edited ones stops there.
+"""
+
+import hashlib
+import json
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from trio_raft._calls.versions import FIRST_VERSION
+from trio_raft._classes.host import ClassHost
+from trio_raft._errors import StorageError
+from trio_raft._log_text import with_log_text
+from trio_raft._runtime.environment import Worker
+from trio_raft._types.entry import LogIndex, Term, no_op_data_in
+from trio_raft.abc import Committed
+
+if TYPE_CHECKING:
+    from trio_raft._server.core.machine_thread import MachineThread
+    from trio_raft._server.core.server import Server
+    from trio_raft._server.machine.stored_data import Claim
+    from trio_raft._sqlite.machine import ReplicatedSQLite
+
+T = TypeVar("T")
+
+_MIGRATIONS = b"migrations "
+"""In a no-op entry.  A version follows, and the hash of the migrations that the leader has run up to it."""
+
+
+class DatabaseHost(ClassHost):
+    """Of a ``ReplicatedSQLite``."""
+
+    may_block_loop = True
+    may_end_at_placeholder = True
+    workers = (Worker.QUERY,)
+    gather_seconds = 0.02
+    """A transaction costs more than a command."""
+    needs_snapshot_after_switch = False
+    """No such release has a database, and a snapshot must not come before the hash of the migrations is checked."""
+    knows_second_format = True
+
+    def __init__(self, machine: "ReplicatedSQLite") -> None:
+        super().__init__(machine, machine.__raft_declaration__)
+        self._machine = machine
+
+    # ------------------------------------------------------------------------------------ the start and the end
+
+    async def claim(self, claim: "Claim", in_thread: Callable[[Callable[[], None]], Awaitable[None]]) -> None:
+        """A file that may be torn is emptied, so that the node builds it again."""
+        await in_thread(partial(self._claim, claim))
+
+    def _claim(self, claim: "Claim") -> None:
+        tried = self._migration_hash(type(self._machine).state_version)
+        self._machine._raft_open().claim(claim, tried, self._call_switch_version)
+
+    def _require_restorable(self, pieces: Iterable[bytes]) -> None:
+        from trio_raft._sqlite.database import contents_of
+
+        contents_of(pieces, type(self._machine).__name__, self._machine.migrations)
+
+    def attach(self, server: "Server") -> None:
+        from trio_raft._sqlite.client_queries import DatabaseQueries
+        from trio_raft._sqlite.reads import DatabaseReads
+
+        self._reads = DatabaseReads(server, self._machine._raft_read)
+        self.client_queries = partial(DatabaseQueries, server, self._reads)
+        server.snapshots.timing.spaces_small_snapshots = True
+
+    def detach(self) -> None:
+        self._reads.close()
+
+    def release(self) -> None:
+        """An override of ``node_closed`` may not have called ours."""
+        self._machine._raft_close()
+
+    # ------------------------------------------------------------------------------------ entries and reads
+
+    def batch(self) -> AbstractContextManager[None]:
+        """Its entries share a transaction."""
+        return self._machine._raft_open().batch()
+
+    def reach(self, index: LogIndex) -> None:
+        self._machine._raft_open().writer.reach(index)
+
+    @contextmanager
+    def during(self, entry: Committed[None]) -> Iterator[None]:
+        with super().during(entry), self._machine._raft_open().hook(entry):
+            yield
+
+    def expire(self, time: float, index: LogIndex, term: Term) -> None:
+        """Repeated while it lacks file descriptors."""
+        from trio_raft._sqlite.descriptors import patiently
+
+        patiently(partial(super().expire, time, index, term))
+
+    def is_fault_of_storage(self, error: Exception) -> bool:
+        return isinstance(error, StorageError)
+
+    def read(self, thread: "MachineThread", function: Callable[[Any], T]) -> Awaitable[T]:  # noqa: ARG002
+        """Not in that thread, but beside it."""
+        return self._reads.call(function)
+
+    # ------------------------------------------------------------------------------------ migrations
+
+    def switch_version(self, entry: Committed[None]) -> None:
+        """Run the migrations up to the entry's version, and the program's ``switch_version``."""
+        self._machine._raft_open().switch(entry, self._call_switch_version)
+        self.set_version(entry.version)
+
+    def _call_switch_version(self, before: int, entry: Committed[None]) -> None:
+        machine = self._machine
+        in_force = machine.state_version
+        object.__setattr__(machine, "state_version", before)
+        try:
+            with super().during(entry):
+                machine.switch_version(entry)
+        finally:
+            object.__setattr__(machine, "state_version", in_force)
+
+    def take_second_format(self, entry: Committed[None]) -> None:
+        self._machine._raft_open().take_second_format(entry)
+
+    def needs_first_switch(self) -> bool:
+        """It does if it has had no table of the program since the node started."""
+        database = self._machine._raft_database
+        return database is not None and database.is_blank
+
+    def record_of(self, version: int) -> bytes:
+        return _MIGRATIONS + b"%d %s" % (version, self._migration_hash(version).encode())
+
+    def check_record(self, record: bytes) -> None:
+        data = no_op_data_in(record)
+        if not data.startswith(_MIGRATIONS):
+            return
+        version = int(data.split()[1])
+        if data != self.record_of(version):
+            name = type(self._machine).__name__
+            problem = f"one of the first {version - FIRST_VERSION} migrations of {name} was edited"
+            advice = "Put back the text that the leader has run, and move this member's database away"
+            raise with_log_text(ValueError(f"{problem}. {advice}"))
+
+    def _migration_hash(self, version: int) -> str:
+        scripts = self._machine.migrations[: version - FIRST_VERSION]
+        return hashlib.sha256(json.dumps(scripts).encode()).hexdigest()

@@ -1,0 +1,114 @@
+"""The hosts of a store, without and with a machine of the program beside it (``_server/machine/host.py``)."""
+
+import math
+from typing import TYPE_CHECKING, Any
+
+import attrs
+
+from trio_raft import Committed, StateMachine
+from trio_raft._guest import FIRST_VERSION, Code, ExtraTask, MachineHost, Propose, latest_state_version
+from trio_raft.store._format import commands_v4 as v4
+from trio_raft.store._format.commands_v1 import StoreWatchV1
+from trio_raft.store._host.blocks import Blocks
+from trio_raft.store._host.housekeeping import Housekeeping
+from trio_raft.store._machine.apply import PlainStore
+from trio_raft.store._machine.snapshot_timing import replay_seconds
+from trio_raft.store._machine.with_own import StoreWithOwn
+
+if TYPE_CHECKING:
+    from trio_raft._server.core.leadership import Leadership
+    from trio_raft._server.core.server import Server
+    from trio_raft._server.machine.stored_data import StoredData
+
+DIGEST_VERSION = 2
+"""It changes only when the digests do."""
+
+
+class StoreHost(MachineHost):
+    """The store's own part has no ``state_version`` that the cluster switches.  Commands change its format."""
+
+    command_after_restore = v4.StoreRestoredV4()
+
+    def __init__(self, store: PlainStore, *, has_own_code: bool) -> None:
+        """``has_own_code``: does the machine have code of the program, which may block the event loop?"""
+        super().__init__(store)
+        self._store = store
+        self._has_own_code = has_own_code
+
+    def attach(self, server: "Server") -> None:
+        server.stalls.has_own_machine = self._has_own_code
+        server.snapshots.timing.replay_seconds = replay_seconds(server.config.snapshots)
+        self._blocks = Blocks(self._store, server.node_id, lambda: server.state.last_applied)
+        self.housekeeping = Housekeeping(self._store, server)
+
+    def tasks(self, propose: Propose) -> list[ExtraTask]:
+        return [("housekeeping", lambda: self.housekeeping.run(propose))]
+
+    def note_applied(self) -> None:
+        self._blocks.note_applied()
+
+    def code(self) -> Code:
+        return Code(type(self.machine).__name__, FIRST_VERSION, math.inf, latest_state_version(self.machine))
+
+    def digest_version(self) -> int:
+        return DIGEST_VERSION
+
+    def question_after(self, question: Any, answer: Any) -> object:
+        if type(question) is not StoreWatchV1:
+            return None
+        reached = answer[0]
+        return StoreWatchV1(question.prefix, reached, wait=True)
+
+    def is_blocked(self, namespace: str) -> bool:
+        return self._blocks.is_blocked(namespace)
+
+    def note_writer(self, namespace: str) -> None:
+        self.housekeeping.note_writer(namespace)
+
+    def look(self, leadership: "Leadership") -> None:
+        self.housekeeping.check_calendar(leadership)
+
+    def format_in_force(self) -> int:
+        return self.machine.state_version
+
+    def skew_advice(self) -> str:
+        if self.housekeeping.is_calendar_wrong:
+            return "Cron is wrong too, until all members run trio_raft 0.6 or later: upgrade them"
+        return "That needs no action. Cron follows the wall clocks within a minute, and repeats no run"
+
+
+class StoreWithOwnHost(StoreHost):
+    """The cluster's version is that of the program's machine, and so are the checks at the start."""
+
+    def __init__(self, store: StoreWithOwn) -> None:
+        super().__init__(store, has_own_code=True)
+        self._with_own = store
+        self._own = store._guest.host
+        # Without snapshots of the own machine, the store still restores those from before it had that machine.
+        self.restores_only = not store._guest.has_snapshots
+
+    @property
+    def machines(self) -> list[StateMachine[Any, Any]]:
+        return [self._own.machine, self.machine]
+
+    def require_new(self) -> None:
+        self._own.require_new()
+
+    async def require_readable(self, stored: "StoredData") -> None:
+        await self._own.require_readable(attrs.evolve(stored, part_of=self._with_own.guest_state))
+
+    def code(self) -> Code:
+        return attrs.evolve(self._own.code(), latest_format=PlainStore.state_version)
+
+    def set_version(self, version: int) -> None:
+        self._with_own.note_version(version)
+
+    def switch_version(self, entry: Committed[None]) -> None:
+        self._with_own.switch_guest(entry)
+
+    def guest_version(self) -> int:
+        return self._with_own.guest_version
+
+    def digest_version(self) -> int:
+        """It changes with either machine."""
+        return 1000 * (self._with_own._guest.digest_version + 1) + DIGEST_VERSION
