@@ -91,7 +91,8 @@ def _filled(outer: Any, inner: Any) -> Hint:
 
 class _Outcomes:
     def __init__(self, result: Any, answer: Any) -> None:
-        self.results, self.answers = OutcomeCodec[Any](result), OutcomeCodec[Any](answer, subject="the answer")
+        self.results = OutcomeCodec[Any](result)
+        self.answers = OutcomeCodec[Any](answer, subject="the answer")
 
 
 class Guest(_Outcomes):
@@ -114,7 +115,8 @@ class Guest(_Outcomes):
         """For a machine that has missed all switches."""
         self.has_snapshots = self.host.takes_snapshots()
         self.has_digest = defines_digest(machine)
-        self.has_check, self.has_node_closed = defines_check(machine), hooks_of(machine).node_closed
+        self.has_check = defines_check(machine)
+        self.has_node_closed = hooks_of(machine).node_closed
         self.has_figures = hooks_of(machine).status_figures
         self.next_expiry = partial(next_expiry_of, machine)
         self.expire: Callable[..., None] = self.host.expire if defines_expiry(machine) else lambda *_: None
@@ -128,9 +130,11 @@ class GuestCalls(_Outcomes):
         self.take_command: Callable[[Any], Any]
         self.take_question: Callable[[Any], Any]
         if isinstance(source, Client):
-            self.take_command, self.take_question = partial(take_command, source), partial(take_question, source)
+            self.take_command = partial(take_command, source)
+            self.take_question = partial(take_question, source)
         else:
-            self.take_command, self.take_question = source._encoder.take, copy_of  # noqa: SLF001
+            self.take_command = source._encoder.take  # noqa: SLF001
+            self.take_question = copy_of
         self._run_blocking = source._run_blocking  # noqa: SLF001
 
     async def for_caller(self, result: Any) -> Any:

@@ -68,7 +68,8 @@ class Client(Generic[MachineT_co]):
     """Of its certificate, if that is limited."""
 
     def __init__(self, members: Members, codecs: CallCodecs) -> None:
-        self._members, self._outage = members, members.outage
+        self._members = members
+        self._outage = members.outage
         self._codecs = codecs
         self._run_blocking = members.run_blocking
         encoder = CommandEncoder(codecs.commands, members.clock, members.timeouts, most_bytes=LARGEST_COMMAND)
@@ -93,7 +94,8 @@ class Client(Generic[MachineT_co]):
             )
 
         # Two, because a session limits how far its commands may get ahead of its oldest one.
-        self._session, self._urgent_session = session(urgent=False), session(urgent=True)
+        self._session = session(urgent=False)
+        self._urgent_session = session(urgent=True)
 
     @overload
     async def propose(
@@ -367,7 +369,8 @@ async def _beside(run: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
     """
     crash: BaseException | None = None
     body_error: BaseException | None = None
-    block, beside = trio.CancelScope(), trio.CancelScope(shield=True)
+    block = trio.CancelScope()
+    beside = trio.CancelScope(shield=True)
 
     async def guarded() -> None:
         nonlocal crash

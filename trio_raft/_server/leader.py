@@ -51,13 +51,15 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
     one more heartbeat interval, but only once for each contact (E10, K2).  It looks in every interval, because it must
     also notice a call that ended just before the lease does.
     """
-    clock, interval = server.environment.clock, server.config.timeouts.heartbeat_interval
+    clock = server.environment.clock
+    interval = server.config.timeouts.heartbeat_interval
     began = clock.now()
     second_look = excused = -math.inf
     tolerated_skew = REPORTED_SKEW
     version_switch = VersionSwitch(server, leadership)
     while server.leadership is leadership:
-        now, contact = clock.now(), max(_quorum_contact(server, leadership), began)
+        now = clock.now()
+        contact = max(_quorum_contact(server, leadership), began)
         due = max(_lease_end(server, contact, is_new=contact == began), second_look)
         if now >= due:
             silence = now - _quorum_contact(server, leadership)
@@ -73,7 +75,8 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
         alarm = min(due, now + interval)
         await clock.sleep_until(alarm)
         if woke_late(clock, alarm, interval=interval) and contact > excused:
-            second_look, excused = clock.now() + interval, contact
+            second_look = clock.now() + interval
+            excused = contact
 
 
 def _lease_end(server: Server, contact: float, *, is_new: bool) -> float:
@@ -92,7 +95,9 @@ def _lease_end(server: Server, contact: float, *, is_new: bool) -> float:
 
 async def _watch_log(server: Server, leadership: Leadership) -> None:
     """Step down when entries wait for too long: to be committed (R14), or to be applied while callers wait (E13)."""
-    clock, state, timeout = server.environment.clock, server.state, server.config.timeouts.replication_stall_timeout
+    clock = server.environment.clock
+    state = server.state
+    timeout = server.config.timeouts.replication_stall_timeout
     interval = server.config.timeouts.heartbeat_interval
     uncommitted_since = unapplied_since = math.inf
     applied_before = state.last_applied
@@ -109,7 +114,8 @@ async def _watch_log(server: Server, leadership: Leadership) -> None:
         uncommitted_since = min(uncommitted_since, now) if state.commit_index < state.log.last_index else math.inf
         stalled_for = now - max(uncommitted_since, _quorum_append_contact(server, leadership))
         if state.last_applied != applied_before or not server.is_behind:
-            applied_before, unapplied_since = state.last_applied, math.inf
+            applied_before = state.last_applied
+            unapplied_since = math.inf
         elif leadership.has_callers:
             # If this caller gives up and others come later, the time goes on.
             unapplied_since = min(unapplied_since, now)
@@ -121,7 +127,9 @@ async def _watch_log(server: Server, leadership: Leadership) -> None:
 
 def _report_stall(server: Server, follower: Follower) -> None:
     """Publish an event when a follower answers heartbeats but stores nothing new, and one when it does again (R15)."""
-    progress, timeouts, last_index = follower.progress, server.config.timeouts, server.state.log.last_index
+    progress = follower.progress
+    timeouts = server.config.timeouts
+    last_index = server.state.log.last_index
     now = server.environment.clock.now()
     follower.behind_since = min(follower.behind_since, now) if progress.match_index < last_index else math.inf
     waits_since = follower.waits_since

@@ -148,7 +148,8 @@ def _begin_restored_cluster(server: Server, codec: CommandCodec[Any], time: LogT
     Nobody leads its first term, and this server is its only member.  A leader could not do this: its first entry
     advances log time, so leases would expire before the command.
     """
-    state, lineage = server.state, server.standing.bootstrap.lineage
+    state = server.state
+    lineage = server.standing.bootstrap.lineage
     command = server.host.command_after_restore
     if command is not None and lineage is not None and 0 < lineage.generation == state.current_term:
         index = LogIndex(state.log.last_index + 1)
@@ -181,7 +182,8 @@ async def recover_notes(
     server: Server, stores: Stores, machine: MachineInfo, *, has_expiry: bool
 ) -> tuple[MachineHistory, MachineNotes | None]:
     """Read a quarantine, vocabularies, the history, and a stored machine's notes.  Raises LogCorrupt, StorageError."""
-    state, run_blocking = server.state, server.environment.run_blocking
+    state = server.state
+    run_blocking = server.environment.run_blocking
     await load_quarantine(server, stores.log, stores.directory)
     server.vocabularies.use(server.host.machine)
     if server.vocabularies.is_used:

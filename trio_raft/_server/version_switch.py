@@ -46,7 +46,8 @@ class VersionSwitch:
 
     def look(self) -> None:
         """Call this once per heartbeat interval."""
-        server, leadership = self._server, self._leadership
+        server = self._server
+        leadership = self._leadership
         knows_format = server.host.knows_second_format
         if server.versions.code.announced == FIRST_VERSION and not knows_format:
             return
@@ -80,7 +81,8 @@ class VersionSwitch:
             self._recorded = version
 
     def _may_append(self) -> bool:
-        server, leadership = self._server, self._leadership
+        server = self._server
+        leadership = self._leadership
         return leadership.transfer is None and server.journal.full is None and server.knows_log_time(leadership)
 
     def _warn_of_silence(self) -> None:

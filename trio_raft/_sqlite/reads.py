@@ -51,7 +51,8 @@ class DatabaseReads:
         Cancelled: the function is interrupted, but may still run.
         """
         await _wait_for_first_switch(self._server)
-        state, waiters = self._state, self._waiters
+        state = self._state
+        waiters = self._waiters
         listener = Waiter((), _ignore)
         try:
             while True:
@@ -118,7 +119,8 @@ async def _wait_for_first_switch(server: Server) -> None:
 
 
 def _may_precede_first_switch(server: Server) -> bool:
-    state, versions = server.state, server.versions
+    state = server.state
+    versions = server.versions
     is_new = state.last_applied <= state.current_term  # Before it, the log has one no-op for each term at most.
     return is_new and versions.at(state.last_applied) == FIRST_VERSION < versions.code.announced
 

@@ -213,7 +213,8 @@ class Leadership:
 
     def wake_senders(self) -> None:
         """There is something to send, and their tasks do it."""
-        idle, self.idle_senders = self.idle_senders, []
+        idle = self.idle_senders
+        self.idle_senders = []
         for sender in idle:
             sender.wake()
 

@@ -46,8 +46,10 @@ class LogClock:
         """Seconds by which log time was ahead of the dates of a majority at the last ``read``; negative if behind."""
         self.dates = 0.0, 0.0
         """The earliest and the latest date that a majority vouched for at the last ``read``."""
-        self._seconds, self._set_at = 0.0, -math.inf
-        """The log time at some moment, and the timer then."""
+        self._seconds = 0.0
+        """The log time at some moment."""
+        self._set_at = -math.inf
+        """The timer then."""
         self._followed_at = -math.inf
         self._dates: dict[ServerId, tuple[float, float]] = {}
         """The last date that each member told, and the timer when it was asked."""
@@ -90,7 +92,8 @@ class LogClock:
         if self.newest == NO_TIME and self._features.lacking(Feature.LOG_TIME, configuration.members):
             return NO_TIME
         now = self._clock.now_for_leases()
-        dates, elapsed = self._dates_at(now), now - self._set_at
+        dates = self._dates_at(now)
+        elapsed = now - self._set_at
         earliest = configuration.quorum_value(dates)
         negated = configuration.quorum_value({member: -date for member, date in dates.items()})
         if earliest is None or negated is None:
@@ -126,7 +129,9 @@ class LogClock:
         }
 
     def _set(self, seconds: float, at: float) -> None:
-        self._seconds, self._set_at, self._undecided_since = seconds, at, math.inf
+        self._seconds = seconds
+        self._set_at = at
+        self._undecided_since = math.inf
 
 
 def _clamp(value: float, lowest: float, highest: float) -> float:

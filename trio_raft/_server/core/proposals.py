@@ -118,7 +118,8 @@ class Proposals:
         entry, and whatever the machine's ``check`` raises.
         """
         server = self._server
-        leadership, link = server.leadership, server.links.current
+        leadership = server.leadership
+        link = server.links.current
         if server.links.are_returning and not in_turn:
             return None
         if leadership is not None:
@@ -234,9 +235,12 @@ class Proposals:
         """
         server = self._server
         stopwatch = server.environment.clock.stopwatch
-        began, are_timed = server.stalls.begin(), self._command_check is not None and not server.is_alone
+        began = server.stalls.begin()
+        are_timed = self._command_check is not None and not server.is_alone
         for _ in range(min(len(leadership.waiting), ADMITTED_AT_ONCE)):
-            command, ticket, refusal = leadership.waiting.first, None, None
+            command = leadership.waiting.first
+            ticket = None
+            refusal = None
             if self._has_no_room(leadership, command.kind, command.is_urgent) or server.journal.full is not None:
                 return
             if command.refused_at is not None and not self._may_refuse(leadership, command):

@@ -153,8 +153,6 @@ class Server:
 
         self.standing = Standing(self, bootstrap, has_caught_up=has_caught_up)
         self.addresses = AddressBook({self.node_id: config.own_address}, config.members, state.configuration.addresses)
-        self.membership_lot = trio.lowlevel.ParkingLot()
-        """Where tasks wait until a configuration is appended or committed."""
         self.committed_configuration = state.configuration_at(state.commit_index)
         """The newest configuration that is known to be committed."""
 
@@ -178,23 +176,33 @@ class Server:
         """Scope of the task of the current role."""
         self.leadership: Leadership | None = None
         """Present exactly while this server leads."""
-        self.jobs, self.ended_calls = Jobs(), EndedCalls()
+        self.jobs = Jobs()
+        self.ended_calls = EndedCalls()
         self.links = LeaderLinks(self.ended_calls)
         self.late_commands = LateCommands(environment.clock, config.timeouts)
-        self.sessions, self.features = Sessions(), MemberFeatures(config.node_id)
-        self.member_limits, self.digests, self.counts = MemberLimits(), Digests(), Counts()
+        self.sessions = Sessions()
+        self.features = MemberFeatures(config.node_id)
+        self.member_limits = MemberLimits()
+        self.digests = Digests()
+        self.counts = Counts()
         self.versions = Versions()
         self.stalls = Stalls(environment.clock, config.timeouts.loop_blocked_threshold)
         trusted_for = config.timeouts.heartbeat_timeout
         self.log_clock = LogClock(config.node_id, environment.clock, self.features, trusted_for=trusted_for)
         self._date = environment.clock.wall_time
+        self._make_places_to_wait()
 
+    def _make_places_to_wait(self) -> None:
+        self.membership_lot = trio.lowlevel.ParkingLot()
+        """Where tasks wait until a configuration is appended or committed."""
         self.apply_lot = trio.lowlevel.ParkingLot()
         """Where the apply task waits while there is nothing to apply."""
         self.apply_now: Callable[[], object] = self.apply_lot.unpark_all
         """Apply what is committed.  Called at the end of a step that raised the commit index or the durable index."""
-        self.change_lot, self.waiters = ChangeLot(), Waiters()
-        """Where callers wait for a change that is visible from outside, and queries for their topics."""
+        self.change_lot = ChangeLot()
+        """Where callers wait for a change that is visible from outside."""
+        self.waiters = Waiters()
+        """Where queries wait for their topics."""
         self.reply_queues: list[ReplyQueue] = []
         """One for each open replication connection of a leader to this server."""
 
@@ -221,15 +229,18 @@ class Server:
     def transition(self, term: Term, role: Role, reason: str) -> None:
         """Enter ``term`` as ``role``.  Nothing else ever changes either."""
         state = self.state
-        term_before, vote_before = state.current_term, state.voted_for
-        role_before, leader_before = state.role, state.leader
+        term_before = state.current_term
+        vote_before = state.voted_for
+        role_before = state.role
+        leader_before = state.leader
         state.enter(term, role)
         if (state.current_term, state.voted_for) != (term_before, vote_before):
             self.vote_position = self.journal.save_vote(state.current_term, state.voted_for)
         if term != term_before:
             # A later process of the same server may lead this term, while the old connection is still half open (S12).
             self.heartbeats_from = NO_PROCESS
-        ended, self.leadership = self.leadership, None
+        ended = self.leadership
+        self.leadership = None
         if ended is not None:
             self.learn_acknowledged(ended.acknowledged(committed=state.commit_index))
             lost = LeadershipLost(ended.term, reason)
@@ -264,7 +275,8 @@ class Server:
 
     def learn_acknowledged(self, acknowledged: Mapping[Incarnation, LogIndex]) -> None:
         """Members had acknowledged these committed entries to an earlier leader.  Forgets servers that have left."""
-        known, none = self.acknowledged, LogIndex(0)
+        known = self.acknowledged
+        none = LogIndex(0)
         self.acknowledged = {
             incarnation: max(acknowledged.get(incarnation, none), known.get(incarnation, none))
             for configuration in (self.committed_configuration, self.state.configuration)
@@ -308,7 +320,8 @@ class Server:
         time = self.log_clock.read(self.state.configuration)
         if time is None:
             return False
-        leadership.time, leadership.time_read_at = time, date
+        leadership.time = time
+        leadership.time_read_at = date
         return True
 
     def advance_log_time(self, leadership: Leadership) -> None:
@@ -325,9 +338,11 @@ class Server:
 
     def _follow_configuration(self, leadership: Leadership) -> None:
         """The followers are the other members of the configuration in force."""
-        configuration, followers = self.state.configuration, leadership.followers
+        configuration = self.state.configuration
+        followers = leadership.followers
         for member in [*followers, *configuration.members]:
-            follower, incarnation = followers.get(member), configuration.incarnations.get(member, Incarnation(""))
+            follower = followers.get(member)
+            incarnation = configuration.incarnations.get(member, Incarnation(""))
             if follower is not None and (member not in configuration.members or follower.incarnation != incarnation):
                 self._stop_following(leadership, followers.pop(member))
             if member in configuration.members and member not in followers and member != self.node_id:
@@ -359,7 +374,9 @@ class Server:
         """
         if self.leadership is None:
             return []
-        now, timeouts, base_index = self.environment.clock.now(), self.config.timeouts, self.state.log.base_index
+        now = self.environment.clock.now()
+        timeouts = self.config.timeouts
+        base_index = self.state.log.base_index
         heard_since = now - 2 * timeouts.heartbeat_timeout
         advanced_since = now - LONGEST_STALL * timeouts.replication_stall_timeout
         found = [
@@ -382,7 +399,8 @@ class Server:
 
     def begin_transfer(self, to: ServerId | None, *, within: float) -> Transfer:
         """This leader lets another server lead, and accepts no commands meanwhile (``transfer.py``)."""
-        leadership, now = self.require_leadership(), self.environment.clock.now()
+        leadership = self.require_leadership()
+        now = self.environment.clock.now()
         leadership.transfer = transfer = Transfer(to, ends=now + within, settled_by=now + within / 2)
         leadership.most_pending_bytes = 0
         leadership.transfer_lot.unpark_all()
@@ -390,7 +408,8 @@ class Server:
 
     def end_transfer(self, leadership: Leadership) -> None:
         """No other server has taken over: accept commands again."""
-        leadership.transfer, leadership.most_pending_bytes = None, self.config.limits.pending_bytes
+        leadership.transfer = None
+        leadership.most_pending_bytes = self.config.limits.pending_bytes
         self.proposals.admit_waiting(leadership)
         self.change_lot.unpark_all()
         self.jobs.lot.unpark_all()
@@ -451,7 +470,8 @@ class Server:
 
     def advance_commit(self) -> None:
         """Compute the commit index again, after a match index or the durable index has risen (paper 5.3, 5.4.2)."""
-        state, leadership = self.state, self.leadership
+        state = self.state
+        leadership = self.leadership
         if leadership is None:
             return
         matches = leadership.match_indexes()
@@ -482,7 +502,8 @@ class Server:
         if request.term < state.current_term:
             return append_entries.reject_stale_term(state), self.vote_position
         self.accept_leader(request.term, request.leader)
-        commit_before, configuration = state.commit_index, state.configuration
+        commit_before = state.commit_index
+        configuration = state.configuration
         answer = append_entries.answer(state, request)
         if answer.new_entries:
             self.journal.supersede(answer.new_entries)
@@ -698,7 +719,8 @@ class Server:
     @property
     def applicable_index(self) -> LogIndex:
         """The last entry that the state machine may apply: committed, and durable on this server (S11)."""
-        committed, durable = self.state.commit_index, self.journal.durable_index
+        committed = self.state.commit_index
+        durable = self.journal.durable_index
         return committed if committed < durable else durable  # A dozen times for each write, and ``min`` is slow.
 
     def save_commit_index(self, *, at_once: bool = False) -> None:
@@ -709,7 +731,9 @@ class Server:
 
         None is saved before this server has caught up.  So the next start learns from it whether the server has.
         """
-        state, journal, index = self.state, self.journal, self.applicable_index
+        state = self.state
+        journal = self.journal
+        index = self.applicable_index
         if journal.full is not None or self.standing.caught_up_at is None:
             return
         is_due = journal.vote_to_repeat is not None and self.environment.clock.now() >= journal.slow_disk.busy_until
@@ -741,7 +765,8 @@ class Server:
 
     def note_slow_write(self) -> None:
         """Hand over if the disk stays slow and the followers are faster.  If that fails, this server leads on (S9)."""
-        now, timeouts = self.environment.clock.now(), self.config.timeouts
+        now = self.environment.clock.now()
+        timeouts = self.config.timeouts
         if self.journal.slow_disk.judge(now, self.leadership, self.state.configuration, self.journal.durable_index):
             transfer = self.begin_transfer(None, within=timeouts.disk_stall_timeout + timeouts.election_timeout)
             # The commands in the log need one more write for their results.
@@ -753,7 +778,8 @@ class Server:
         self.membership_lot.unpark_all()
 
     def _note_committed_configuration(self, after: Configuration) -> None:
-        before, self.committed_configuration = self.committed_configuration, after
+        before = self.committed_configuration
+        self.committed_configuration = after
         self.events.publish(ConfigurationChanged(after.index, after.voters, after.learners, after.old_voters))
         self.standing.note_committed_configuration(before, after)
         self.membership_lot.unpark_all()

@@ -210,7 +210,9 @@ class ServerSnapshots:
 
     def compact(self) -> None:
         """Remove entries that the newest snapshot covers, but not more than one step may (``compaction_pending``)."""
-        log, target, was_pending = self._state.log, self._compaction_target(), self.compaction_pending
+        log = self._state.log
+        target = self._compaction_target()
+        was_pending = self.compaction_pending
         if target is not None:
             log.compact(LogIndex(min(target, log.base_index + FREED_AT_ONCE)))
         self.compaction_pending = target is not None and log.base_index < target
@@ -242,7 +244,8 @@ class ServerSnapshots:
 
     def _lowest_pin(self, newest: StoredSnapshot) -> LogIndex:
         """No follower keeps the entries up to this one."""
-        state, entries = self._state, self.settings.pinned_entries
+        state = self._state
+        entries = self.settings.pinned_entries
         size = _scaled(PINNED_FACTOR * max(self._kept_bytes, newest.size), entries, _DEFAULTS.pinned_entries)
         return LogIndex(max(state.log.last_index - entries, self._sizes.reach(state.last_applied, size)))
 

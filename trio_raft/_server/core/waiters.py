@@ -86,7 +86,8 @@ class Waiters:
     @trio.lowlevel.enable_ki_protection
     async def wait(self, topics: tuple[Hashable, ...]) -> bool:
         """Wait for one of these topics.  False if this server may have missed commands.  Cancelled: no effect."""
-        task, problems = trio.lowlevel.current_task(), list[Exception | None]()
+        task = trio.lowlevel.current_task()
+        problems = list[Exception | None]()
 
         def wake(problem: Exception | None) -> None:
             problems.append(problem)

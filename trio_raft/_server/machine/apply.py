@@ -160,7 +160,8 @@ class Applier(Generic[CommandT, ResultT]):
         self._context = trio.lowlevel.current_task().context
         if self._server.machine_thread is not None:
             await self._run()
-        wake, self._server.apply_now = self._server.apply_now, self.apply_now
+        wake = self._server.apply_now
+        self._server.apply_now = self.apply_now
         try:
             await self._run()
         finally:
@@ -187,7 +188,8 @@ class Applier(Generic[CommandT, ResultT]):
 
     @trio.lowlevel.enable_ki_protection
     def _apply_few(self, last: LogIndex) -> None:
-        server, log = self._server, self._server.state.log
+        server = self._server
+        log = self._server.state.log
         first = LogIndex(server.state.last_applied + 1)
         if last - first >= APPLIED_AT_ONCE or self._rest or server.snapshots.restore_due or self._switches.ahead:
             return
@@ -200,7 +202,8 @@ class Applier(Generic[CommandT, ResultT]):
             server.features.save_soon()
 
     async def _run(self) -> NoReturn:
-        server, snapshots = self._server, self._server.snapshots
+        server = self._server
+        snapshots = self._server.snapshots
         while True:
             if self._failure is not None:
                 raise self._failure
@@ -239,12 +242,15 @@ class Applier(Generic[CommandT, ResultT]):
 
     async def _restore(self) -> None:
         """Restore the newest snapshot.  If a newer one is installed meanwhile, ``_run`` restores that next."""
-        server, snapshot = self._server, self._server.snapshots.newest
+        server = self._server
+        snapshot = self._server.snapshots.newest
         if snapshot is None:
             raise RaftInternalError(f"there is no snapshot {server.snapshots.restore_index} to restore")
         await self._switches.prepare_restore(snapshot.meta)
-        work, began = server.snapshots.io, server.environment.clock.now()
-        thread, index = server.machine_thread, snapshot.position.index
+        work = server.snapshots.io
+        began = server.environment.clock.now()
+        thread = server.machine_thread
+        index = snapshot.position.index
         restore = partial(
             restore_machine,
             self._host,
@@ -284,10 +290,13 @@ class Applier(Generic[CommandT, ResultT]):
 
     async def _next_batch(self) -> tuple[list[bytes], Term]:
         """The records of the next entries, all of one term: from memory, or else from the log store."""
-        server, limits, log = self._server, self._server.config.limits, self._server.state.log
+        server = self._server
+        limits = self._server.config.limits
+        log = self._server.state.log
         first = LogIndex(server.state.last_applied + 1)
         reach = min(server.applicable_index, first - 1 + limits.apply_batch_entries)
-        last, term = LogIndex(min(reach, log.end_of_term_at(first))), log.term_at(first)
+        last = LogIndex(min(reach, log.end_of_term_at(first)))
+        term = log.term_at(first)
         records = log.records(first, last, max_bytes=limits.max_batch_bytes)
         if records is not None:
             self._records_from_disk = []
@@ -301,13 +310,16 @@ class Applier(Generic[CommandT, ResultT]):
             self._records_from_disk = await server.journal.read_records_back(
                 first, end, max_bytes=limits.max_batch_bytes
             )
-            self._first_from_disk, start = first, 0
+            self._first_from_disk = first
+            start = 0
         return self._records_from_disk[start : start + last - first + 1], term
 
     @trio.lowlevel.enable_ki_protection
     def _apply_batch(self, records: list[bytes], term: Term) -> None:  # noqa: C901  # A call costs each entry.
         """Apply the entries after ``last_applied``.  All of them are of this term.  May end early (TURN_SECONDS)."""
-        server, stopwatch, settle = self._server, self._stopwatch, self._settle
+        server = self._server
+        stopwatch = self._stopwatch
+        settle = self._settle
         tickets = server.leadership.tickets if server.leadership is not None else None
         links = server.links.open
         server.stalls.begin()
@@ -319,7 +331,9 @@ class Applier(Generic[CommandT, ResultT]):
         if self._notes is not None:
             self._notes.begin_batch(index, LogIndex(index + len(records)))
         indexes = cast("Sequence[LogIndex]", range(index + 1, index + 1 + len(records)))
-        sessions, decode, version = server.sessions, self._decode, self._switches.version
+        sessions = server.sessions
+        decode = self._decode
+        version = self._switches.version
         series = sessions.series_in(records) if self._notes is None else None
         apply: Callable[[Committed[Any]], Any] = (
             self._apply if series is None else self._apply_and_collect(series.outcomes)
@@ -396,7 +410,8 @@ class Applier(Generic[CommandT, ResultT]):
         """
         applying.set(self._server.waiters.notify)
         outcomes: list[_Outcome] = []
-        began, sessions = self._stopwatch(), self._server.sessions
+        began = self._stopwatch()
+        sessions = self._server.sessions
         if self._notes is not None:
             self._notes.begin_batch(applied, LogIndex(applied + len(records)))
         parts = zip(records, commands_in(records), times_in(records), strict=True)
@@ -462,13 +477,15 @@ class Applier(Generic[CommandT, ResultT]):
                 self._server.digests.capture(index, self._machine.state_digest)
 
     def _begin_batch(self, records: list[bytes], term: Term) -> None:
-        state, self._batch_began = self._server.state, self._stopwatch()
+        state = self._server.state
+        self._batch_began = self._stopwatch()
         _check_positions(records, state.last_applied, term)
         if self._expiry is not None:
             self._expiry.before_batch = LogPosition(state.last_applied, state.log.term_at(state.last_applied))
 
     def _end_batch(self, applied: list[bytes]) -> None:
-        server, seconds = self._server, self._stopwatch() - self._batch_began
+        server = self._server
+        seconds = self._stopwatch() - self._batch_began
         server.counts.apply.observe(seconds)
         if server.digests.captured:
             server.digests.lot.unpark_all()
@@ -533,7 +550,8 @@ class Applier(Generic[CommandT, ResultT]):
             return None
         else:
             value: Any = data if self._decode is None else self._decode(data)
-            result, of_none = None, self._outcomes.of_none
+            result = None
+            of_none = self._outcomes.of_none
             try:
                 result = self._apply(Committed(index, term, value, self._seconds, self._switches.version))
             except Rejected as error:
@@ -549,7 +567,9 @@ class Applier(Generic[CommandT, ResultT]):
 
     def _apply_and_collect(self, outcomes: list[bytes]) -> Callable[[Committed[CommandT]], ResultT]:
         """A function like ``_apply_in_session`` for the commands of a series.  It appends each outcome to the list."""
-        apply, codec, of_none = self._apply, self._outcomes, self._outcomes.of_none
+        apply = self._apply
+        codec = self._outcomes
+        of_none = self._outcomes.of_none
 
         def apply_one(entry: Committed[CommandT]) -> Any:
             try:
@@ -681,13 +701,15 @@ def restore_machine(
     the snapshot, SnapshotCorrupt, and StorageError.
     """
     machine = host.machine
-    point, version = snapshot.position, snapshot.meta.state_version
+    point = snapshot.position
+    version = snapshot.meta.state_version
     if version > (supported := latest_state_version(machine)):
         what = f"the state in {snapshot.name}"
         raise IncompatibleVersion(what, found=version, supported=supported, code=type(machine).__name__)
     reader = store.read(snapshot)
     try:
-        sessions, pieces = Sessions(), reader.state()
+        sessions = Sessions()
+        pieces = reader.state()
         if snapshot.meta.has_sessions:
             try:
                 sessions, pieces = take_sessions(pieces)

@@ -47,7 +47,8 @@ class Expiry:
 
     def apply_and_watch(self, entry: Committed[Any]) -> Any:
         """``apply`` for a machine with its own storage: notice whether the command changes ``next_expiry``."""
-        before, changed_at = self.next_time(), self._changed_at
+        before = self.next_time()
+        changed_at = self._changed_at
         self._changed_at = entry.index
         try:
             result = self._machine.apply(entry)

@@ -101,7 +101,8 @@ class Switches:
         A machine without ``switch_version`` may know nothing of switches, and keeps its log as long as before.
         """
         self.is_just_applied = False
-        server, snapshots = self._server, self._server.snapshots
+        server = self._server
+        snapshots = self._server.snapshots
         logging.getLogger("trio_raft").info("%s has applied the switch to version %d", server.node_id, self.version)
         server.waiters.wake_all()
         settings = snapshots.settings

@@ -19,7 +19,9 @@ class Guard:
     """Of one connection."""
 
     def __init__(self, server: Server, machine: Any, rights: Rights) -> None:
-        self._server, self._machine, self._rights = server, machine, rights
+        self._server = server
+        self._machine = machine
+        self._rights = rights
         self._has_written = False
 
     def require(self, call: object) -> None:
@@ -37,7 +39,8 @@ class Guard:
 
         Raises PermissionDenied, SessionExpired and NoLeader.
         """
-        server, (namespace, may_write) = self._server, self._rights
+        server = self._server
+        (namespace, may_write) = self._rights
         if not may_write:
             raise self._rights.denial()
         if server.state.last_applied < server.start_index:
@@ -64,7 +67,8 @@ class Guard:
         Not if it has applied one of a later term.  That is how a session looks that a recovery or a restore has lost:
         its index may be far beyond the end of the new log.
         """
-        log, applied = self._server.state.log, self._server.state.last_applied
+        log = self._server.state.log
+        applied = self._server.state.last_applied
         if command_id.session_index <= applied:
             return False
         is_loading_snapshot = not log.base_index <= applied <= log.last_index

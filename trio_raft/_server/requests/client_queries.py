@@ -86,7 +86,8 @@ class SharedAnswers:
     """The latest answers to queries that stay open, by question.  They hold until the next entry is applied."""
 
     def __init__(self, server: Server) -> None:
-        self._server, self._index = server, LogIndex(0)
+        self._server = server
+        self._index = LogIndex(0)
         self._answers: dict[bytes, _More] = {}
         self._size = 0
 
@@ -97,7 +98,9 @@ class SharedAnswers:
         if self._server.machine_thread is not None:
             return  # There the state may be ahead of ``last_applied``.
         if self._index != self._server.state.last_applied or self._size > SHARED_BYTES:
-            self._index, self._answers, self._size = self._server.state.last_applied, {}, 0
+            self._index = self._server.state.last_applied
+            self._answers = {}
+            self._size = 0
         self._answers[question] = more
         self._size += len(question) + len(more.question) + len(more.answer) + 500
 
@@ -115,11 +118,13 @@ class Queries:
         shared: SharedAnswers,
     ) -> None:
         self._server = server
-        self._codec, self._answers = codecs.questions, codecs.answers
+        self._codec = codecs.questions
+        self._answers = codecs.answers
         self._connection = connection
         self._read = read
         self._machine = codecs.machine
-        self._bounds, self._shared = bounds, shared
+        self._bounds = bounds
+        self._shared = shared
         self._quick_bytes = math.inf if self._codec.is_identity else QUICK_BYTES
         self._new: list[ClientQuery] = []
         self._new_lot = trio.lowlevel.ParkingLot()
@@ -150,7 +155,9 @@ class Queries:
 
     def _go_on(self) -> None:
         """The wait for ``_begun`` is over.  A lone, small query is answered in this step; all others by the task."""
-        server, begun, queries = self._server, self._begun, self._new
+        server = self._server
+        begun = self._begun
+        queries = self._new
         is_lone = len(queries) == 1 and len(queries[0].data) <= self._quick_bytes
         # A number that waits already ends the connection, which only its own task may do.
         may_reply = is_lone and queries[0].number not in self._waiting and not self._connection.is_sending
@@ -190,9 +197,11 @@ class Queries:
             while not self._new:
                 await self._new_lot.park()
             # Those that come later need a later read index (Q4).
-            begun, self._begun = self._begun, None
+            begun = self._begun
+            self._begun = None
             count = len(self._new) if begun is None else begun.count
-            queries, self._new = self._new[:count], self._new[count:]
+            queries = self._new[:count]
+            self._new = self._new[count:]
             try:
                 await wait_until_current(self._server, begun)
             except NOT_HERE as error:
@@ -247,7 +256,8 @@ class Queries:
         """The outcomes of the first queries, up to the next large one.  Runs where the machine is called."""
         outcomes: list[Outcome] = []
         connection = self._connection
-        stopwatch, room = self._server.environment.clock.stopwatch, CLIENT_BATCH_BYTES
+        stopwatch = self._server.environment.clock.stopwatch
+        room = CLIENT_BATCH_BYTES
         ends = stopwatch() + ANSWERING_SECONDS
         for query in queries:
             if outcomes and len(query.data) > self._quick_bytes:
@@ -275,7 +285,8 @@ class Queries:
     @trio.lowlevel.disable_ki_protection
     def _ask_one(self, query: ClientQuery, decode: Callable[[bytes], Any], machine: Any) -> Reply | _More:
         """Raises what the machine raises."""
-        connection, answers = self._connection, self._answers
+        connection = self._connection
+        answers = self._answers
         stays_open = query.stays_open and connection.reads_exact and connection.reads_batches
         more = self._shared.get(query.data) if stays_open else None
         if more is not None and connection.guard is None:
@@ -301,7 +312,9 @@ class Queries:
 
     def _reply(self, query: ClientQuery, outcome: Outcome) -> Reply | None:
         """None if the query goes on waiting, or was cancelled."""
-        connection, number, has_waited = self._connection, query.number, query.waiter is not None
+        connection = self._connection
+        number = query.number
+        has_waited = query.waiter is not None
         if not has_waited:
             connection.count(-1, -len(query.data))
         elif self._waiting.get(number) is query:
@@ -333,7 +346,8 @@ class Queries:
             return ValueError("this client's version of trio_raft does not support waiting queries. Upgrade it")
         if query.number in self._waiting:
             raise ProtocolError(self._connection.peer, f"it used the number {query.number} for two calls")
-        count, size = len(self._waiting), self._waiting_bytes + len(query.data)
+        count = len(self._waiting)
+        size = self._waiting_bytes + len(query.data)
         all_topics = self._topics + len(waiter.topics)
         if count >= MOST_WAITING_QUERIES or size > self._connection.longest or all_topics > MOST_TOPICS:
             return ValueError(
@@ -341,5 +355,7 @@ class Queries:
                 f"{MOST_WAITING_QUERIES}, limits.max_frame_body and {MOST_TOPICS}. Cancel some, or open another client"
             )
         query.waiter = waiter
-        self._waiting[query.number], self._waiting_bytes, self._topics = query, size, all_topics
+        self._waiting[query.number] = query
+        self._waiting_bytes = size
+        self._topics = all_topics
         return None

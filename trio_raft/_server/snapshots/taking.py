@@ -129,7 +129,8 @@ class SnapshotTaker:
         while True:
             await self._wait_until_due(pause)
             is_due = self._snapshots.due or not self._requests
-            self._current_requests, self._requests = self._requests, []
+            self._current_requests = self._requests
+            self._requests = []
             outcome: StoredSnapshot | SnapshotUnavailable | None = None
             with trio.CancelScope() as scope:
                 self._requested_scope = None if is_due else scope
@@ -146,7 +147,8 @@ class SnapshotTaker:
         Meanwhile, compact the log if there is more to remove.  Always a checkpoint.
         """
         await trio.lowlevel.checkpoint()
-        snapshots, now = self._snapshots, self._clock.now()
+        snapshots = self._snapshots
+        now = self._clock.now()
         not_before = now + pause
         interval = snapshots.settings.interval or float("inf")
         due_at = now + interval
@@ -202,14 +204,20 @@ class SnapshotTaker:
         return await self._take()
 
     async def _take(self) -> StoredSnapshot | SnapshotUnavailable:
-        snapshots, server, began = self._snapshots, self._server, self._clock.now()
+        snapshots = self._snapshots
+        server = self._server
+        began = self._clock.now()
         while snapshots.restore_due or self._machine_is_ahead():
             await server.change_lot.park()
-        thread, newest = server.machine_thread, snapshots.newest
-        entries, size, seconds = 0, 0, 0.0
+        thread = server.machine_thread
+        newest = snapshots.newest
+        entries = 0
+        size = 0
+        seconds = 0.0
         try:
             async with nullcontext() if thread is None else thread.turn:
-                newest, index = snapshots.newest, server.state.last_applied
+                newest = snapshots.newest
+                index = server.state.last_applied
                 if newest is not None and newest.position.index >= index:
                     # Nothing was applied since: the newest snapshot holds the current state.
                     snapshots.timing.count_anew()
@@ -217,7 +225,8 @@ class SnapshotTaker:
                 if not index:
                     return SnapshotUnavailable("no entry was applied yet")
                 meta = self._meta()
-                entries, size = snapshots.timing.entries, snapshots.timing.size
+                entries = snapshots.timing.entries
+                size = snapshots.timing.size
                 seconds = snapshots.timing.seconds
                 snapshots.timing.count_anew()
                 pieces = self._capture_now() if thread is None else await thread.run("snapshot", self._capture)
@@ -270,7 +279,8 @@ class SnapshotTaker:
 
     def _capture_now(self) -> Iterator[bytes]:
         """``_capture`` on the event loop."""
-        clock, server = self._clock, self._server
+        clock = self._clock
+        server = self._server
         server.stalls.begin()
         began = clock.stopwatch()
         try:
@@ -298,7 +308,8 @@ class SnapshotTaker:
     def _next_step(self, pieces: Iterator[bytes]) -> list[bytes]:
         """The pieces for one ``_write_some``.  Runs in the machine's thread, so commands wait meanwhile."""
         step: list[bytes] = []
-        size, ends = 0, self._clock.stopwatch() + THREAD_SECONDS
+        size = 0
+        ends = self._clock.stopwatch() + THREAD_SECONDS
         while (piece := _next_piece(pieces)) is not _END:
             step.append(piece)
             size += len(piece)

@@ -33,7 +33,9 @@ DISK_SECONDS = 0.2
 LOW_DISK_SEGMENTS = 16
 """With room for fewer log files, or for less than a copy of the data, the disk is nearly full."""
 
-MOST_PROBLEMS, LONGEST_TEXT, FOLLOWERS_BYTES = 12, 500, 7 << 10
+MOST_PROBLEMS = 12
+LONGEST_TEXT = 500
+FOLLOWERS_BYTES = 7 << 10
 """A report must fit into the header of a frame, also if each id has 1000 bytes and each character of a text four."""
 
 SKEW_SECONDS = 5.0
@@ -70,7 +72,8 @@ class Reporter:
 
     async def serve(self, channel: Channel) -> None:
         """Answer another member, until it has asked nothing for ``request_timeout``."""
-        clock, timeout = self.server.environment.clock, self.server.config.timeouts.request_timeout
+        clock = self.server.environment.clock
+        timeout = self.server.config.timeouts.request_timeout
         with clock.move_on_after(timeout) as idle:
             while True:
                 frame = await channel.receive()
@@ -88,14 +91,18 @@ class Reporter:
 
     def _may_ask(self, channel: Channel) -> bool:
         """The handshake also lets a server pass that only claims to be in a newer configuration."""
-        server, configuration = self.server, self.server.state.configuration
+        server = self.server
+        configuration = self.server.state.configuration
         is_new = not server.standing.bootstrap.done or not configuration.members
         return is_new or channel.peer in configuration.members or channel.peer == server.state.leader
 
     async def report(self) -> StatusReply:
         """This server, now."""
-        server, state, clock = self.server, self.server.state, self.server.environment.clock
-        used, free = 0, None
+        server = self.server
+        state = self.server.state
+        clock = self.server.environment.clock
+        used = 0
+        free = None
         if self.measure_disk is not None:
             # In the worker whose delay does least harm, because a hung disk would keep it.
             with clock.move_on_after(DISK_SECONDS), suppress(OSError, RuntimeError):  # No thread can start.
@@ -210,7 +217,8 @@ class Reporter:
             yield self._own("certificate_not_loaded", text, "Repair the TLS files before the member's next start")
 
     def _leading(self) -> Iterator[Problem]:
-        server, leadership = self.server, self.server.leadership
+        server = self.server
+        leadership = self.server.leadership
         if leadership is None:
             return
         heard_since = server.environment.clock.now() - server.config.timeouts.heartbeat_timeout
@@ -239,7 +247,8 @@ class Reporter:
 
     def _machine(self) -> Iterator[Problem]:
         """A problem that only an event shows lasts for a while, or until an event that ends it."""
-        hub, refused = self.server.events, self.server.versions.refused
+        hub = self.server.events
+        refused = self.server.versions.refused
         if refused is not None and refused[0] > self.server.state.commit_index:
             text = f"it stays behind, because it cannot read the leader's snapshot: {refused[1]}"
             yield self._own("upgrade_needed", text, "Start it with the code that the leader runs. It still votes")
@@ -283,7 +292,8 @@ class Reporter:
 
     def _joiners(self) -> Iterator[Problem]:
         """Anybody may claim to be a new server.  So this neither degrades the cluster nor displaces other problems."""
-        state, hub = self.server.state, self.server.events
+        state = self.server.state
+        hub = self.server.events
         # A server that asked before the last change may have been added and removed since.
         ages = [age for age, event in hub.recent() if isinstance(event, events.ConfigurationChanged)]
         for refusal in hub.recent_refusals(within=min([10.0, *ages])) if state.is_member else ():
