@@ -35,7 +35,7 @@ def open_browser():
         pytest.skip("needs Chromium (Debian: chromium)")
     with (
         playwright.sync_playwright() as driver,
-        driver.chromium.launch(executable_path=program, args=OFFLINE) as browser,
+        driver.chromium.launch(executable_path=program, args=[*OFFLINE, "--disable-gpu"]) as browser,
     ):
         yield browser
 
@@ -43,14 +43,17 @@ def open_browser():
 class Tab:
     """A page, with all that it has requested and complained about. Violations of the CSP are console errors."""
 
-    def __init__(self, browser, width, **options):
-        self.page = browser.new_page(viewport={"width": width, "height": 800}, **options)
+    def __init__(self, page):
+        self.page = page
         self.requests, self.errors = [], []
         self.page.on("request", lambda request: self.requests.append(request))  # noqa: PLW0108  (takes no builtin)
         self.page.on("pageerror", lambda error: self.errors.append(str(error)))
         self.page.on(
             "console", lambda message: message.type in ("error", "warning") and self.errors.append(message.text)
         )
+
+    def resize(self, width):
+        self.page.set_viewport_size({"width": width, "height": 800})
 
     def __getitem__(self, selector):
         return self.page.locator(selector)
@@ -66,16 +69,25 @@ class Tab:
 
 
 class MockedTab(Tab):
-    """The test answers all requests, and the page's clock moves only in ``poll``."""
+    """The test answers all requests, and the page's clock moves only in ``poll``.
+
+    A new tab takes seconds of CPU time, so the tests share one, and each loads the page again.
+    """
 
     URL = "http://127.0.0.1/some/prefix/"
 
-    def __init__(self, browser, width=WIDE, **options):
-        super().__init__(browser, width, **options)
+    def __init__(self, page):
+        super().__init__(page)
         self._waiting = []
         self.page.clock.install(time=0)
         self.page.clock.pause_at(3600)
         self.page.route("**/*", self._serve)
+
+    def load(self, width=WIDE):
+        self.page.goto("about:blank")
+        for left_over in (self.requests, self.errors, self._waiting):
+            left_over.clear()
+        self.resize(width)
         self.page.goto(self.URL)
 
     def _serve(self, route):

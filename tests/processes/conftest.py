@@ -1,22 +1,19 @@
 """Shared by the tests of real processes."""
 
 import importlib
-import sys
 from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
 from tests.processes.programs import CLUSTER
-from tests.support.extent import SOAK
-from tests.support.warm_starts import TEMPLATE
+from tests.support.warm_starts import warmly
 
 
 @pytest.fixture
 def warm_starts(request):
     """The test's programs need not import the package, unless the test also uses ``cold_starts``."""
-    is_cold = SOAK or sys.platform != "linux" or "cold_starts" in request.fixturenames
-    with nullcontext() if is_cold else TEMPLATE.in_use():
+    with nullcontext() if "cold_starts" in request.fixturenames else warmly():
         yield
 
 

@@ -13,7 +13,7 @@ from http.client import HTTPConnection
 import httpx2
 import trio
 
-from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment
+from tests.processes.programs import OWN_SESSION, POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment
 from tests.support.ports import held_ports
 
 DEPLOY = ROOT / "examples" / "deploy"
@@ -64,6 +64,7 @@ class Hosts(ExitStack):
             "env": inherited | {name: self.translate(text, host, mounts) for name, text in variables.items()},
             "cwd": self.directory,
             "stdin": subprocess.DEVNULL,
+            **OWN_SESSION,
         }
 
 

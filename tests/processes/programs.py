@@ -40,6 +40,9 @@ STEADY_FLAGS = tuple(f"--timeouts-{name}-timeout={STEADY_SECONDS}s" for name in 
 COMMAND_POLL_SECONDS = 0.5
 """The pause in a wait that starts a program for each look."""
 
+OWN_SESSION = {"start_new_session": True}
+"""Linux may divide the CPU among sessions first.  In that of pytest, a server shares one part with all other tests."""
+
 
 @attrs.frozen
 class Ended:

@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import httpx2
 
 import trio_raft.sync
-from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS
+from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS, processes_naming
 from tests.support.ports import held_ports
 
 MODULES = {"python": [], "trio-raft": ["-m", "trio_raft"]}
@@ -37,6 +37,10 @@ class Terminal:
     @property
     def output(self):
         return self._log.read_text()
+
+    def processes(self):
+        """Those that write to its log, wherever they are in the tree of processes."""
+        return processes_naming(self._log)
 
     def wait_for(self, text, *, count=1):
         until(lambda: self.output.count(text) >= count)

@@ -8,6 +8,8 @@ import trio
 from tests.processes.attack import attack
 from tests.processes.programs import TIMEOUT_SECONDS
 
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
 
 @pytest.mark.alone  # The nodes must keep their leader under the attacks.
 async def test_attacks_cost_little(tmp_path: Path) -> None:

@@ -309,6 +309,7 @@ async def test_gateway_watchers(table, monkeypatch, system):
     assert puts is not None
 
 
+@pytest.mark.usefixtures("warm_starts")
 async def test_store_start(tmp_path):
     """The member dies at a snapshot, and its start replays the log."""
     program = BENCHMARKS / "store_start.py"
@@ -319,6 +320,7 @@ async def test_store_start(tmp_path):
     assert row["start_cpu_s"] > row["imports_cpu_s"] > 0
 
 
+@pytest.mark.usefixtures("warm_starts")
 async def test_store_memory():
     """Each kind of content has its row, in which the quota counts at least the values."""
     contents = extent(["keys with a ttl each"], list(store_memory.CONTENTS))
@@ -349,6 +351,7 @@ async def test_failure_of_a_system(measure, tmp_path):
     assert "a sync takes" in found["machine"]
 
 
+@pytest.mark.usefixtures("warm_starts")
 async def test_given_programs_until_ctrl_c(tmp_path, monkeypatch):
     """A system that is missing or fails does not keep a program given by its path from its turn.
 

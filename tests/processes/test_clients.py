@@ -108,9 +108,9 @@ print("after:", client.propose("parent"))
 
 INTERRUPTED = """
 print(client.propose("first"), flush=True)
-threading.Timer(0.5, lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)).start()
 with client:
     try:
+        threading.Timer(0.1, lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)).start()
         while True:
             client.query(0)
     except KeyboardInterrupt:
@@ -119,9 +119,11 @@ with client:
 """
 
 
-async def run_script(text: str, ports: list[int]) -> tuple[int, str, str]:
+async def run_script(text: str, directory: Path, ports: list[int]) -> tuple[int, str, str]:
     """Run a program that has a client; it does not close it."""
-    command = [sys.executable, "-c", PROGRAM + text, *map(str, ports)]
+    program = directory / "program.py"
+    program.write_text(PROGRAM + text)
+    command = [sys.executable, str(program), *map(str, ports)]
     with trio.fail_after(TIMEOUT_SECONDS):
         done = await trio.run_process(
             command, capture_stdout=True, capture_stderr=True, check=False, cwd=ROOT, env=environment()
@@ -134,8 +136,8 @@ async def test_programs_without_trio(tmp_path: Path, ports: list[int]) -> None:
     """Many threads share a client; Ctrl-C interrupts a call; a forked process gets a session of its own."""
     async with served(tmp_path, ports) as programs:
         await wait_for_a_leader(programs)
-        assert await run_script(INTERRUPTED, ports) == (0, "1\ninterrupted\n2\n", "")
-        status, output, errors = await run_script(FORKS, ports)
+        assert await run_script(INTERRUPTED, tmp_path, ports) == (0, "1\ninterrupted\n2\n", "")
+        status, output, errors = await run_script(FORKS, tmp_path, ports)
         assert (status, errors) == (0, "")
         lines = output.splitlines()
         assert lines == ["in the child: 3", "before: 4", "in the next child: 5", "after: 6"]

@@ -326,9 +326,10 @@ async def test_interrupt_with_a_paused_node(tmp_path: Path) -> None:
 async def test_killed_controller_leaves_no_child(tmp_path: Path) -> None:
     """When the controller is killed, all its children end by themselves, even a paused one."""
     script = "pause n2; sleep 600"
-    async with start_program(CLUSTER, QUICK, f"--directory={tmp_path / 'data'}", "--script", script) as program:
+    options = ("--nodes=2", f"--directory={tmp_path / 'data'}")
+    async with start_program(CLUSTER, QUICK, *options, "--script", script) as program:
         await program.wait_for_output("sleep 600")
-        assert len(processes_naming(tmp_path)) == 4
+        assert len(processes_naming(tmp_path)) == 3
         await program.end_with(signal.SIGKILL)
     await wait_until_no_process_names(tmp_path)
 

@@ -15,7 +15,7 @@ import pytest
 import trio
 
 import trio_raft
-from tests.processes.programs import STEADY_FLAGS
+from tests.processes.programs import OWN_SESSION, STEADY_FLAGS
 from tests.support.ports import held_ports
 from trio_raft.store import Put, connect_store, open_store
 
@@ -37,7 +37,8 @@ class Shell:
         environment |= {f"TRIO_RAFT_{k}": v for k, v in {"ADDRESS": self.addresses[0], **variables}.items()}
         command = [sys.executable, "-m", "trio_raft", *arguments]
         pipes = {"stdin": subprocess.PIPE, "stdout": stdout, "stderr": subprocess.PIPE, "bufsize": 0}
-        process = self._stack.enter_context(subprocess.Popen(command, cwd=self.directory, env=environment, **pipes))
+        process = subprocess.Popen(command, cwd=self.directory, env=environment, **pipes, **OWN_SESSION)
+        self._stack.enter_context(process)
         self._stack.callback(process.kill)
         return process
 
@@ -267,6 +268,7 @@ def test_every_command_ends_without_a_quorum(shell):
     line_with(watch.stdout)
     wait_for_leases(shell, 2)
     second.kill()
+    second.wait()
     late = [shell.start(*words.split(), TIMEOUT="1") for words in ("put b 1", "delete a", "list", "lock m -- true")]
     assert [each.wait(PATIENCE) for each in (holder, waiter, watch, *late)] == [123, 125, 5, 5, 5, 5, 125]
     assert b"To resume, pass --after" in watch.stderr.read()
@@ -275,18 +277,23 @@ def test_every_command_ends_without_a_quorum(shell):
 
 
 @pytest.fixture
-def stubborn(shell):
-    """A server; a lock whose command has a child that ignores SIGTERM; a pipe that is open while that child lives."""
+def stubborn(shell, request):
+    """A server; a lock whose command has a child that ignores SIGTERM; a pipe that is open while that child lives.
+
+    The parameter is the ttl.  By default it outlasts the test.
+    """
+    ttl = getattr(request, "param", "1h")
     server = shell.serve()
     os.mkfifo(shell.directory / "alive")
-    script = "trap 'echo term' TERM; (trap '' TERM; exec 3>alive; echo ready; exec sleep 60) & wait; wait"
+    script = "trap 'echo term' TERM; (trap '' TERM; exec 3>alive; echo ready; exec sleep 600) & wait; wait"
     with open(os.open(shell.directory / "alive", os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as alive:
-        holder = shell.start("lock", "l", "--ttl", "5", "--", "sh", "-c", script)
+        holder = shell.start("lock", "l", "--ttl", ttl, "--", "sh", "-c", script)
         line_with(holder.stdout, b"ready")
         yield server, holder, alive
 
 
 @pytest.mark.alone
+@pytest.mark.parametrize("stubborn", ["5"], indirect=True)
 def test_lost_lease_ends_the_command_before_the_ttl(stubborn):
     server, holder, alive = stubborn
     server.kill()
@@ -299,7 +306,7 @@ def test_command_dies_with_a_killed_lock(stubborn):
     _, holder, alive = stubborn
     assert not select.select([alive], [], [], 0)[0]
     holder.kill()
-    assert select.select([alive], [], [], 4)[0]
+    assert select.select([alive], [], [], PATIENCE)[0]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="finds the guard in /proc")
@@ -314,4 +321,4 @@ def test_guard_survives_signals_to_the_whole_service(stubborn):
     for number in (signal.SIGUSR1, signal.SIGHUP, signal.SIGTERM):
         os.kill(guard, number)
     holder.kill()
-    assert select.select([alive], [], [], 4)[0]
+    assert select.select([alive], [], [], PATIENCE)[0]

@@ -1,6 +1,7 @@
 """The FastAPI example in three workers, on three members, through a killed worker, a killed leader and an outage.
 
-A longer outage: ``pytest tests/processes/test_fastapi_faults.py -s --outage-seconds 60 -o faulthandler_timeout=0``.
+A longer outage:
+``SOAK=1 pytest tests/processes/test_fastapi_faults.py -s --outage-seconds 60 -o faulthandler_timeout=0``.
 """
 
 import itertools
@@ -76,6 +77,7 @@ def leader_of(terminals):
     return max((line, name) for name, member in members for line in re.findall(".*is now leader", member.output))[1]
 
 
+@pytest.mark.soak
 def test_flags_reports_and_jobs_survive(tmp_path, pytestconfig):
     with open_terminals(tmp_path, members=3) as terminals:
         service = Service(terminals)

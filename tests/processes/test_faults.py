@@ -11,12 +11,13 @@ import pytest
 import trio
 
 from tests.processes.child_nodes import ChildNodes, run_child_nodes
+from tests.support.extent import extent
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
-KILLS = 4
-INTERRUPTS = 4
-PAUSES = 2
+KILLS = extent(2, 4)
+INTERRUPTS = extent(2, 4)
+PAUSES = extent(1, 2)
 
 
 async def test_kill_loop(tmp_path: Path, request: pytest.FixtureRequest) -> None:

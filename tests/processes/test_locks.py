@@ -1,6 +1,6 @@
 """The lock service as three real processes, which are killed, stopped and cut off while clients ask any of them.
 
-A longer test: ``pytest tests/processes/test_locks.py -s --lock-faults 50 -o faulthandler_timeout=0``.
+A longer test: ``SOAK=1 pytest tests/processes/test_locks.py -s --lock-faults 50 -o faulthandler_timeout=0``.
 """
 
 import random
@@ -17,6 +17,7 @@ import trio
 
 from test_lock_service import Printer, jobs_in, use_printer
 from tests.processes.programs import LOCKS, POLL_SECONDS, TIMEOUT_SECONDS, RunningProgram, start_program
+from tests.support.extent import extent
 from tests.support.namespaces import hosts, inside, unplugged
 from tests.support.ports import held_ports
 
@@ -114,7 +115,7 @@ async def test_locks_and_jobs_exclude_each_other(tmp_path: Path, request: pytest
             arguments = f"--directory={tmp_path}", f"--port={ports[0]}"
             servers = LockServers(nursery, lambda node_id: start_program(LOCKS, node_id, *arguments))
             urls = [f"http://127.0.0.1:{port}" for port in ports[:3]]
-            faults = [*islice(cycle((servers.kill, servers.pause)), options.lock_faults)]
+            faults = [*islice(cycle((servers.kill, servers.pause)), extent(2, options.lock_faults))]
             await check_exclusion(servers, http, urls, faults, random.Random(options.schedule_seed))
             nursery.cancel_scope.cancel()
 
@@ -139,7 +140,7 @@ async def test_locks_on_hosts_that_are_cut_off(tmp_path: Path, request: pytest.F
 
         async with trio.open_nursery() as nursery, httpx2.AsyncClient(mounts=sockets, trust_env=False) as http:
             servers = LockServers(nursery, run)
-            faults = [*islice(cycle((cut_off, servers.kill, servers.pause)), options.lock_faults)]
+            faults = [*islice(cycle((cut_off, servers.kill, servers.pause)), extent(1, options.lock_faults))]
             urls = [f"http://{node_id}" for node_id in NODES]
             await check_exclusion(servers, http, urls, faults, random.Random(options.schedule_seed))
             nursery.cancel_scope.cancel()

@@ -14,7 +14,7 @@ import httpx2
 import pytest
 
 from tests.monitoring.support import needs_prometheus
-from tests.processes.programs import CLUSTER, TIMEOUT_SECONDS, environment, start_program
+from tests.processes.programs import CLUSTER, OWN_SESSION, TIMEOUT_SECONDS, environment, start_program
 from tests.support.ports import held_ports
 from trio_raft import TLS, sync
 
@@ -36,7 +36,8 @@ def start(tmp_path):
         log = stack.enter_context((tmp_path / "log").open("ab"))
 
         def start(*command):
-            process = stack.enter_context(subprocess.Popen(command, cwd=tmp_path, env=environment(), stderr=log))
+            process = subprocess.Popen(command, cwd=tmp_path, env=environment(), stderr=log, **OWN_SESSION)
+            stack.enter_context(process)
             stack.callback(process.kill)
             return process
 

@@ -27,9 +27,8 @@ class Operator(Shell):
         return self.addresses[int(name[1]) - 1]
 
     def member(self, name, *settings):
-        return self.start(
-            "serve", "--node-id", name, *settings, DATA_DIRECTORY=name, ADDRESS=self.address(name), LOG_LEVEL="error"
-        )
+        variables = {"DATA_DIRECTORY": name, "ADDRESS": self.address(name), "LOG_LEVEL": "error"}
+        return self.start("serve", "--node-id", name, *settings, **variables)
 
     def joiner(self, name, *settings):
         return self.member(name, "--join", ",".join(self.addresses[:3]), *settings)

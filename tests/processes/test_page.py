@@ -22,13 +22,16 @@ import pytest
 
 import trio_raft
 from tests.processes.browser import NARROW, PATIENCE_MS, WIDE, MockedTab, Tab, expect, open_browser
-from tests.processes.programs import STEADY_FLAGS
+from tests.processes.programs import OWN_SESSION, STEADY_FLAGS
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft.monitoring._application import STATUS_SECONDS
 
 pytestmark = [pytest.mark.usefixtures("warm_starts"), pytest.mark.xdist_group("chromium")]
 
 SCREENSHOTS = os.environ.get("PAGE_SCREENSHOTS")
+ALL_VIEWS = [(WIDE, "light"), (NARROW, "dark")]
+VIEWS = ALL_VIEWS if SCREENSHOTS else extent(ALL_VIEWS[1:], ALL_VIEWS)
 IDS = ("n1", "n2", "n3")
 
 WRITER = """
@@ -70,10 +73,16 @@ def chromium():
 
 
 @pytest.fixture
-def browser(chromium):
-    yield chromium
-    for context in chromium.contexts:
-        context.close()
+def tabs(chromium):
+    """One for each width.  They would go on polling after the test."""
+    with ExitStack() as stack:
+        tabs = []
+        for width, scheme in VIEWS:
+            page = chromium.new_page(color_scheme=scheme)
+            stack.callback(page.close)
+            tabs.append(Tab(page))
+            tabs[-1].resize(width)
+        yield tabs
 
 
 def photograph(tab, name):
@@ -89,6 +98,7 @@ class Cluster:
 
     def __init__(self, directory, ports, stack):
         self._directory, self._stack, self.processes = directory, stack, {}
+        self._http = stack.enter_context(httpx2.Client(trust_env=False, timeout=PATIENCE_MS / 1000))
         addresses = [f"127.0.0.1:{port}" for port in ports]
         self.addresses = dict(zip(IDS, addresses[:3], strict=True))
         self.http = dict(zip(IDS, addresses[3:], strict=True))
@@ -96,7 +106,7 @@ class Cluster:
     def python(self, *arguments):
         environment = {name: text for name, text in os.environ.items() if not name.startswith("TRIO_RAFT_")}
         environment["PYTHONPATH"] = str(Path(trio_raft.__file__).parent.parent)
-        process = subprocess.Popen([sys.executable, *arguments], cwd=self._directory, env=environment)
+        process = subprocess.Popen([sys.executable, *arguments], cwd=self._directory, env=environment, **OWN_SESSION)
         self._stack.enter_context(process)
         self._stack.callback(process.kill)
         return process
@@ -113,20 +123,23 @@ class Cluster:
     def url(self, member):
         return f"http://{self.http[member]}/"
 
+    def get_status(self, member):
+        return self._http.get(f"{self.url(member)}status")
+
     def wait_leader(self):
         """Until all three say that the cluster is healthy."""
         deadline = time.monotonic() + PATIENCE_MS / 1000
         while time.monotonic() < deadline:
             with suppress(httpx2.TransportError):
-                found = [httpx2.get(f"{self.url(each)}status", trust_env=False) for each in IDS]
+                found = [self.get_status(each) for each in IDS]
                 if all(each.is_success and each.json()["health"] == "healthy" for each in found):
                     return found[-1].json()["leader"]
-            time.sleep(0.1)
+            time.sleep(0.2)
         raise AssertionError("the cluster did not become healthy")
 
 
 @pytest.fixture
-def cluster(browser, tmp_path):
+def cluster(tmp_path):
     with held_ports(6) as ports, ExitStack() as stack:
         cluster = Cluster(tmp_path, ports, stack)
         for member in IDS:
@@ -146,11 +159,12 @@ def role_of(tab, member):
     return tab["#members tbody tr"].nth(IDS.index(member)).locator(".role")
 
 
-def test_page_follows_a_failover_and_the_loss_of_its_node(browser, cluster):
+def test_page_follows_a_failover_and_the_loss_of_its_node(tabs, cluster, tmp_path):
     old = cluster.wait_leader()
-    cluster.python("-c", WRITER, *cluster.addresses.values())
+    (tmp_path / "writer.py").write_text(WRITER)
+    cluster.python("writer.py", *cluster.addresses.values())
     own, other = (each for each in IDS if each != old)
-    url, tabs = cluster.url(own), [Tab(browser, WIDE), Tab(browser, NARROW, color_scheme="dark")]
+    url = cluster.url(own)
     for tab in tabs:
         tab.page.goto(url)
         expect(tab["#health"]).to_have_text("Healthy")
@@ -163,7 +177,7 @@ def test_page_follows_a_failover_and_the_loss_of_its_node(browser, cluster):
             expect(tab["#problems li"]).to_have_count(1, timeout=3 * PATIENCE_MS)
         expect(tab["#figures [data-tone=warning] dd"].first).to_have_text(re.compile(r"3\.\d+ MiB of 4 MiB 8\d%"))
         expect(tab["#problems li"].filter(has_text="nearly full")).to_contain_text("trio-raft quota SIZE")
-        assert "secret" not in tab.page.content() + httpx2.get(f"{url}status", trust_env=False).text
+        assert "secret" not in tab.page.content() + cluster.get_status(own).text
         tab.check(url)
         photograph(tab, "healthy")
 
@@ -201,6 +215,11 @@ def test_page_follows_a_failover_and_the_loss_of_its_node(browser, cluster):
 # ---------------------------------------------------------------------------------------------------- mocked answers
 
 
+@pytest.fixture(scope="module")
+def tab(chromium):
+    return MockedTab(chromium.new_page())
+
+
 def status(ids=IDS, *, leader=0, term=1, index=100, seconds=0.0, count=0, **fields):
     """A healthy cluster. ``leader`` is a position among the ids."""
     common = {"membership": "voter", "term": term, "commit_index": index, "lag": 0, "last_contact_age": 0.1}
@@ -232,9 +251,9 @@ def event(text, age=1.0, level="info"):
     return {"age": age, "kind": "Event", "level": level, "text": text}
 
 
-def test_markup_stays_text(browser):
+def test_markup_stays_text(tab):
     markup = '<img src="x" class="injected"><b class="injected">&amp;'
-    tab = MockedTab(browser)
+    tab.load()
     problems, events = [problem(markup, markup, markup)], [event(markup)]
     tab.poll(status([markup], cluster_id=markup, problems=problems, events=events))
     places = "#cluster, #source, #leader, #picture title, th .id, .address, .title, .text, .remedy"
@@ -244,11 +263,11 @@ def test_markup_stays_text(browser):
 
 
 @pytest.mark.parametrize("width", [WIDE, NARROW])
-def test_figures_fit_and_stay_text(browser, width):
+def test_figures_fit_and_stay_text(tab, width):
     def figure(name, value, limit=None, **fields):
         return {"name": name, "value": value, "limit": limit, "meaning": "<b>", "is_full": False, **fields}
 
-    tab = MockedTab(browser, width)
+    tab.load(width)
     tab.poll(status())
     expect(tab["#figures"]).to_be_hidden()
     figures = [figure("age_seconds", 7300), figure("size_bytes", 1020, 1024, is_full=True), figure("seats", 0, 0)]
@@ -262,7 +281,7 @@ def test_figures_fit_and_stay_text(browser, width):
 
 
 @pytest.mark.parametrize("width", [WIDE, NARROW])
-def test_parts_of_namespaces_fit_and_stay_text(browser, width):
+def test_parts_of_namespaces_fit_and_stay_text(tab, width):
     markup = '<img src="x" class="injected">'
     shares = [[markup, 900], ["", 50], *([f"{number:w>63}", 1] for number in range(18))]
     answer = status(figures=[{"name": "store_leases", "value": 968, "limit": 1000, "shares": shares}])
@@ -271,7 +290,7 @@ def test_parts_of_namespaces_fit_and_stay_text(browser, width):
         {"name": "connections", "used": 11, "limit": 10, "namespaces": {markup: 10, "7": 1}},
     ]
     answer["members"][1]["usage"] = [{"name": "connections", "used": 2, "limit": 10, "namespaces": {"": 2}}]
-    tab = MockedTab(browser, width)
+    tab.load(width)
     tab.poll(answer)
     assert tab["#of-machine .shares small"].all_text_contents()[:2] == [f"{markup} 900", "(none) 50"]
     assert [" ".join(text.split()) for text in tab["#of-clients > div"].all_text_contents()] == [
@@ -286,9 +305,9 @@ def test_parts_of_namespaces_fit_and_stay_text(browser, width):
 
 
 @pytest.mark.parametrize("width", [WIDE, NARROW])
-def test_one_to_nine_members_with_long_ids_fit(browser, width):
-    tab = MockedTab(browser, width)
-    for count in range(1, 10):
+def test_one_to_nine_members_with_long_ids_fit(tab, width):
+    tab.load(width)
+    for count in extent((1, 2, 4, 9), range(1, 10)):
         ids = [f"WAREHOUSE_{'coordination' * 4}_{number}" for number in range(count)]
         answer = status(
             ids, cluster_id="c" * 64, events=[event("e" * 500)], problems=[problem(ids[-1], "p" * 500, "r")]
@@ -313,9 +332,9 @@ def test_one_to_nine_members_with_long_ids_fit(browser, width):
     assert tab["#members .role"].all_text_contents()[:4] == ["leader", "unreachable", "learner", "follower"]
 
 
-def test_node_without_members_or_leader(browser):
+def test_node_without_members_or_leader(tab):
     """As a joiner sees the cluster before it is admitted."""
-    tab = MockedTab(browser, NARROW)
+    tab.load(NARROW)
     outage = problem("", "it waits to be admitted", "Add it") | {"code": "no_quorum"}
     tab.poll(status(leader=None, health="unavailable", tolerates=0, members=[], problems=[outage]))
     expect(tab.page.get_by_role("status")).to_contain_text("Unavailable")
@@ -326,9 +345,9 @@ def test_node_without_members_or_leader(browser):
     photograph(tab, "joiner")
 
 
-def test_slow_answer_is_followed_by_a_pause(browser):
+def test_slow_answer_is_followed_by_a_pause(tab):
     """Or the node would repeat its answer, and the lines would show an idle cluster."""
-    tab = MockedTab(browser)
+    tab.load()
     route = tab.request()
     tab.page.clock.run_for(1400)
     route.fulfill(json=status())
@@ -340,8 +359,8 @@ def test_slow_answer_is_followed_by_a_pause(browser):
     assert tab.page.evaluate("asked") == 1
 
 
-def test_lines_have_gaps_and_no_false_spikes(browser):
-    tab = MockedTab(browser)
+def test_lines_have_gaps_and_no_false_spikes(tab):
+    tab.load()
 
     def shown(after=1, **fields):
         tab.poll(status(**fields), after)
@@ -369,15 +388,15 @@ def test_lines_have_gaps_and_no_false_spikes(browser):
     tab.check(tab.URL)
 
 
-def test_events_are_newest_first_and_bounded(browser):
-    tab = MockedTab(browser)
+def test_events_are_newest_first_and_bounded(tab):
+    tab.load()
     tab.poll(status(events=[event(f"number {age}", age) for age in range(1000, 0, -1)]))
     assert tab["#events .text"].all_text_contents() == [f"number {age}" for age in range(1, 101)]
     assert tab["#events .age"].all_text_contents()[58:60] == ["59 s ago", "1 min ago"]
 
 
-def test_page_says_why_it_has_no_status_and_recovers(browser):
-    tab = MockedTab(browser, NARROW)
+def test_page_says_why_it_has_no_status_and_recovers(tab):
+    tab.load(NARROW)
     said = tab.page.get_by_role("status")
     tab.request().fulfill(status=503)
     expect(said).to_contain_text("It gives no status (HTTP 503)")

@@ -1,9 +1,9 @@
 """Three ``trio-raft serve`` and eight workers, all real processes, through deploys, an outage and a failover.
 
-A longer test: ``pytest tests/processes/test_queue_deploys.py -s --queue-jobs 10000 --downstream-seconds 30
--o faulthandler_timeout=0``.
+A longer test: ``SOAK=1 pytest tests/processes/test_queue_deploys.py -s --queue-jobs 10000 --downstream-seconds 30``.
 """
 
+import faulthandler
 import re
 import signal
 import subprocess
@@ -14,8 +14,9 @@ from itertools import count
 import pytest
 import trio
 
-from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment
+from tests.processes.programs import OWN_SESSION, POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment
 from tests.processes.queue_worker import QUEUE
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft.store import Push, connect_store
 
@@ -54,6 +55,7 @@ class Processes:
                 stderr=output,
                 cwd=ROOT,
                 env=environment(),
+                **OWN_SESSION,
             )
 
     async def wait_ready(self, name):
@@ -115,21 +117,31 @@ async def deploy(processes, store, jobs):
         await trio.sleep(LATER_PAUSE_SECONDS if rounds else FIRST_PAUSE_SECONDS)
 
 
+async def push(store, numbers):
+    for start in range(0, len(numbers), 1000):
+        await store.commit(Push(QUEUE, number) for number in numbers[start : start + 1000])
+
+
 async def disturb(processes, store, jobs, outage_seconds):
+    await push(store, range(jobs // 2))
     await wait_finished(store, jobs // 4)
     (processes.directory / "outage").touch()
+    # Only now, or the workers could finish all jobs before the outage.
+    await push(store, range(jobs // 2, jobs))
     with trio.fail_after(TIMEOUT_SECONDS):
         while not processes.lines()["refused"]:  # noqa: ASYNC110  # The workers write to files.
             await trio.sleep(POLL_SECONDS)
     await trio.sleep(outage_seconds)
     (processes.directory / "outage").unlink()
-    await wait_finished(store, jobs // 2)
+    await wait_finished(store, jobs * 3 // 5)
     await processes.restart(processes.leader(), signal.SIGKILL)
 
 
 async def test_every_job_finishes_once(tmp_path, request):
     """With the default attempts and backoff, no job fails, and the writes with ``finish`` happen once."""
-    jobs, outage_seconds = request.config.option.queue_jobs, request.config.option.downstream_seconds
+    faulthandler.cancel_dump_traceback_later()  # It may outlast ``faulthandler_timeout``, and each wait has a timeout.
+    jobs = extent(160, request.config.option.queue_jobs)
+    outage_seconds = request.config.option.downstream_seconds
     with held_ports(3) as ports:
         processes = Processes(tmp_path, ports)
         try:
@@ -138,8 +150,6 @@ async def test_every_job_finishes_once(tmp_path, request):
             for name in (*SERVERS, *WORKERS):
                 await processes.wait_ready(name)
             async with connect_store(processes.addresses) as store:
-                for start in range(0, jobs, 1000):
-                    await store.commit(Push(QUEUE, number) for number in range(start, min(start + 1000, jobs)))
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(deploy, processes, store, jobs)
                     nursery.start_soon(disturb, processes, store, jobs, outage_seconds)

@@ -19,7 +19,7 @@ from tests.support.ports import held_ports
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 EXAMPLE = ROOT / "examples" / "sqlite_machine.py"
-ROUNDS = extent(6, 22)
+ROUNDS = extent(4, 22)
 
 
 async def until(condition):

@@ -19,7 +19,7 @@ import pytest
 import trio
 
 import trio_raft.sync
-from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment
+from tests.processes.programs import OWN_SESSION, POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment
 from tests.processes.store_user import PACE, Blocking, OnThreads, OnTrio
 from tests.store.promises import check_promises
 from tests.store.workload import TTL, Note, finish_run
@@ -70,6 +70,7 @@ class Processes:
             stderr=subprocess.STDOUT,
             cwd=ROOT,
             env=environment(),
+            **OWN_SESSION,
         )
         rest, other_lines = b"", []
         try:

@@ -17,7 +17,7 @@ from trio_raft.store import NoLeader, Push
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
-JOBS, BAD_OF_EACH_KIND, JOB_SECONDS = extent((300, 2, 0.25), (10_000, 10, 0.05))
+JOBS, BAD_OF_EACH_KIND, JOB_SECONDS = extent((96, 1, 0.5), (10_000, 10, 0.05))
 OUTAGE_SECONDS = extent(6, 30)
 """Longer than the ttl and the time limit."""
 FLAGS = extent("--ttl 5s --time-limit 2s --backoff 100ms --attempts 4", "--ttl 10s --time-limit 5s --backoff 1s")

@@ -7,11 +7,19 @@ from pathlib import Path
 import pytest
 
 from tests.processes.programs import ROOT, start_program, wait_until_no_process_names
+from tests.support.extent import extent
+from tests.support.warm_starts import FILLS_SEGMENTS
 from tests.torture.tally import CONTROL_RUN
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 TORTURE = ROOT / "tests" / "torture" / "__main__.py"
+
+
+@pytest.fixture(autouse=True)
+def real_segments(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The power cuts must meet the same writes as in production."""
+    monkeypatch.setenv(FILLS_SEGMENTS, "1")
 
 
 async def test_interrupted_run(tmp_path: Path) -> None:
@@ -20,7 +28,7 @@ async def test_interrupted_run(tmp_path: Path) -> None:
     """
     options = ("--minutes=60", "--only=nodes", "--json", f"--directory={tmp_path}")
     async with start_program(TORTURE, *options) as program:
-        await program.wait_until(lambda output: output.count("acknowledged") > 2)
+        await program.wait_until(lambda output: output.count("acknowledged") > extent(1, 2))
         program.process.send_signal(signal.SIGTERM)
         await program.wait_until(lambda output: '"status"' in output and output.endswith("\n"))
         assert await program.process.wait() == 130
@@ -34,6 +42,7 @@ async def test_interrupted_run(tmp_path: Path) -> None:
     await wait_until_no_process_names(tmp_path)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("subject", "minutes", "counted"),
     [

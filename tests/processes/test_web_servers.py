@@ -1,6 +1,6 @@
 """Clients under real web servers, while nodes are killed: requests end, and each acknowledged write is applied once.
 
-A longer outage: ``pytest tests/processes/test_web_servers.py -k quorum -s --outage-seconds 60``.
+A longer outage: ``SOAK=1 pytest tests/processes/test_web_servers.py -k quorum -s --outage-seconds 60``.
 """
 
 import itertools
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.usefixtures("warm_starts")
 UVICORN = "uvicorn --fd {0} --log-level warning"
 GUNICORN = "gunicorn --bind fd://{0} --log-level warning --preload --workers 4 --no-control-socket"
 
-OUTCOME_TIMEOUT = 12
+OUTCOME_TIMEOUT = extent(6, 12)
 """Seconds.  No write takes longer, whatever its outcome."""
 HTTP_SECONDS = 2
 """What a hundred requests at once may add to that."""
@@ -84,7 +84,7 @@ async def test_each_node_is_killed(tmp_path, command, workers):
             await trio.sleep(0.05)
 
     async def wait_for_writes():
-        wanted = len(places) + extent(50, 100)
+        wanted = len(places) + extent(16, 100)
         while len(places) < wanted or len(processes) < workers:  # noqa: ASYNC110  # any progress
             await trio.sleep(POLL_SECONDS)
 
@@ -169,8 +169,10 @@ class Requests:
 @pytest.mark.parametrize("survivor", [pytest.param("leader", marks=pytest.mark.soak), "follower"])
 async def test_the_quorum_is_lost(tmp_path, pytestconfig, survivor):
     """Half of the callers have writes under way when the outage begins, and the others come during it."""
-    outage = pytestconfig.option.outage_seconds
-    everyone, early, late = range(100), range(50), range(50, 100)
+    outage = extent(0, pytestconfig.option.outage_seconds)  # At least until each caller has had an error.
+    everyone = range(extent(10, 100))
+    early = everyone[::2]
+    late = everyone[1::2]
     command = f"{UVICORN} --factory tests.processes.web_apps:with_store"
     with held_ports(3) as ports:
         members = members_at(ports)

@@ -78,6 +78,7 @@ async def work(job):
 @pytest.mark.parametrize("style", STYLES)
 def test_no_job_stops_the_worker_but_a_signal_does_in_order(terminals, store, start, name, style):
     worker = start(MODULE.format(*STYLES[style]), "--attempts 1 --grace 1min")
+    worker.wait_for(READY)
     bad = {what: store.push(name, {"what": what}) for what in ("exit", "interrupt", "forge")}
     wait_until_gone(store, store.push(name, {"what": "pool"}))
     jobs = {what: store.get_job(job_id) for what, job_id in bad.items()}
@@ -178,6 +179,7 @@ def work(job):
 )
 def test_the_function_and_its_module_choose_the_style(store, start, name, source, flags, style):
     worker = start(source, flags)
+    worker.wait_for(READY)
     wait_until_gone(store, store.push(name, 1))
     assert f"({style}, " in worker.output
     assert worker.end(signal.SIGTERM) == 0
@@ -224,6 +226,7 @@ ERRORS = [
 @pytest.mark.parametrize("style", STYLES)
 def test_an_odd_exception_fails_only_its_attempt_and_is_logged(store, start, name, style, flags):
     worker = start(ODD.format(STYLES[style][1]), f"--attempts 1 --run-in {style} {flags}")
+    worker.wait_for(READY)
     *bad, sound = (store.push(name, number) for number in range(13))
     wait_until_gone(store, sound)
     for job_id in bad:

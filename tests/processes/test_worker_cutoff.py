@@ -8,7 +8,6 @@ import pytest
 
 from tests.processes.terminals import open_terminals
 from tests.processes.test_worker_processes import OVERDUE_ON_REQUEST, STYLES, alive, programs_of
-from tests.processes.test_workers_with_children import processes_with
 from tests.processes.worker_fixtures import READY, name, start, store, terminals, wait_until_failed, wait_until_gone
 from tests.support.extent import extent
 from trio_raft.store import Push
@@ -166,7 +165,7 @@ def test_deploys_that_outlast_the_grace_period_harm_no_job(terminals, store, sta
 
     def deploy(turn):
         style = STYLES[turn % len(STYLES)]
-        return start(MODULE, f"--run-in {style} {flags}", f"{{}}:in_{style}", FLEET=name)
+        return start(MODULE, f"--run-in {style} {flags}", f"{{}}:in_{style}")
 
     for turn in range(deploys):
         gate = f"{name}.{turn}"
@@ -177,7 +176,7 @@ def test_deploys_that_outlast_the_grace_period_harm_no_job(terminals, store, sta
         worker.wait_for("program", count=share // 2)
         assert worker.end(signal.SIGTERM) == 0
         assert "unfinished calls" in worker.output
-        assert processes_with(f"FLEET={name}") == []
+        assert worker.processes() == []
         (terminals.directory / gate).touch()
 
     worker = deploy(deploys)
@@ -187,4 +186,4 @@ def test_deploys_that_outlast_the_grace_period_harm_no_job(terminals, store, sta
     assert worker.end(signal.SIGTERM) == 0
     assert store.list_jobs(f"{name}/failed").items == []
     assert results(store, name) == [WHOLE] * deploys * share
-    assert processes_with(f"FLEET={name}") == []
+    assert worker.processes() == []

@@ -110,6 +110,7 @@ def assert_all_have_ended(worker):
     assert alive(children_of(worker) + programs_of(worker)) == []
 
 
+@pytest.mark.usefixtures("cold_starts")
 def test_each_child_has_its_own_group_and_the_parent_imports_nothing(store, start, name):
     worker = start(MODULE + "say('imported by', os.getpid())", "--processes 2")
     worker.wait_for(READY, count=2)
@@ -213,11 +214,15 @@ def test_the_warning_about_a_long_job_knows_the_time_limit(store, start, name, f
     assert advice in worker.output
 
 
-@pytest.mark.parametrize(("kind", "line"), [("spins", "a job blocks it"), ("kills", "was killed by signal 9")])
-def test_a_child_that_cannot_report_is_replaced_and_only_the_bad_job_fails(store, start_in, name, kind, line):
+@pytest.mark.parametrize(
+    ("kind", "limit", "line"), [("spins", "1s", "a job blocks it"), ("kills", "1h", "was killed by signal 9")]
+)
+def test_a_child_that_cannot_report_is_replaced_and_only_the_bad_job_fails(store, start_in, name, kind, limit, line):
     innocent = store.push(name, "lasts until its process dies")
     bad = store.push(name, kind)
-    worker = start_in("threads", "--processes 1 --concurrency 2 --time-limit 1s --attempts 1 --backoff 0 --ttl 5s")
+    worker = start_in(
+        "threads", f"--processes 1 --concurrency 2 --time-limit {limit} --attempts 1 --backoff 0 --ttl 5s"
+    )
     wait_until_failed(store, bad)
     wait_until_gone(store, innocent)
     assert re.search(f"{line}.*{bad}", worker.output)

@@ -4,8 +4,6 @@ import faulthandler
 import signal
 import sys
 from collections import Counter
-from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
@@ -20,21 +18,11 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="it finds the processes in /proc"),
 ]
 
-JOBS = 2000
-BAD_OF_EACH_KIND = 10
+JOBS = extent(120, 2000)
+BAD_OF_EACH_KIND = extent(1, 10)
 KINDS = ("converts", "spins", "kills")
-JOB_SECONDS = 0.02
+JOB_SECONDS = extent(0.25, 0.02)
 FLAGS = "--queue mail --processes 2 --grace 1s --time-limit 2s --ttl 5s --backoff 100ms --attempts 2"
-
-
-def processes_with(mark):
-    """Those that have inherited this variable, wherever they are in the tree of processes."""
-    found = []
-    for file in Path("/proc").glob("[0-9]*/environ"):
-        with suppress(OSError):
-            if mark.encode() in file.read_bytes().split(b"\0"):
-                found.append(file.parent.name)
-    return found
 
 
 class Fleet:
@@ -44,14 +32,19 @@ class Fleet:
         self._terminals = terminals
         self._concurrency = concurrency
         self._styles = iter(styles)
-        self.mark = f"FLEET={terminals.directory}"
+        self._started = []
         self.workers = [self._start(), self._start()]
 
     def _start(self):
         style = next(self._styles)
         function = f"tests.processes.bad_jobs:in_{style} --run-in {style}"
         command = f"trio-raft worker {function} --concurrency {self._concurrency} {FLAGS}"
-        return self._terminals.start(command, FLEET=str(self._terminals.directory))
+        self._started.append(self._terminals.start(command))
+        return self._started[-1]
+
+    def processes(self):
+        """Also those of the workers that have ended."""
+        return [process for worker in self._started for process in worker.processes()]
 
     def deploy(self):
         for place, old in enumerate(self.workers):
@@ -88,8 +81,8 @@ def test_exactly_the_bad_jobs_fail_and_no_process_is_left(tmp_path, concurrency)
         assert [queue.name for queue in store.list_queues().items] == ["mail/failed"]
         sent = next(store.watch("sent/"))
         assert {each.key: each.value for each in sent.changes} == {f"sent/{n}": 1 for n in range(JOBS) if n not in bad}
-        assert processes_with(fleet.mark)
+        assert len(fleet.processes()) > len(fleet.workers)
         assert [worker.end(signal.SIGTERM) for worker in fleet.workers] == [0, 0]
-        assert processes_with(fleet.mark) == []
+        assert fleet.processes() == []
     errors = Counter(f"{job.value[0]}: {job.error}" for job in failed)
     print(f"\n{JOBS - len(bad)} finished; failed: {dict(errors)}")  # noqa: T201  # for -s

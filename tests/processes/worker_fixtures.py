@@ -1,10 +1,12 @@
 """Fixtures for the tests of ``trio-raft worker``.  A test module imports them."""
 
+from contextlib import ExitStack
 from itertools import count
 
 import pytest
 
 from tests.processes.terminals import open_terminals, until
+from tests.support.warm_starts import warmly
 
 READY = "is working on the queue"
 NUMBERS = count()
@@ -12,7 +14,9 @@ NUMBERS = count()
 
 @pytest.fixture(scope="module")
 def terminals(tmp_path_factory):
-    with open_terminals(tmp_path_factory.mktemp("worker")) as terminals:
+    with ExitStack() as stack:
+        with warmly():  # The fixture ``warm_starts`` comes later.
+            terminals = stack.enter_context(open_terminals(tmp_path_factory.mktemp("worker")))
         yield terminals
 
 

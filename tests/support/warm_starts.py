@@ -2,9 +2,15 @@
 
 That import takes a second of CPU time, which is more than most programs of the tests need for their work.  A fork is
 a real child of its caller, with its own arguments, variables, directory, descriptors and session.  It differs from a
-new interpreter in two ways: the package is loaded already, and /proc shows the command line of the template.
+new interpreter in these ways:
 
-Only ``python SCRIPT`` and ``python -m MODULE`` start in this way, only on Linux, and not under ``make soak``.
+- The package is loaded already, and the store's codecs are compiled.
+- /proc shows the command line and the variables of the template.
+- Its nodes allocate their segments (``disk.py``), unless it has the variable ``FILLS_SEGMENTS``.
+- Its exit waits for threads and runs ``atexit``, but frees no objects.
+
+Only ``python SCRIPT``, ``python -m MODULE`` and the children of ``trio-raft worker`` start in this way, only on Linux,
+and not under ``make soak``.
 """
 
 import atexit
@@ -17,31 +23,45 @@ import json
 import os
 import pkgutil
 import runpy
+import signal
 import socket
 import subprocess
 import sys
 import threading
+import types
 import warnings
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
+
+from tests.support.extent import SOAK
 
 ROOT = Path(__file__).resolve().parents[2]
 
 APPLIED_BY_FORKS = ("PYTHONPATH", "PYTHONWARNINGS")
 """An interpreter reads its other variables only when it starts."""
 
+STARTERS = {"cluster.py", "losing_cluster.py", "short_tour.py", "store_start.py", "--processes"}
+"""A program with such an argument starts many others.  It gets a copy of the template, which needs no import."""
+
+FILLS_SEGMENTS = "WARM_STARTS_FILL_SEGMENTS"
+
 PR_SET_CHILD_SUBREAPER = 36
 MOST_BYTES, MOST_DESCRIPTORS = 1 << 18, 32
 
 _execute_child = subprocess.Popen._execute_child
+_SIGNATURE = inspect.signature(_execute_child)
 
 
 class Template:
     """The caller's side.  The process starts at its first use, imports these packages, and ends with the caller."""
 
-    def __init__(self, *packages):
+    def __init__(self, *packages, connection=None):
+        """``connection``: to a template that runs already."""
         self._packages = packages
-        self._lock, self._process, self._connection = threading.Lock(), None, None
+        self._lock = threading.Lock()
+        self._process = None
+        self._connection = connection
         self._settings = _interpreter_settings(os.environ)
 
     @contextmanager
@@ -49,14 +69,12 @@ class Template:
         """In this block, ``subprocess`` and Trio start the programs that they can as forks."""
 
         def execute_child(process, *arguments):
-            call = inspect.signature(_execute_child).bind(process, *arguments).arguments
+            call = _named(process, arguments)
             if request := self._request_for(call):
                 streams = zip((call["p2cread"], call["c2pwrite"], call["errwrite"]), range(3), strict=True)
                 descriptors = [own if given == -1 else given for given, own in streams]
                 process.pid = self._fork(request, [*descriptors, *call["pass_fds"]])
-                process._child_created = True
-                pipes = "p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite"
-                process._close_pipe_fds(*(call[name] for name in pipes))
+                _note_start(process, call)
             else:
                 _execute_child(process, *arguments)
 
@@ -71,8 +89,10 @@ class Template:
         if call["shell"] or not isinstance(call["args"], list | tuple) or call["args"][0] != sys.executable:
             return None
         words = [*map(os.fspath, call["args"][1:])]
-        is_safe_path = words[:1] == ["-P"]
-        words = words[is_safe_path:]
+        is_keeper = words[:2] == ["-I", "-S"] and Path(words[2]).name == "keeper.py"
+        is_safe_path = is_keeper or words[:1] == ["-P"]
+        if is_safe_path:
+            words = words[2:] if is_keeper else words[1:]
         variables = {name: os.fspath(text) for name, text in (call["env"] or os.environ).items()}
         directory = Path(call["cwd"] or ".").resolve()
         if not words or (words[0].startswith("-") and words[0] != "-m"):
@@ -94,13 +114,15 @@ class Template:
             "numbers": [0, 1, 2, *call["pass_fds"]],
             "has_session": call["start_new_session"],
             "group": call["process_group"],
+            "blocked": [*signal.pthread_sigmask(signal.SIG_BLOCK, [])],
+            "is_keeper": is_keeper,
         }
 
     def _fork(self, request, descriptors):
         """The template forks twice, and this process adopts the orphan.  So it can wait for it as for any child."""
         prctl = ctypes.CDLL(None).prctl
         with self._lock:
-            if self._process is None:
+            if self._connection is None:
                 self._start()
             assert prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
             try:
@@ -130,13 +152,28 @@ class Template:
         self._process.wait()
 
 
+def _named(process, arguments):
+    return _SIGNATURE.bind(process, *arguments).arguments
+
+
+def _note_start(process, call):
+    process._child_created = True
+    pipes = "p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite"
+    process._close_pipe_fds(*(call[name] for name in pipes))
+
+
 def _interpreter_settings(variables):
     return {
         name: text for name, text in variables.items() if name.startswith("PYTHON") and name not in APPLIED_BY_FORKS
     }
 
 
-TEMPLATE = Template("trio_raft._cli", "trio_raft.aio", "trio_raft.sync")
+TEMPLATE = Template("trio_raft._cli", "trio_raft.aio", "trio_raft.sync", "trio_raft.monitoring")
+
+
+def warmly():
+    """A block in which programs start as forks, where that is possible and wanted."""
+    return nullcontext() if SOAK or sys.platform != "linux" else TEMPLATE.in_use()
 
 
 # ------------------------------------------------------------------------------------------- the template
@@ -160,9 +197,7 @@ def _serve(connection):
 
 def _take_over(request, descriptors):
     """Do what the system and a new interpreter would do."""
-    import fcntl  # Windows has none.
-
-    copies = [fcntl.fcntl(each, fcntl.F_DUPFD, max(request["numbers"]) + 1) for each in descriptors]
+    copies = [_moved_away(each, request) for each in descriptors]
     for descriptor in descriptors:
         os.close(descriptor)
     for copy, number in zip(copies, request["numbers"], strict=True):
@@ -180,6 +215,13 @@ def _take_over(request, descriptors):
         warnings.simplefilter("error")
 
 
+def _moved_away(descriptor, request):
+    """A copy whose number the program does not expect to have."""
+    import fcntl  # Windows has none.
+
+    return fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, max(request["numbers"]) + 1)
+
+
 def _reopened(stream, mode):
     """A stream remembers whether its descriptor was a terminal, and whether it could seek."""
     number, is_unbuffered = stream.fileno(), mode == "wb" and stream.write_through
@@ -194,25 +236,110 @@ def _import_whole(name):
             importlib.import_module(module.name)
 
 
-def _main():
-    for name in sys.argv[1:]:
+def _prepare(packages):
+    """Do once what each fork would do."""
+    for name in packages:
         _import_whole(name)
+    from tests.support.codecs import share_store_codecs
+    from trio_raft._calls.machine_types import codecs_of_store
+    from trio_raft.store import StoreMachine
+
+    share_store_codecs()
+    codecs = codecs_of_store(StoreMachine)
+    codecs.commands.prepare_decoding()
+    codecs.questions.prepare_decoding()
     gc.freeze()
-    with socket.socket(fileno=os.dup(0)) as connection:
+
+
+def _wait_for_request(connection):
+    """Returns only in a fork: its request, its descriptors, and the connection to its copy of the template, or None."""
+    with connection:
         request, descriptors = _serve(connection)
+        signal.pthread_sigmask(signal.SIG_SETMASK, request["blocked"])
         if request["has_session"]:
             os.setsid()
         elif request["group"] != -1:
             os.setpgid(0, request["group"])
         connection.send(b"%d" % os.getpid())
+    if STARTERS.isdisjoint(map(os.path.basename, request["words"])):
+        return request, descriptors, None
+    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    if os.fork():
+        with ours, theirs:
+            return request, descriptors, socket.socket(fileno=_moved_away(ours.fileno(), request))
+    ours.close()
+    for descriptor in descriptors:
+        os.close(descriptor)
+    # A signal to the program's group is not meant for the copy, which ends with the program.
+    signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
+    return _wait_for_request(theirs)
+
+
+def _fork_keepers_child(process, *arguments):
+    """A worker's keeper runs no code of a user and has no thread yet, so it is as good as a template."""
+    subprocess.Popen._execute_child = _execute_child
+    call = _named(process, arguments)
+    process.pid = os.fork()
+    if process.pid:
+        with suppress(ProcessLookupError):
+            os.setpgid(process.pid, process.pid)  # The child may not have come so far.
+        _note_start(process, call)
+        return
+    os.setpgid(0, 0)
+    os.dup2(call["p2cread"], 0)
+    call["preexec_fn"]()
+    code, *words = call["args"][call["args"].index("-c") + 1 :]
+    sys.argv = ["-c", *words]
+    sys.modules["__main__"] = types.ModuleType("__main__")
+    _exit_after(partial(exec, code, vars(sys.modules["__main__"])))
+
+
+def _exit_after(program):
+    """End as Python does, but free no objects.  That would copy most pages of the template."""
+    status = 0
+    try:
+        program()
+    except SystemExit as ending:
+        status = ending.code or 0
+        if not isinstance(status, int):
+            sys.stderr.write(f"{status}\n")
+            status = 1
+    except BaseException as error:
+        sys.excepthook(*sys.exc_info())
+        status = -signal.SIGINT if isinstance(error, KeyboardInterrupt) else 1
+    try:
+        threading._shutdown()
+        atexit._run_exitfuncs()
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        if status == -signal.SIGINT:
+            signal.signal(signal.SIGINT, signal.SIG_DFL)
+            signal.raise_signal(signal.SIGINT)
+        os._exit(status)
+
+
+def _run_program():
+    if sys.argv[0] == "-m":
+        runpy.run_module(sys.argv.pop(1), run_name="__main__", alter_sys=True)
+    else:
+        runpy.run_path(sys.argv[0], run_name="__main__")
+
+
+def _main():
+    from tests.support.disk import allocate_segments
+
+    _prepare(sys.argv[1:])
+    request, descriptors, connection = _wait_for_request(socket.socket(fileno=os.dup(0)))
     _take_over(request, descriptors)
     sys.argv = request["words"]
+    if FILLS_SEGMENTS not in os.environ:
+        allocate_segments()
     # The program may start programs, too.
-    with Template("trio_raft.store").in_use():
-        if sys.argv[0] == "-m":
-            runpy.run_module(sys.argv.pop(1), run_name="__main__", alter_sys=True)
-        else:
-            runpy.run_path(sys.argv[0], run_name="__main__")
+    with Template("trio_raft.store", connection=connection).in_use():
+        if request["is_keeper"]:
+            subprocess.Popen._execute_child = _fork_keepers_child
+        _exit_after(_run_program)
 
 
 if __name__ == "__main__":

@@ -17,7 +17,6 @@ import ctypes
 import errno
 import fcntl
 import os
-import shutil
 import struct
 import subprocess
 import sys
@@ -109,7 +108,7 @@ class FileSystem:
         """From now on, what is synced survives only until the next power cut."""
         _run("fsfreeze", "--freeze", str(self._mount_point))
         try:
-            shutil.copyfile(self._image, self._remembered)
+            _run("cp", str(self._image), str(self._remembered))  # It keeps the holes, unlike shutil.
         finally:
             _run("fsfreeze", "--unfreeze", str(self._mount_point))
 
