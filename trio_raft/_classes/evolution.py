@@ -3,7 +3,7 @@
 * An attribute's default is the state before the first entry, from which a member may replay the log.
 * The default of a parameter or a field that was added later is what the older calls and records mean.
 
-So a node keeps an *outline* of the class that last opened its directory (``_server/machine/stored_data.py``).
+So a node keeps an *outline* of the class that last opened its directory (``host.py``).
 """
 
 from typing import Any, NamedTuple, cast

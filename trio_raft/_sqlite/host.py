@@ -39,7 +39,7 @@ class DatabaseHost(ClassHost):
     gather_seconds = 0.02
     """A transaction costs more than a command."""
     needs_snapshot_after_switch = False
-    """No such release has a database, and a snapshot must not come before the hash of the migrations is checked."""
+    """No release that passes over a switch has a database.  And the hash of the migrations must be checked first."""
     knows_second_format = True
 
     def __init__(self, machine: "ReplicatedSQLite") -> None:
@@ -124,7 +124,7 @@ class DatabaseHost(ClassHost):
         self._machine._raft_open().take_second_format(entry)
 
     def needs_first_switch(self) -> bool:
-        """It does if it has had no table of the program since the node started."""
+        """True if the database has had no table of the program since the node started."""
         database = self._machine._raft_database
         return database is not None and database.is_blank
 

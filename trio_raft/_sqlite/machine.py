@@ -179,7 +179,7 @@ class ReplicatedSQLite(Replicated):
         return codec.prepare_in_first_format(result)
 
     def _raft_checking(self, name: str, method: Callable[..., Any]) -> Callable[..., Any]:
-        """It does if no node has the instance."""
+        """The method checks its result if no node has the instance."""
         database = self._raft_database
         if self._raft_pin or is_run_by_node(self) or not (database is None or database.is_without_node):
             return method

@@ -4,9 +4,9 @@ The engine calls the public methods of ``StateMachine`` itself.  For all else it
 ``open_node`` chooses once.  ``MachineHost`` suits a plain machine.  The other kinds override it, in
 ``_classes/host.py``, ``_sqlite/host.py`` and ``store/_host/``.
 
-The simulator and ``check_machine`` use a host without a node, so that they treat a machine as a node does.
+The simulator and ``check_machine`` make a new host for each call, without a node, to treat a machine as a node does.
 
-House rule: clients load this module with their machine's class, so it imports no part of the server.
+House rule: clients load this module with their machine's class, so of the server it imports only ``hooks.py``.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -84,10 +84,13 @@ class MachineHost:
         return []
 
     def detach(self) -> None:
-        """The server is closed: end every wait."""
+        """The server is closed: end every wait.  Not called after a start that has failed."""
 
     def release(self) -> None:
-        """After ``node_closed``, where that was called, and also if it has raised."""
+        """Runs after ``node_closed``, in the same thread, and also if that has raised.
+
+        Closing may skip it for a machine that runs in a thread and has no ``node_closed``.
+        """
 
     # ------------------------------------------------------------------------------------ applying entries
 

@@ -40,7 +40,7 @@ class Guard:
         Raises PermissionDenied, SessionExpired and NoLeader.
         """
         server = self._server
-        (namespace, may_write) = self._rights
+        namespace, may_write = self._rights
         if not may_write:
             raise self._rights.denial()
         if server.state.last_applied < server.start_index:

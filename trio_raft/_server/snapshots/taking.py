@@ -2,7 +2,7 @@
 
 A snapshot is taken after so many entries, so many bytes or so much time (``Config.snapshots``), or when the program
 asks for one (``Node.snapshot``).  A machine's host may also want one when a start would replay the log for too long.
-``core/snapshot_state.py`` tests the thresholds.
+``core/snapshot_timing.py`` tests the thresholds.
 
 1. Capture: ``StateMachine.snapshot`` is called on the event loop, between two commands.  So the state is consistent.
 2. Write: a thread iterates over the capture and writes it, in steps.  Meanwhile, further commands are applied.
