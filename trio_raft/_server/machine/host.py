@@ -21,6 +21,8 @@ from trio_raft._errors import ConfigurationError
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.machine.hooks import defines_both, expire_of, hooks_of
 from trio_raft._types.entry import LogIndex, Term
+from trio_raft._types.figure import Figure
+from trio_raft._types.messages import Problem
 from trio_raft.abc import Committed, StateMachine
 
 if TYPE_CHECKING:
@@ -207,12 +209,19 @@ class MachineHost:
 
     # ------------------------------------------------------------------------------------ the leader and the status
 
+    uncounted_figures = frozenset[str]()
+    """Names of figures that do not count towards ``MOST_FIGURES``."""
+
     def look(self, leadership: "Leadership") -> None:
         """The leader calls this once per heartbeat interval."""
 
     def format_in_force(self) -> int:
         """Of the machine's own commands and snapshots, for the status; 0 if it has no formats."""
         return 0
+
+    def problem_in(self, figure: Figure) -> Problem | None:
+        """For a figure that is not near a limit."""
+        return None
 
     def skew_advice(self) -> str:
         """Further sentences for the operator, when log time differs from the wall clocks."""

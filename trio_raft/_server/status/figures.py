@@ -22,12 +22,15 @@ import trio
 
 from trio_raft._errors import one_line
 from trio_raft._server.core.server import Server
+from trio_raft._server.machine.host import MachineHost
 from trio_raft._types.figure import MOST_SHARES, NEARLY_FULL, Figure, amount_text, percent_text, words_of
 from trio_raft._types.messages import Problem, ServerId
 
-MOST_FIGURES, LONGEST_TEXT = 32, 300
+MOST_FIGURES = 32
+LONGEST_TEXT = 300
 
-MOST_WITH_SHARES, LONGEST_NAMESPACE = 5, 63
+LONGEST_NAMESPACE = 63
+MOST_WITH_SHARES = 5
 """Later figures lose their shares, so that a report fits into a message."""
 
 LOOK_SECONDS = 1.0
@@ -46,12 +49,6 @@ QUIET_SECONDS = 60.0
 
 _NAME = re.compile(r"[a-z][a-z0-9_]{0,63}")
 
-_OVERDUE_SCHEDULES = "store_overdue_schedules"
-"""The one figure that is a problem without a limit.  Its prefix is reserved for the store."""
-
-_ADDED_LATER = frozenset({"store_schedules", _OVERDUE_SCHEDULES, "store_failed_schedules", "store_blocked_namespaces"})
-"""They do not count towards ``MOST_FIGURES``, so a machine beside the store keeps the room that it had in 0.4.0."""
-
 logger = logging.getLogger("trio_raft.node")
 
 
@@ -61,12 +58,15 @@ class Figures:
     def __init__(self, server: Server, hook: Callable[[float], Iterable[object]]) -> None:
         self.failure = ""
         """Why some figures of the last call are missing."""
-        self._server, self._hook, self._clock = server, hook, server.environment.clock
+        self._server = server
+        self._hook = hook
+        self._clock = server.environment.clock
         self._last: tuple[Figure, ...] = ()
         self._rests_until = -math.inf
         self._blocked_for = 0.0
         """Seconds, if the last call blocked the event loop."""
-        self._is_wanted, self._has_looked = trio.Event(), trio.Event()
+        self._is_wanted = trio.Event()
+        self._has_looked = trio.Event()
 
     def current(self) -> tuple[Figure, ...]:
         """Never waits."""
@@ -91,15 +91,17 @@ class Figures:
         seen: dict[tuple[str, str], float] = {}
         while True:
             await self._ask_thread()
-            figures, now = self.current(), self._clock.now()
+            figures = self.current()
+            now = self._clock.now()
             seen = {key: at for key, at in seen.items() if now - at < QUIET_SECONDS}
             for figure in figures if self._server.leadership is not None else ():
-                for problem in problems_of([figure]):
+                for problem in problems_of([figure], self._server.host):
                     if (figure.name, problem.code) not in seen:
                         self._log(logging.ERROR if problem.degrades else logging.WARNING, problem.text, problem.remedy)
                     seen[figure.name, problem.code] = seen[figure.name, "nearly_full"] = now
             self._has_looked.set()
-            self._has_looked, self._is_wanted = trio.Event(), trio.Event()
+            self._has_looked = trio.Event()
+            self._is_wanted = trio.Event()
             with self._clock.move_on_after(LOOK_SECONDS):
                 await self._is_wanted.wait()
 
@@ -111,7 +113,8 @@ class Figures:
 
     def _has_state(self) -> bool:
         """Not during a restore.  Nor while a new leader replays its log, because alerts rely on the leader."""
-        server, state = self._server, self._server.state
+        server = self._server
+        state = self._server.state
         if server.closed or server.snapshots.restore_due or server.standing.quarantined_for:
             return False
         return server.leadership is None or state.log.term_at(state.last_applied) == state.current_term
@@ -126,10 +129,11 @@ class Figures:
     def _call(self, time: float) -> tuple[tuple[Figure, ...], str, float]:
         """The figures, the failure, and the seconds taken.  Runs where the machine is called."""
         found: dict[str, Figure] = {}
-        failure, began = "", self._clock.stopwatch()
+        failure = ""
+        began = self._clock.stopwatch()
         try:
             for place, item in enumerate(self._hook(time), start=1):
-                if place > MOST_FIGURES + len(_ADDED_LATER.intersection(found)):
+                if place > MOST_FIGURES + len(self._server.host.uncounted_figures.intersection(found)):
                     failure = f"gave more than {MOST_FIGURES} figures"
                     break
                 if (figure := _checked(item)) is None or figure.name in found:
@@ -154,9 +158,11 @@ class Figures:
             server.note_blocked("status_figures", seconds)
         if blocks and self._blocked_for:
             rest = LONG_REST * min(seconds, self._blocked_for)
-            self._rests_until, figures = self._clock.now() + rest, ()
+            self._rests_until = self._clock.now() + rest
+            figures = ()
             failure = f"blocked the event loop twice in a row, and is not called for {rest:.0f} s"
-        self._last, self._blocked_for = figures, seconds if blocks else 0.0
+        self._last = figures
+        self._blocked_for = seconds if blocks else 0.0
         self.failure = failure and f"status_figures {failure}"
 
     def _log(self, level: int, text: str, remedy: str) -> None:
@@ -169,7 +175,8 @@ def _checked(item: Any) -> Figure | None:
     """A copy that can be sent and shown; None for nonsense."""
     with suppress(Exception):
         if isinstance(item, Figure) and _NAME.fullmatch(item.name):
-            value, limit = item.value, None if item.limit == math.inf else item.limit
+            value = item.value
+            limit = None if item.limit == math.inf else item.limit
             if math.isfinite(value) and (limit is None or math.isfinite(limit)):
                 is_full = bool(item.is_full) or (limit is not None and bool(value >= limit))
                 limit = None if limit is None else float(limit)
@@ -190,10 +197,11 @@ def _text(text: str) -> str:
     return "".join([*one_line(text, longest=LONGEST_TEXT)[: LONGEST_TEXT + 1]])
 
 
-def problems_of(figures: Iterable[Figure]) -> Iterator[Problem]:
+def problems_of(figures: Iterable[Figure], host: MachineHost) -> Iterator[Problem]:
     """They concern the whole cluster, because every member has the same state."""
     for each in figures:
-        what, amount = words_of(each.name), amount_text(each.name, each.value)
+        what = words_of(each.name)
+        amount = amount_text(each.name, each.value)
         remedy = each.remedy or "Remove something from the state, or raise the limit"
         if each.limit is not None:
             amount += f" of {amount_text(each.name, each.limit)}"
@@ -203,9 +211,8 @@ def problems_of(figures: Iterable[Figure]) -> Iterator[Problem]:
         elif each.limit is not None and each.value >= NEARLY_FULL * each.limit:
             text = f"{what} is at {percent_text(each.value, each.limit)} of the limit ({amount})"
             yield Problem("nearly_full", ServerId(""), text + _largest_user(each), remedy, degrades=False)
-        elif each.name == _OVERDUE_SCHEDULES and each.value > 0:
-            text = f"{amount} {'schedule is' if each.value == 1 else 'schedules are'} overdue"
-            yield Problem("schedule_overdue", ServerId(""), text, remedy, degrades=False)
+        elif problem := host.problem_in(each):
+            yield problem
 
 
 def _largest_user(figure: Figure) -> str:

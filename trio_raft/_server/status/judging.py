@@ -31,7 +31,8 @@ _NETWORK = "Check the network between the member and the others"
 
 def judge(server: Server, answers: Answers) -> ClusterStatus:
     """The status of the cluster."""
-    leader, timeouts = answers.leader, server.config.timeouts
+    leader = answers.leader
+    timeouts = server.config.timeouts
     led = answers.reports[leader] if leader else None
     followed = server.state.leader
     if leader is None and followed and followed in answers.failures and server.election_timer.leader_is_fresh():
@@ -57,7 +58,8 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
         distinct.setdefault((each.code, each.member), each)
     figures = _figures(answers)
     limits = [problem for each in members for problem in problems_of_clients(each)]
-    found = sorted([*distinct.values(), *problems_of(figures), *limits], key=lambda each: not each.degrades)
+    of_machine = problems_of(figures, server.host)
+    found = sorted([*distinct.values(), *of_machine, *limits], key=lambda each: not each.degrades)
     health = "unavailable" if not is_available else "degraded" if any(each.degrades for each in found) else "healthy"
     return ClusterStatus(
         server.config.cluster_id,
@@ -140,7 +142,8 @@ def _row(
 
 
 def _outage(server: Server, answers: Answers, working: set[ServerId], *, has_quorum: bool) -> Problem:
-    voters, why = answers.configuration.voters, answers.reports[server.node_id].why_no_leader
+    voters = answers.configuration.voters
+    why = answers.reports[server.node_id].why_no_leader
     text = f"there is no leader: {why or 'the last one is gone'}"
     if not (voters and server.standing.ready):
         # Nothing is lost, so no word of a recovery.
@@ -160,7 +163,8 @@ def _outage(server: Server, answers: Answers, working: set[ServerId], *, has_quo
 
 
 def _of_member(row: MemberStatus, answers: Answers, heartbeat_timeout: float) -> Iterator[Problem]:
-    failure, refusal = answers.failures.get(row.id), answers.refusal_of(row.id)
+    failure = answers.failures.get(row.id)
+    refusal = answers.refusal_of(row.id)
     if failure is None:
         is_silent = (age := row.last_contact_age or 0) >= heartbeat_timeout
         if is_silent and answers.reports[row.id].has_just_started:
@@ -220,7 +224,8 @@ def _holding_back(answers: Answers) -> Iterator[Problem]:
     for member in answers.members:
         report = answers.reports.get(member)
         if report is None:
-            cause, remedy = "does not answer", "Start it with the new code, or remove it"
+            cause = "does not answer"
+            remedy = "Start it with the new code, or remove it"
         elif report.state_version <= in_force:
             cause = f"agrees only to version {report.state_version}, with trio_raft {report.version}"
             remedy = "Start it with the new code and trio_raft 0.6 or later. After the switch, no member can go back"
@@ -257,7 +262,8 @@ def verdicts(
 
     A member that was not compared stays as it was.  So do those in a tie with one that a majority has found before.
     """
-    found, differing = dict(earlier), differing_members(digests)
+    found = dict(earlier)
+    differing = differing_members(digests)
     for version in {each.partition(":")[0] for each in digests.values()}:
         compared = [member for member, each in digests.items() if each.partition(":")[0] == version]
         is_tie = all(member in differing for member in compared)
@@ -277,5 +283,6 @@ def digests_at(answers: Answers, index: LogIndex) -> dict[ServerId, str]:
 
 def differing_members(digests: Mapping[ServerId, str]) -> tuple[ServerId, ...]:
     """Those whose digest is not that of most members with their ``state_version``."""
-    votes, versions = Counter(digests.values()), Counter(each.partition(":")[0] for each in digests.values())
+    votes = Counter(digests.values())
+    versions = Counter(each.partition(":")[0] for each in digests.values())
     return tuple(member for member, each in digests.items() if 2 * votes[each] <= versions[each.partition(":")[0]])

@@ -5,8 +5,9 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from trio_raft import Committed, StateMachine
+from trio_raft import Committed, Figure, Problem, ServerId, StateMachine
 from trio_raft._guest import FIRST_VERSION, Code, ExtraTask, MachineHost, Propose, latest_state_version
+from trio_raft._types.figure import amount_text
 from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.commands_v1 import StoreWatchV1
 from trio_raft.store._host.blocks import Blocks
@@ -23,11 +24,15 @@ if TYPE_CHECKING:
 DIGEST_VERSION = 2
 """It changes only when the digests do."""
 
+_OVERDUE = "store_overdue_schedules"
+
 
 class StoreHost(MachineHost):
     """The store's own part has no ``state_version`` that the cluster switches.  Commands change its format."""
 
     command_after_restore = v4.StoreRestoredV4()
+    uncounted_figures = frozenset({"store_schedules", _OVERDUE, "store_failed_schedules", "store_blocked_namespaces"})
+    """So a machine beside the store keeps the room that it had in 0.4.0."""
 
     def __init__(self, store: PlainStore, *, has_own_code: bool) -> None:
         """``has_own_code``: does the machine have code of the program, which may block the event loop?"""
@@ -70,6 +75,13 @@ class StoreHost(MachineHost):
 
     def format_in_force(self) -> int:
         return self.machine.state_version
+
+    def problem_in(self, figure: Figure) -> Problem | None:
+        if figure.name != _OVERDUE or figure.value <= 0:
+            return None
+        amount = amount_text(figure.name, figure.value)
+        text = f"{amount} {'schedule is' if figure.value == 1 else 'schedules are'} overdue"
+        return Problem("schedule_overdue", ServerId(""), text, figure.remedy, degrades=False)
 
     def skew_advice(self) -> str:
         if self.housekeeping.is_calendar_wrong:
