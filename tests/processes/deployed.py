@@ -14,9 +14,13 @@ import httpx2
 import trio
 
 from tests.processes.programs import OWN_SESSION, POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 
 DEPLOY = ROOT / "examples" / "deploy"
+
+FEW_WRITES = extent(3, 10)
+WRITE_PAUSE_SECONDS = extent(0.1, 0.04)
 
 PROGRAMS = {"trio-raft": [sys.executable, "-m", "trio_raft"], "python": [sys.executable]}
 
@@ -105,7 +109,7 @@ class Writer:
     def __init__(self):
         self.acknowledged = {}
 
-    async def wait_for_more(self, count=10):
+    async def wait_for_more(self, count=FEW_WRITES):
         goal = len(self.acknowledged) + count
 
         async def is_reached():
@@ -118,7 +122,7 @@ class Writer:
             number = len(self.acknowledged)
             await store.put(f"key/{number}", number)
             self.acknowledged[f"key/{number}"] = number
-            await trio.sleep(0.04)
+            await trio.sleep(WRITE_PAUSE_SECONDS)
 
 
 @asynccontextmanager

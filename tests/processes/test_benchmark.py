@@ -40,14 +40,15 @@ from comparison.measures import MEASURES
 from comparison.queue_peers import ARQ, PGQUEUER
 from comparison.systems import BASELINE, BENCHMARKS, ETCD, HASHICORP, SKELETON, System
 
-from tests.processes.programs import COMPARE, run_program, start_program, wait_until_no_process_names
+from tests.processes.programs import COMPARE, TIMEOUT_SECONDS, run_program, start_program, wait_until_no_process_names
 from tests.support.disk import SMALL_LOG
-from tests.support.extent import extent
+from tests.support.extent import SOAK, extent
 from tests.support.patience import PATIENT
 
 pytestmark = pytest.mark.processes
 
 TINY = ("--rounds=1", "--seconds=0.05", "--command-bytes=20")
+FEW_KEYS = 128
 FOR_GO = "--seconds=0.3"
 """The callers of the Go programs make no call if their time is over before they begin."""
 
@@ -65,6 +66,38 @@ def small_and_patient(monkeypatch):
     monkeypatch.setattr(gateway, "KEYS", 128)
     monkeypatch.setattr(gateway_watchers, "LARGE_BYTES", 100_000)
     monkeypatch.setattr(store, "MANY_WAITERS", 20)
+
+
+@pytest.fixture(autouse=True)
+def few_keys_and_turns(monkeypatch):
+    """Only in the gate."""
+
+    async def fill_and_warm_up(client, plan, real=store.fill_and_warm_up):
+        # The client then chooses among so many keys.
+        await client.child.ask(do="fill", count=FEW_KEYS, ttl=None, command_bytes=1, within=TIMEOUT_SECONDS)
+        await real(client, plan)
+
+    if SOAK:
+        return
+    monkeypatch.setattr(store, "fill_and_warm_up", fill_and_warm_up)
+    monkeypatch.setattr(store, "KEYS", FEW_KEYS)
+    monkeypatch.setattr(sqlite, "ROWS", FEW_KEYS)
+    monkeypatch.setattr(clients, "PAIRS", 1)
+    monkeypatch.setattr(store_size, "PAIRS", 1)
+    monkeypatch.setattr(store_size, "SLICE_SECONDS", 0.05)
+    monkeypatch.setattr(throughput, "ROUNDS", 2)
+
+
+@pytest.fixture
+def one_member(monkeypatch):
+    """In the gate, for a measurement that needs no follower.  It also waits for no election."""
+
+    def start(system, directory, _size, real=System.start):
+        return real(system, directory, 1)
+
+    if not SOAK:
+        monkeypatch.setattr(System, "start", start)
+        monkeypatch.setattr(store_steady, "MEMBERS", ("n1",))
 
 
 @pytest.fixture
@@ -131,14 +164,14 @@ def test_every_measurement_has_a_run():
 
 
 @pytest.mark.usefixtures("warm_starts")
-async def test_certificates(table):
+async def test_certificates(one_member, table):
     rows = await table("certificates", "--callers=1")
     assert [row["load"] for row in rows] == ["puts/s, 1 caller, limited", "gets/s, 1 caller, limited"]
     assert all(row["figure"] > 0 and row["beside"] == "full" for row in rows)
 
 
 @pytest.mark.usefixtures("warm_starts")
-async def test_replicated_writes(table, monkeypatch):
+async def test_replicated_writes(one_member, table, monkeypatch):
     monkeypatch.setattr(replicated, "PAIRS", 1)
     rows = await table("replicated", "--loads=hand-written")
     assert [row["beside"] for row in rows] == ["hand-written", "hand-written"]
@@ -158,13 +191,13 @@ async def test_replicated_beside_pysyncobj(measure):
     "state", ["records", *(pytest.param(each, marks=pytest.mark.soak) for each in ("numbers", "thread"))]
 )
 async def test_replicated_size(table, state):
-    rows = await table("replicated", f"--loads={state}", "--keys=3000")
+    rows = await table("replicated", f"--loads={state}", f"--keys={extent(500, 3000)}")
     assert all(row["figure"] > 0 for row in rows if "goal" not in row)
     assert (rows[-1]["what"], rows[-1]["goal"]) == (f"{state}, in all: elections", "0")
 
 
 @pytest.mark.usefixtures("warm_starts")
-async def test_sqlite(table):
+async def test_sqlite(one_member, table):
     """Without dqlite, only the slowest insert has a verdict."""
     rows = await table("sqlite", "--loads=inserts,reads,long-query", "--callers=4")
     rates = ["inserts/s, 4 callers", "reads/s, 4 callers, linearizable", "reads/s, 4 callers, lease"]
@@ -201,7 +234,7 @@ async def test_crowd(table, monkeypatch):
 
 @pytest.mark.usefixtures("warm_starts")
 @pytest.mark.parametrize("loads", ["idle", pytest.param("due,limit", marks=pytest.mark.soak)])
-async def test_schedules(table, monkeypatch, loads):
+async def test_schedules(one_member, table, monkeypatch, loads):
     for name, value in {"PROCESSES": 2, "MANY": 20, "MOST": 30}.items():
         monkeypatch.setattr(schedules, name, value)
     rows = await table("schedules", f"--loads={loads}", "--processes=3")
@@ -244,7 +277,7 @@ async def test_measurements_of_a_plain_cluster(shared_clusters, measure, table):
 
 
 @pytest.mark.usefixtures("warm_starts")
-async def test_measurements_of_the_store(shared_clusters, table):
+async def test_measurements_of_the_store(one_member, shared_clusters, table):
     # First, because it waits until all keys of the store have expired.
     with_verdicts = {row["what"] for row in await table("store-size", "--keys=1000") if "met" in row}
     assert with_verdicts == set(store_size.GOALS) - {store_size.JOBS.ratio}

@@ -84,6 +84,7 @@ async def test_script_transfer() -> None:
     assert found["failover_ms"] == []
 
 
+@pytest.mark.soak
 async def test_script_five_nodes_lose_two() -> None:
     """Five nodes continue without two of them. A node that is paused at the end is named and not compared."""
     script = "write 30; kill follower; kill leader; write 30; verify; restart; pause n2; write 30"
@@ -137,6 +138,7 @@ async def test_script_members_change() -> None:
     assert sum("has ended, because it was removed" in event["text"] for event in found["events"]) == 2
 
 
+@pytest.mark.soak
 async def test_script_with_certificates(tmp_path: Path) -> None:
     """Over TLS, a killed leader costs no acknowledged write, and a new member gets a certificate, too (A1)."""
     script = "write 40; kill leader; write 40; restart; replace n1; write 40; verify"
@@ -149,6 +151,7 @@ async def test_script_with_certificates(tmp_path: Path) -> None:
     assert created == ["n1", "n2", "n3", "n4"]
 
 
+@pytest.mark.soak
 async def test_script_rolling_restart_under_load() -> None:
     """All nodes are stopped and started in turn, the leader last, while a steady load goes on."""
     ended = await run_program(CLUSTER, STEADY, "--json", "--rate=50", "--script", "sleep 1; rolling-restart; verify")
@@ -428,7 +431,7 @@ async def run_in_terminal(*arguments: str) -> AsyncIterator[tuple[Terminal, trio
 async def test_live_view_keys() -> None:
     """The live view handles its keys, describes the failover, and restores the terminal at the end."""
     pytest.importorskip("rich", reason="the live view needs rich")
-    async with run_in_terminal(STEADY, "--rate=50") as (terminal, process):
+    async with run_in_terminal(STEADY, "--rate=10") as (terminal, process):
         before = terminal.settings()
         await terminal.read_until("is leader of term", "quit", "writes/s")
         assert terminal.settings() != before

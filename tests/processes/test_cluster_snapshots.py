@@ -44,6 +44,7 @@ async def test_script_lagging_nodes_install_snapshots(tmp_path: Path) -> None:
     assert len(names) <= 3, names
 
 
+@pytest.mark.soak
 async def test_script_snapshot_after_every_entry() -> None:
     """With a snapshot after every entry and no trailing log, a kill and a pause lose no acknowledged write."""
     script = "write 60; pause follower; write 20; resume follower; kill leader; write 60; restart; write 20; verify"

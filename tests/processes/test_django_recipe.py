@@ -14,6 +14,7 @@ import pytest
 
 from tests.processes.programs import ROOT, TIMEOUT_SECONDS
 from tests.processes.terminals import open_terminals, until
+from tests.support.extent import extent
 from tests.support.manual import blocks
 from tests.support.ports import held_ports
 
@@ -181,7 +182,8 @@ def test_a_deploy_during_an_outage(tmp_path, shop, seconds):
         return worker, web, http
 
     add_code(shop / "jobs.py", HELD_SEND)
-    with open_terminals(tmp_path, members=3, tls=True) as terminals:
+    with open_terminals(tmp_path, members=extent(1, 3), tls=True) as terminals:
+        majority = [*terminals.members][:2]
         assert terminals.start(command("python -m django migrate")).end() == 0
         terminals.store.put("flags/dark", True)
         old_worker, old_web, http = deploy("")
@@ -192,7 +194,7 @@ def test_a_deploy_during_an_outage(tmp_path, shop, seconds):
             (tmp_path / "hold").touch()
             visitors.wait_for(visitors.accepted, 6)
             old_worker.wait_for("a job is held")
-            for name in ("n1", "n2"):
+            for name in majority:
                 terminals.members[name].end(signal.SIGKILL)
             outage_ends = time.monotonic() + seconds
             visitors.wait_for(visitors.refused, 3)
@@ -205,12 +207,12 @@ def test_a_deploy_during_an_outage(tmp_path, shop, seconds):
         worker, web, http = deploy("--preload")
         visitors.http, earlier = http, len(visitors.refused)
         with visitors.signing_up():
-            goal = earlier + 10
+            goal = earlier + extent(4, 10)
             while len(visitors.refused) < goal or time.monotonic() < outage_ends:
                 assert answer(http.get("/flags")) == (200, DEFAULTS)
                 visitors.wait_for(visitors.refused, 1)
             refusals = [*visitors.refused.values()][earlier:]
-            for name in ("n1", "n2"):
+            for name in majority:
                 terminals.serve(name)
             visitors.wait_for(visitors.accepted, 5)
         assert all(answer(each) == NOT_WRITTEN for each in refusals)

@@ -1,6 +1,6 @@
 """One namespace fills a limit of three real members.  A real Patroni and a third namespace go on.
 
-The gate fills those that are cheap to fill, at once, and ``make soak`` fills each limit in turn.
+It runs in ``make soak``, for each limit in turn.  The simulation ``tests.store.neighbours`` fills them in the gate.
 """
 
 import json
@@ -13,7 +13,6 @@ from tests.etcd.calling import body_of
 from tests.etcd.programs import eventually, lift_time_limit, need_modules
 from tests.etcd.servers import our_cluster, run_tool
 from tests.etcd.test_patroni import ROWS, Orders, etcd3_section
-from tests.support.extent import extent
 from trio_raft import store as trio_store
 from trio_raft import sync
 from trio_raft.store import StoreFull
@@ -22,7 +21,7 @@ from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store.raw import RawStore
 
-pytestmark = pytest.mark.usefixtures("warm_starts")
+pytestmark = pytest.mark.soak
 
 DAY = 86_400
 QUOTA = 2 << 20
@@ -128,7 +127,6 @@ EACH = [
     fill_connections,
     fill_schedules,
 ]
-ROUNDS = extent([[fill_bytes, fill_gateway_connections]], [[fill] for fill in EACH])
 
 
 # ---------------------------------------------------------------------------------------------- the others
@@ -184,18 +182,16 @@ def test_patroni_and_a_third_namespace_go_on_while_one_namespace_fills_a_limit(t
         primary, replica = pair
         orders, shop = Orders(primary), cluster.limited_to("shop")
         orders.wait_for(replica)
-        for fills in ROUNDS:
-            name = fills[0].__name__.replace("fill", "leak")
+        for fill in EACH:
+            name = fill.__name__.replace("fill", "leak")
             culprit = cluster.limited_to(name)
             with connect(cluster) as operator:
-                operator.set_quota(QUOTA if fill_bytes in fills else 512 << 20)
+                operator.set_quota(QUOTA if fill is fill_bytes else 512 << 20)
             with ExitStack() as held:
-                for fill in fills:
-                    fill(culprit, held)
+                fill(culprit, held)
                 named = eventually(f"a full limit of {name}", lambda: full_limits(cluster))
                 print(*named, sep="\n")  # noqa: T201
                 assert all(name in text for text in named), named
-                assert len(named) >= len(fills)
 
                 restart_and_fail_over(primary, replica, orders)
                 primary, replica = replica, primary
@@ -204,5 +200,5 @@ def test_patroni_and_a_third_namespace_go_on_while_one_namespace_fills_a_limit(t
                 with connect(cluster) as operator:
                     operator.block_namespace(name, end_leases=True)
                     operator.set_quota(512 << 20)
-                if fill_schedules not in fills:  # They are data, which stays.
+                if fill is not fill_schedules:  # They are data, which stays.
                     eventually("the end of the problem", lambda: not full_limits(cluster))

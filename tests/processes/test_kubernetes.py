@@ -11,6 +11,7 @@ import trio
 
 from tests.processes.deployed import Hosts, get, until, writing
 from tests.processes.kubernetes import CertManager, StatefulSet, project, resources
+from tests.support.extent import extent
 from trio_raft import TLS
 from trio_raft.store import connect_store
 
@@ -103,7 +104,7 @@ async def test_start_after_all_were_down(tmp_path):
     """The pods start one by one: with all volumes, and with one lost, where the first two pods have no quorum."""
     async with created(tmp_path) as (pods, store):
         await store.put("key", "kept")
-        for lost in ([], ["store-0"]):
+        for lost in extent([["store-0"]], [[], ["store-0"]]):
             for pod in pods.pods:
                 await pods.delete(pod, signal.SIGKILL)
             for pod in lost:
@@ -119,11 +120,12 @@ async def test_faulty_update_stops_at_the_first_pod(tmp_path):
         pods.cert_manager = CertManager()  # with another CA
         pods.start("store-2")
         await until(lambda: pods.passes("store-2", "startupProbe"))
-        for _ in range(10):
+        for _ in range(extent(4, 10)):
             assert not await pods.passes("store-2", "readinessProbe")
             await writer.wait_for_more(5)
 
 
+@pytest.mark.soak
 async def test_lost_volumes(tmp_path):
     """Each pod loses its machine and its volume in turn. The next loss shows that it has returned as a voter."""
     async with applied(tmp_path) as (pods, writer):

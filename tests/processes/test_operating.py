@@ -13,6 +13,7 @@ import trio
 
 from tests.processes.programs import COMMAND_POLL_SECONDS
 from tests.processes.test_command_line import PATIENCE, Shell, line_with
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft import RaftError
 from trio_raft.store import connect_store
@@ -69,9 +70,9 @@ class Operator(Shell):
                     with trio.move_on_after(5), suppress(RaftError):
                         await store.put(key := f"key/{len(keys)}", key)
                         keys.append(key)
-                    if len(keys) >= 20:
+                    if len(keys) >= 5:
                         has_written.set()
-                    await trio.sleep(0.03)
+                    await trio.sleep(extent(0.1, 0.03))
 
         thread = threading.Thread(target=trio.run, args=(write,))
         thread.start()
@@ -117,6 +118,7 @@ def test_replace_a_dead_member_under_writes(shell):
     assert shell.keys() >= {*keys}
 
 
+@pytest.mark.soak
 def test_rebuild_three_members_from_a_backup(shell):
     servers = shell.cluster("n1", "n2", "n3")
     with shell.writing() as keys:

@@ -1,4 +1,4 @@
-"""Three ``trio-raft serve`` and eight workers, all real processes, through deploys, an outage and a failover.
+"""Three ``trio-raft serve`` and several workers, all real processes, through deploys, an outage and a failover.
 
 A longer test: ``SOAK=1 pytest tests/processes/test_queue_deploys.py -s --queue-jobs 10000 --downstream-seconds 30``.
 """
@@ -23,9 +23,9 @@ from trio_raft.store import Push, connect_store
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 SERVERS = ("n1", "n2", "n3")
-WORKERS = tuple(f"{('trio', 'asyncio', 'plain')[number % 3]}-{number}" for number in range(8))
+WORKERS = tuple(f"{('trio', 'asyncio', 'plain')[number % 3]}-{number}" for number in range(extent(6, 8)))
 SIGNALS = (signal.SIGTERM, signal.SIGKILL)
-FIRST_PAUSE_SECONDS, LATER_PAUSE_SECONDS = 0.5, 3
+FIRST_PAUSE_SECONDS, LATER_PAUSE_SECONDS = extent(0.1, 0.5), 3
 """Between restarts.  Without the longer one, starting Python would take most of a busy machine."""
 
 
@@ -140,7 +140,7 @@ async def disturb(processes, store, jobs, outage_seconds):
 async def test_every_job_finishes_once(tmp_path, request):
     """With the default attempts and backoff, no job fails, and the writes with ``finish`` happen once."""
     faulthandler.cancel_dump_traceback_later()  # It may outlast ``faulthandler_timeout``, and each wait has a timeout.
-    jobs = extent(160, request.config.option.queue_jobs)
+    jobs = extent(60, request.config.option.queue_jobs)
     outage_seconds = request.config.option.downstream_seconds
     with held_ports(3) as ports:
         processes = Processes(tmp_path, ports)

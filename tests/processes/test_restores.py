@@ -52,8 +52,10 @@ class Site:
 
 @pytest.mark.parametrize(
     ("command", "tls"),
-    [(("snapshot", "restore", "saved"), True), (("recover", "n3.old", "--accept-data-loss"), False)],
-    ids=["restore", "recover"],
+    [
+        pytest.param(("snapshot", "restore", "saved"), True, id="restore"),
+        pytest.param(("recover", "n3.old", "--accept-data-loss"), False, id="recover", marks=pytest.mark.soak),
+    ],
 )
 def test_application_resumes(tmp_path, command, tls):
     """(O5)"""

@@ -3,12 +3,14 @@
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 
 import pytest
 
 from tests.processes.programs import TIMEOUT_SECONDS, environment
+from tests.processes.terminals import until
 from tests.support.warm_starts import TEMPLATE
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has warm starts")
@@ -61,3 +63,22 @@ def test_another_version_gets_a_new_interpreter(tmp_path):
     (tmp_path / "trio_raft").mkdir()
     with TEMPLATE.in_use():
         assert not run(tmp_path, ["program.py"])["is warm"]
+
+
+def test_another_orphan_of_that_moment_stays_no_zombie(tmp_path, monkeypatch):
+    daemons = []
+
+    def send_fds(*arguments, real=socket.send_fds):
+        daemons.append(int(os.read(launcher.stdout.fileno(), 16)))
+        launcher.stdin.close()
+        launcher.wait()
+        return real(*arguments)
+
+    script = "sleep 600 & echo $!; read line"
+    with subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as launcher:
+        monkeypatch.setattr(socket, "send_fds", send_fds)
+        with TEMPLATE.in_use():
+            run(tmp_path, ["program.py"])
+    [daemon] = daemons
+    os.kill(daemon, signal.SIGKILL)
+    until(lambda: not os.path.exists(f"/proc/{daemon}"))

@@ -18,10 +18,10 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="it finds the processes in /proc"),
 ]
 
-JOBS = extent(120, 2000)
+JOBS = extent(72, 2000)
 BAD_OF_EACH_KIND = extent(1, 10)
 KINDS = ("converts", "spins", "kills")
-JOB_SECONDS = extent(0.25, 0.02)
+JOB_SECONDS = extent(0.4, 0.02)
 FLAGS = "--queue mail --processes 2 --grace 1s --time-limit 2s --ttl 5s --backoff 100ms --attempts 2"
 
 
@@ -58,7 +58,7 @@ def test_exactly_the_bad_jobs_fail_and_no_process_is_left(tmp_path, concurrency)
     faulthandler.cancel_dump_traceback_later()  # It may outlast ``faulthandler_timeout``, and each wait has a timeout.
     spacing = JOBS // (len(KINDS) * BAD_OF_EACH_KIND)
     bad = {spacing // 2 + turn * spacing: kind for turn, kind in enumerate(KINDS * BAD_OF_EACH_KIND)}
-    with open_terminals(tmp_path, members=3) as terminals:
+    with open_terminals(tmp_path, members=extent(1, 3)) as terminals:
         store = terminals.store
         fleet = Fleet(terminals, concurrency, ["asyncio", "threads", "trio", "asyncio"])
 

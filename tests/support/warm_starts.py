@@ -59,7 +59,8 @@ class Template:
     def __init__(self, *packages, connection=None):
         """``connection``: to a template that runs already."""
         self._packages = packages
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
+        self._started = set()
         self._process = None
         self._connection = connection
         self._settings = _interpreter_settings(os.environ)
@@ -70,13 +71,15 @@ class Template:
 
         def execute_child(process, *arguments):
             call = _named(process, arguments)
-            if request := self._request_for(call):
-                streams = zip((call["p2cread"], call["c2pwrite"], call["errwrite"]), range(3), strict=True)
-                descriptors = [own if given == -1 else given for given, own in streams]
-                process.pid = self._fork(request, [*descriptors, *call["pass_fds"]])
-                _note_start(process, call)
-            else:
-                _execute_child(process, *arguments)
+            with self._lock:
+                if request := self._request_for(call):
+                    streams = zip((call["p2cread"], call["c2pwrite"], call["errwrite"]), range(3), strict=True)
+                    descriptors = [own if given == -1 else given for given, own in streams]
+                    process.pid = self._fork(request, [*descriptors, *call["pass_fds"]])
+                    _note_start(process, call)
+                else:
+                    _execute_child(process, *arguments)
+                self._started.add(process.pid)
 
         subprocess.Popen._execute_child = execute_child
         try:
@@ -121,16 +124,20 @@ class Template:
     def _fork(self, request, descriptors):
         """The template forks twice, and this process adopts the orphan.  So it can wait for it as for any child."""
         prctl = ctypes.CDLL(None).prctl
-        with self._lock:
-            if self._connection is None:
-                self._start()
-            assert prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
-            try:
-                socket.send_fds(self._connection, [json.dumps(request).encode()], descriptors)
-                # The fork sends its id once it has its session, and the template sends 0 once the fork is an orphan.
-                return int(self._connection.recv(16)) + int(self._connection.recv(16))
-            finally:
-                prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
+        if self._connection is None:
+            self._start()
+        before = _children()
+        assert prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
+        try:
+            socket.send_fds(self._connection, [json.dumps(request).encode()], descriptors)
+            # The fork sends its id once it has its session, and the template sends 0 once the fork is an orphan.
+            fork = int(self._connection.recv(16)) + int(self._connection.recv(16))
+        finally:
+            prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
+        # It has also adopted any other orphan of that moment, such as a daemon.  Patroni waits forever for a zombie.
+        for stray in _children() - before - self._started - {fork}:
+            threading.Thread(target=_reap, args=[stray], daemon=True).start()
+        return fork
 
     def _start(self):
         self._connection, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -150,6 +157,19 @@ class Template:
         self._connection.close()
         self._process.kill()
         self._process.wait()
+
+
+def _children():
+    found = set()
+    for thread in os.listdir("/proc/self/task"):
+        with suppress(OSError):  # The thread has ended.
+            found.update(map(int, Path(f"/proc/self/task/{thread}/children").read_text().split()))
+    return found
+
+
+def _reap(child):
+    with suppress(ChildProcessError):
+        os.waitpid(child, 0)
 
 
 def _named(process, arguments):
@@ -241,13 +261,15 @@ def _prepare(packages):
     for name in packages:
         _import_whole(name)
     from tests.support.codecs import share_store_codecs
-    from trio_raft._calls.machine_types import codecs_of_store
+    from trio_raft._calls.machine_types import codecs_of_store, declared_command_type
+    from trio_raft._values.vocabulary import Vocabulary
     from trio_raft.store import StoreMachine
 
     share_store_codecs()
     codecs = codecs_of_store(StoreMachine)
     codecs.commands.prepare_decoding()
     codecs.questions.prepare_decoding()
+    Vocabulary.of(declared_command_type(StoreMachine))
     gc.freeze()
 
 
