@@ -29,11 +29,11 @@ async def under_load(demo: Any, directory: Path, *, tls: bool) -> AsyncIterator[
         cluster = demo("cluster").Cluster(
             children, feed, directory, size=len(NAMES), node_options=options, timeout_seconds=TIMEOUT_SECONDS, tls=tls
         )
-        writes = demo("writes").Writes(cluster, writers=16)
+        writes = demo("writes").Writes(cluster, writers=extent(2, 16))
         await cluster.start()
         await cluster.leader_in_time("start")
         async with trio.open_nursery() as load:
-            load.start_soon(partial(writes.write_steadily, per_second=extent(20, 200)))
+            load.start_soon(partial(writes.write_steadily, per_second=extent(10, 200)))
             yield cluster, events
             writes.finish()
         verdict = await demo("script").verify(cluster, writes)

@@ -360,9 +360,12 @@ sys.exit(script())
 
 
 @pytest.mark.parametrize(("handler", "status", "names"), [("SIG_DFL", 130, ["n1"]), ("SIG_IGN", 0, ["n1", "saved"])])
-async def test_hangup_leaves_no_part_of_a_backup(bench, handler, status, names):
+@pytest.mark.usefixtures("warm_starts")
+async def test_hangup_leaves_no_part_of_a_backup(bench, tmp_path_factory, handler, status, names):
+    program = tmp_path_factory.mktemp("program") / "hangs_up.py"
+    program.write_text(HANGS_UP)
     async with bench.node():
-        command = [sys.executable, "-c", HANGS_UP, "backup", "saved", handler]
+        command = [sys.executable, program, "backup", "saved", handler]
         ended = await trio.run_process(command, check=False, capture_stdout=True, capture_stderr=True)
     assert (ended.returncode, bench.names()) == (status, names), ended.stderr
 

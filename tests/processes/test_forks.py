@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.processes.programs import STEADY_SECONDS
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft._runtime import forks
 
@@ -99,7 +100,7 @@ for work in (
 ):
     threading.Thread(target=repeat, args=[work], daemon=True).start()
 inherited = 0
-for _ in range(100):
+for _ in range(int(sys.argv[2])):
     if not (child := os.fork()):
         paths = [os.path.realpath(f"/proc/self/fd/{name}") for name in os.listdir("/proc/self/fd")]
         os._exit(sum(path.startswith(str(directory)) for path in paths))
@@ -111,7 +112,7 @@ print(inherited)
 @pytest.mark.skipif(not hasattr(os, "fork") or not os.path.isdir("/proc/self/fd"), reason="needs fork and /proc")
 def test_forked_child_inherits_no_file_that_a_thread_opens_meanwhile(tmp_path: Path) -> None:
     """Also none that is open only for a moment, or has no owner yet (S12)."""
-    words = [sys.executable, "-W", "ignore", "-c", BUSY_THREADS, str(tmp_path.resolve())]
+    words = [sys.executable, "-W", "ignore", "-c", BUSY_THREADS, str(tmp_path.resolve()), str(extent(40, 100))]
     done = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False, cwd=Path(__file__).parents[2])
     assert (done.stdout, done.stderr) == ("0\n", "")
 

@@ -1,6 +1,6 @@
 """One namespace fills a limit of three real members.  A real Patroni and a third namespace go on.
 
-It runs in ``make soak``, for each limit in turn.  The simulation ``tests.store.neighbours`` fills them in the gate.
+It fills each limit in turn, and runs only in ``make soak``.
 """
 
 import json

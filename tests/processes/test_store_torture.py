@@ -1,4 +1,4 @@
-"""Three ``trio-raft serve`` with TLS and six clients, all real processes, which are killed and paused.
+"""Three ``trio-raft serve`` with TLS and clients of each kind, all real processes, which are killed and paused.
 
 A longer test: ``pytest tests/processes/test_store_torture.py -s --store-faults 50 -o faulthandler_timeout=0``.  The
 check reads the store's whole history at the end, which bounds a run to about ten minutes.
@@ -23,6 +23,7 @@ from tests.processes.programs import OWN_SESSION, POLL_SECONDS, ROOT, TIMEOUT_SE
 from tests.processes.store_user import PACE, Blocking, OnThreads, OnTrio
 from tests.store.promises import check_promises
 from tests.store.workload import TTL, Note, finish_run
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 from tests.support.tls import Authority
 from trio_raft.store import connect_store
@@ -30,7 +31,7 @@ from trio_raft.store import connect_store
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 SERVERS = ("n1", "n2", "n3")
-CLIENTS = tuple(f"{kind}-{number}" for number in (1, 2) for kind in ("trio", "asyncio", "plain"))
+CLIENTS = tuple(f"{kind}-{number}" for number in extent([1], [1, 2]) for kind in ("trio", "asyncio", "plain"))
 FAULTS = ("kill", "long pause", "kill", "pause")
 
 

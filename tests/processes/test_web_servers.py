@@ -30,7 +30,8 @@ from trio_raft.store import connect_store
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 UVICORN = "uvicorn --fd {0} --log-level warning"
-GUNICORN = "gunicorn --bind fd://{0} --log-level warning --preload --workers 4 --no-control-socket"
+WORKERS = extent(2, 4)
+GUNICORN = f"gunicorn --bind fd://{{0}} --log-level warning --preload --workers {WORKERS} --no-control-socket"
 
 OUTCOME_TIMEOUT = extent(6, 12)
 """Seconds.  No write takes longer, whatever its outcome."""
@@ -69,7 +70,7 @@ async def web_server(command, log, seconds=TIMEOUT_SECONDS, **variables):
     ("command", "workers"),
     [
         (f"{UVICORN} --factory tests.processes.web_apps:on_asyncio", 1),
-        (f"{GUNICORN} tests.processes.web_apps:blocking()", 4),
+        (f"{GUNICORN} tests.processes.web_apps:blocking()", WORKERS),
     ],
     ids=["uvicorn", "gunicorn"],
 )
@@ -81,10 +82,10 @@ async def test_each_node_is_killed(tmp_path, command, workers):
             text = str(next(numbers))
             places[text], process = (await http.post(text)).raise_for_status().json()
             processes.add(process)
-            await trio.sleep(0.05)
+            await trio.sleep(extent(0.1, 0.05))
 
     async def wait_for_writes():
-        wanted = len(places) + extent(16, 100)
+        wanted = len(places) + extent(8, 100)
         while len(places) < wanted or len(processes) < workers:  # noqa: ASYNC110  # any progress
             await trio.sleep(POLL_SECONDS)
 
@@ -96,7 +97,7 @@ async def test_each_node_is_killed(tmp_path, command, workers):
                 web_server(command, tmp_path / "log", MEMBERS=",".join(members.values())) as http,
                 trio.open_nursery() as nursery,
             ):
-                for _ in range(8):
+                for _ in range(extent(4, 8)):
                     nursery.start_soon(write, http)
                 await wait_for_writes()
                 for node in sorted(members, key=lambda node: node != leader):

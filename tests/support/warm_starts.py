@@ -261,12 +261,12 @@ def _prepare(packages):
     for name in packages:
         _import_whole(name)
     from tests.support.codecs import share_store_codecs
-    from trio_raft._calls.machine_types import codecs_of_store, declared_command_type
+    from trio_raft._calls.machine_types import CallCodecs, declared_command_type
     from trio_raft._values.vocabulary import Vocabulary
     from trio_raft.store import StoreMachine
 
     share_store_codecs()
-    codecs = codecs_of_store(StoreMachine)
+    codecs = CallCodecs.of(StoreMachine)
     codecs.commands.prepare_decoding()
     codecs.questions.prepare_decoding()
     Vocabulary.of(declared_command_type(StoreMachine))
@@ -312,8 +312,14 @@ def _fork_keepers_child(process, *arguments):
     call["preexec_fn"]()
     code, *words = call["args"][call["args"].index("-c") + 1 :]
     sys.argv = ["-c", *words]
-    sys.modules["__main__"] = types.ModuleType("__main__")
-    _exit_after(partial(exec, code, vars(sys.modules["__main__"])))
+    _exit_after(partial(_run_as_main, code))
+
+
+def _run_as_main(code, **names):
+    """Unlike ``runpy``, this keeps the program's objects until the exit."""
+    main = sys.modules["__main__"] = types.ModuleType("__main__")
+    vars(main).update(names)
+    exec(code, vars(main))
 
 
 def _exit_after(program):
@@ -345,7 +351,8 @@ def _run_program():
     if sys.argv[0] == "-m":
         runpy.run_module(sys.argv.pop(1), run_name="__main__", alter_sys=True)
     else:
-        runpy.run_path(sys.argv[0], run_name="__main__")
+        script = Path(sys.argv[0]).absolute()
+        _run_as_main(compile(script.read_bytes(), script, "exec"), __file__=str(script))
 
 
 def _main():
