@@ -16,7 +16,10 @@ from pathlib import Path
 from trio_raft import NoLeader, sync
 from trio_raft._client import direct as short_way
 
-short_way.LONGEST_GAP = 10  # Otherwise a busy machine might never lend a connection.
+# On a busy machine, no connection would be lent, and no reply would come in time.  Each fault outlasts this patience.
+short_way.LONGEST_GAP = 10
+short_way.PATIENCE = 0.5
+short_way.STUCK = 10 * short_way.PATIENCE
 
 
 def main(addresses, tls, history_file):

@@ -77,21 +77,26 @@ async def test_applications_of_both_versions_hand_over_a_period(open_fleet):
     async with open_fleet([NEW], [OLD_APP, NEW_APP]) as fleet:
 
         async def hand_over(giver, taker, count):
-            """Right after a run.  Returns when the taker has made so many runs in all."""
+            """Returns the starts of the giver, once the taker has made so many further runs."""
+            before = len(await fleet.call(taker, "runs", "job"))
             await fleet.call(taker, "enter", "job", {"every": PERIOD})
             await fleet.call(giver, "exit", "job")
-            return await fleet.call(taker, "runs", "job", count)
+            starts = await fleet.call(giver, "runs", "job")
+            await fleet.call(taker, "runs", "job", before + count)
+            return starts
 
         await fleet.call(NEW_APP, "enter", "job", {"every": PERIOD})
         await fleet.call(NEW_APP, "runs", "job", 1)
-        old_starts = await hand_over(NEW_APP, OLD_APP, 2)
+        first_starts = await hand_over(NEW_APP, OLD_APP, 2)
+        *_, last_but_one, _ = await fleet.call(OLD_APP, "runs", "job")
         # Each run of 0.4.0 puts off the time at which the schedule is overdue.
         schedule = await fleet.call("n1", "schedule", "job", PERIOD)
-        assert schedule["overdue"] > old_starts[-2] + PERIOD + tolerance(PERIOD) + OVERDUE_SECONDS
-        new_starts = await hand_over(OLD_APP, NEW_APP, 2)
+        assert schedule["overdue"] > last_but_one + PERIOD + tolerance(PERIOD) + OVERDUE_SECONDS
+        old_starts = await hand_over(OLD_APP, NEW_APP, 1)
+        new_starts = await fleet.call(NEW_APP, "runs", "job")
 
         assert await fleet.call(OLD_APP, "runs", "job") == old_starts
-        assert new_starts[0] < old_starts[0] < old_starts[-1] < new_starts[1]
+        assert first_starts[-1] < old_starts[0] < old_starts[-1] < new_starts[len(first_starts)]
         check_no_period_is_cut_short_or_lost(old_starts + new_starts)
 
 
