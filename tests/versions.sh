@@ -13,19 +13,26 @@ end=${1:-}
 [[ $end == lowest || $end == newest ]] || { echo "usage: $0 lowest|newest [PYTEST_ARGUMENT ...]" >&2; exit 2; }
 shift
 
-classes_and_sql=(
-    tests/tasks/test_command_types.py tests/replicated/test_{calls,mistakes,state}.py tests/sqlite/test_{commands,sql}.py
+selection=(
+    tests/tasks/test_command_{attributes,codec,types}.py
+    tests/replicated/test_{mistakes,state}.py
+    tests/sqlite/test_{commands,sql}.py
 )
 if (($#)); then
     selection=("$@")
 elif [[ ${SOAK:-} == 1 ]]; then
-    selection=(tests/store "${classes_and_sql[@]}")
+    selection+=(tests/store tests/replicated/test_calls.py)
 else
-    selection=(
+    selection+=(
         tests/store/test_{annotations,format,job_types,model_strictness,subclass_values,typed_calls,typed_values}.py
-        tests/store/test_behaviour.py
-        tests/tasks/test_{codec_short_paths,command_attributes,command_codec}.py
-        "${classes_and_sql[@]}"
+        tests/replicated/test_calls.py::test_{under_asyncio,in_plain_python}
+        # Each call of the store. The other styles run Trio's store, too.
+        tests/store/test_behaviour.py -k 'not (test_behaviour.py and [trio-)'
+        # These are about sizes and times.
+        --deselect=tests/replicated/test_state.py::test_collections_of_any_length
+        --deselect=tests/sqlite/test_commands.py::test_expire_is_a_transaction
+        --deselect=tests/store/test_subclass_values.py::test_the_limits
+        --deselect=tests/store/test_typed_calls.py::test_durations
     )
 fi
 home=$PWD/build/versions/$end
