@@ -92,10 +92,10 @@ soak: uv $(WITH)-dev $(WITH)-test-etcd
 docs: $(WITH)-docs
 	$(RUN) -m sphinx --quiet -W --keep-going docs build/docs
 
-# The second part runs even if the first fails.
+# The second part runs even if the first fails. Each of its workers imports every release.
 compatibility: $(WITH)-dev
 	$(RUN) -m tests.interface; status=$$?; \
-	$(PYTEST) tests/releases && exit $$status
+	$(PYTEST) -n 3 tests/releases && exit $$status
 
 # Run every tool, even if an earlier one fails.
 lint: $(WITH)-dev

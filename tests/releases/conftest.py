@@ -1,11 +1,28 @@
 """The releases, from the git history."""
 
 import os
+import sys
+from contextlib import nullcontext
 
 import pytest
 
+from tests.releases.forks import VARIABLES, AllVersions
+from tests.support.extent import SOAK
 from tests.support.patience import PATIENT
 from tests.support.releases import ROOT, NoHistory, directory_of
+
+LONGEST = ("test_store_upgrade.py", "test_schedules_upgrade.py", "test_rolling_upgrade.py")
+
+
+def pytest_collection_modifyitems(items):
+    """The longest tests begin, so that no worker has one left when the others are done."""
+    items.sort(key=lambda item: item.path.name not in LONGEST)
+
+
+@pytest.fixture(autouse=True)
+def warm_starts():
+    with nullcontext() if SOAK or sys.platform != "linux" else AllVersions().in_use():
+        yield
 
 
 @pytest.fixture
@@ -17,8 +34,6 @@ def python_of():
             directory = ROOT if release is None else directory_of(release)
         except NoHistory as error:
             (pytest.fail if os.environ.get("CI") else pytest.skip)(str(error))
-        # abc1bd2's io_uring can cut a blocked write to a pipe short; an unbuffered ``print`` then drops the rest.
-        variables = {"PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "", "PYTHONUNBUFFERED": ""}
-        return {"cwd": directory, "env": os.environ | PATIENT | variables}
+        return {"cwd": directory, "env": os.environ | PATIENT | VARIABLES}
 
     return options

@@ -19,10 +19,12 @@ import trio
 
 import trio_raft
 from tests.releases.member import SETTINGS
+from tests.support.extent import extent
 from trio_raft.store import Add, Conflict, InvalidArgument, Push, StoreFull, StoreMachine, open_store, use_store
 
 TTL = 60
-TOGETHER = 20
+TOGETHER = extent(8, 20)
+SECONDS_BETWEEN_JOBS = extent(0.4, 0.2)
 
 
 class OneAddress(trio_raft.TCPTransport):
@@ -86,7 +88,7 @@ class User:
         for number in itertools.takewhile(lambda _: self.is_pushing, itertools.count()):
             await self.store.push("jobs", f"{name} {number}", holding=self.lock)
             self.pushed.append(f"{name} {number}")
-            await trio.sleep(0.2)
+            await trio.sleep(SECONDS_BETWEEN_JOBS)
         self.pusher_ended.set()
 
     async def _work(self):
@@ -97,7 +99,7 @@ class User:
             self.worked.set()
 
     async def wait_jobs(self):
-        for _ in range(3):
+        for _ in range(extent(2, 3)):
             self.worked = trio.Event()
             await self.worked.wait()
 

@@ -14,6 +14,7 @@ import trio
 
 from tests.etcd.servers import TOOL, Server, run_tool, wait_for
 from tests.support.disk import SMALL_LOG
+from tests.support.extent import extent
 from tests.support.patience import TIMEOUTS
 from tests.support.ports import held_ports
 from tests.support.tls import Authority
@@ -63,7 +64,7 @@ async def is_certificate_refused(authority, address, name, sender, purpose):
     return False
 
 
-@pytest.mark.parametrize("release", ["abc1bd2", "4e4a419", WITHOUT_LIMITS])
+@pytest.mark.parametrize("release", extent([WITHOUT_LIMITS], ["abc1bd2", "4e4a419", WITHOUT_LIMITS]))
 def test_old_member_refuses_a_limited_certificate(tmp_path, python_of, release):
     """Also if the namespace has the name of a member, or that of all clients."""
     authority, options = Authority(tmp_path), python_of(release)

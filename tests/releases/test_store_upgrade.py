@@ -1,5 +1,6 @@
 """The members of a store are upgraded while clients of both versions hold locks and work on jobs."""
 
+import itertools
 import json
 import subprocess
 import sys
@@ -9,6 +10,7 @@ import pytest
 import trio
 
 from tests.releases.test_rolling_upgrade import FOUNDERS, NEW, Cluster
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft.store._client.calls import FORMAT_1_SECONDS
 
@@ -25,6 +27,7 @@ class StoreCluster(Cluster):
     def __init__(self, *arguments):
         super().__init__(*arguments)
         self.releases, self.workers, self.shared = {}, [], 0
+        self.turns = itertools.count()
 
     async def start(self, name, release):
         members = json.dumps(self.addresses)
@@ -75,20 +78,23 @@ class StoreCluster(Cluster):
     def members(self):
         return [name for name in FOUNDERS if name in self.processes]
 
-    @property
-    def new_callers(self):
-        """A client through each member, and the store in each new member."""
-        return [f"via {name}" for name in self.members] + [name for name in self.members if self.releases[name] is NEW]
+    def choose_new_callers(self):
+        """A client through each member, and the store in each new member.  The gate takes one of each kind, in turn."""
+        clients = [f"via {name}" for name in self.members]
+        members = [name for name in self.members if self.releases[name] is NEW]
+        turn = next(self.turns)
+        return extent([each[turn % len(each)] for each in (clients, members) if each], clients + members)
 
     async def check_working(self):
-        for name in APPLICATIONS:
-            await self.call(name, "wait_jobs")
+        async with trio.open_nursery() as nursery:
+            for name in APPLICATIONS:
+                nursery.start_soon(self.call, name, "wait_jobs")
         counts = [await self.call(name, "use_format_1") for name in self.members]
         assert counts == list(range(counts[0], counts[0] + len(counts)))
 
     async def check_format_2_is_refused(self, *, leader):
         await self.call(leader, "lead")
-        for name in self.new_callers:
+        for name in self.choose_new_callers():
             for call, refusal in (await self.call(name, "use_format_2")).items():
                 assert "needs format 2" in (refusal or "it worked"), (name, call)
             await self.call(name, "use_format_1")
@@ -98,12 +104,13 @@ class StoreCluster(Cluster):
 
     async def check_format_2_works(self):
         """Returns the number of callers."""
-        for name in self.new_callers:
+        callers = self.choose_new_callers()
+        for name in callers:
             assert set((await self.call(name, "use_format_2")).values()) == {None}, name
         await self.check_working()
-        for name in self.new_callers:
+        for name in callers:
             assert await self.call(name, "count_batches") > 0, name
-        return len(self.new_callers)
+        return len(callers)
 
     async def check_that_workers_share(self, *new_workers, store_format):
         """Each gets jobs, and each job is done once."""
@@ -209,6 +216,7 @@ async def test_rolling_upgrade_keeps_locks_and_jobs(cluster, old):
         await cluster.kill(name)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("old", ["8f1b4dd2"])
 async def test_format_2_works_throughout_an_upgrade_and_back(cluster, old):
     """Each version leads, installs the other's snapshot and shows the other's status, and the states stay equal.
