@@ -1,10 +1,17 @@
 """What the tests of the TCP and the TLS stream do with both."""
 
+import fcntl
+import sys
+import termios
+
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
 from trio_raft._transport.tcp import TCPStream
+
+RECORD_OVERHEAD = 22
+"""Bytes, in TLS 1.3."""
 
 
 async def ended(*streams: TCPStream) -> None:
@@ -19,6 +26,17 @@ async def receive_all(stream: TCPStream, size: int) -> bytes:
     while len(received) < size:
         received += await stream.receive_some()
     return bytes(received)
+
+
+async def until_arrived(stream: TCPStream, size: int) -> None:
+    """Wait until the socket holds so many unread bytes."""
+    with trio.fail_after(30):
+        while _unread_bytes(stream) < size:  # noqa: ASYNC110
+            await trio.sleep(0.001)
+
+
+def _unread_bytes(stream: TCPStream) -> int:
+    return int.from_bytes(fcntl.ioctl(stream.socket, termios.FIONREAD, bytes(4)), sys.byteorder)
 
 
 async def close_while_receiving(stream: TCPStream) -> None:

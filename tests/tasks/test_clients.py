@@ -16,6 +16,7 @@ import trio_raft
 from tests.support.ports import held_ports
 from tests.support.tls import Authority
 from tests.tasks.connecting import ADDRESSES, N1, N2, make_handshake
+from tests.tasks.idle_time import only_idle_time
 from trio_raft import Committed, Config, ConfigurationError, HandshakeRefused, NoLeader, NotYet, Rejected
 from trio_raft._calls.leader_outcomes import decode_outcome
 from trio_raft._calls.machine_types import MOST_CLIENT_CALLS, MOST_WAITING_QUERIES
@@ -634,8 +635,9 @@ def port() -> Iterator[int]:
         yield ports[0]
 
 
-async def test_client_with_a_certificate(port: int, tmp_path: Path) -> None:
+async def test_client_with_a_certificate(port: int, tmp_path: Path, mock_clock: MockClock) -> None:
     """Over TLS, a client with its certificate is served, and one with a member's certificate does not begin (A1)."""
+    mock_clock.rate = 1
     authority, members = Authority(tmp_path), {"n1": f"127.0.0.1:{port}"}
     config = Config(
         node_id="n1",
@@ -654,7 +656,7 @@ async def test_client_with_a_certificate(port: int, tmp_path: Path) -> None:
                 pass
         timeouts = trio_raft.Timeouts(disk_stall_timeout=0.3, request_timeout=0.3, replication_stall_timeout=0.3)
         async with trio_raft.open_client(members, "demo", Total, timeouts=timeouts) as client:
-            with pytest.raises(NoLeader, match=r"it uses TLS.* \(at n1\)"):
+            with only_idle_time(mock_clock), pytest.raises(NoLeader, match=r"it uses TLS.* \(at n1\)"):
                 await client.propose(Add(2))
 
 

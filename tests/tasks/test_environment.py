@@ -308,7 +308,11 @@ async def test_closing_workers_leaves_no_descriptor() -> None:
         entered.set()
         go.wait(30)
 
+    def sockets() -> int:
+        return sum("socket" in name for name in descriptors_now().values())
+
     with nothing_left():
+        before = sockets()
         workers = WorkerThreads()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(workers, Worker.JOURNAL, hang)
@@ -316,7 +320,8 @@ async def test_closing_workers_leaves_no_descriptor() -> None:
             nursery.cancel_scope.cancel()
         workers.close()
         workers.close()
-        left = sum("socket" in name for name in descriptors_now().values())
+        assert sockets() == before + 2
         go.set()
-        while sum("socket" in name for name in descriptors_now().values()) == left:
-            await trio.lowlevel.checkpoint()
+        with trio.fail_after(30):
+            while sockets() > before:  # noqa: ASYNC110  # The thread closes them one by one.
+                await trio.sleep(0.001)

@@ -2,17 +2,19 @@
 
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 import trio_raft
+from tests.tasks.idle_time import only_idle_time
 from tests.tasks.leftovers import descriptors_now, nothing_left
 from trio_raft import Committed, FileLogStore, FileSnapshotStore, SavedState, Timeouts, open_node
 from trio_raft._errors import DirectoryInUse
-from trio_raft._server.services import CLEAN_UP_TIMEOUT
 from trio_raft._settings.config import KIBIBYTE
 from trio_raft._storage.files import OsFiles
 from trio_raft._storage.log_segments import Upkeep
@@ -88,8 +90,8 @@ def make_store(config: trio_raft.Config, files: OsFiles) -> FileLogStore:
 async def wait_until_closed(directory: Path) -> None:
     """Wait until the abandoned threads have closed their files."""
     with trio.fail_after(PATIENCE):
-        while any(str(directory) in name for name in descriptors_now().values()):
-            await trio.lowlevel.checkpoint()
+        while any(str(directory) in name for name in descriptors_now().values()):  # noqa: ASYNC110
+            await trio.sleep(0.001)
 
 
 @pytest.mark.parametrize("forced", [False, True])
@@ -196,27 +198,27 @@ async def abandon_hung_snapshot(node: trio_raft.Node[Saved], files: HangingFiles
 
 
 @pytest.mark.parametrize("forced", [False, True])
-async def test_close_with_a_hung_snapshot(forced: bool, tmp_path: Path) -> None:
+async def test_close_with_a_hung_snapshot(forced: bool, tmp_path: Path, mock_clock: MockClock) -> None:
     """A snapshot whose sync hangs delays closing by ``close_timeout`` at most, and a cancel not at all (S10, X2).
 
     When the sync returns, only an unfinished file is left, and the next start removes it.
     """
     config, files = make_config(tmp_path, CLOSE_TIMEOUT), HangingFiles()
     snapshots = FileSnapshotStore(config.data_directory, files=files)
+    mock_clock.rate = 1
+    took: list[float] = []
     with nothing_left():
-        began = trio.current_time()
-        with trio.CancelScope() as outer:
+        with ExitStack() as closing, trio.CancelScope() as outer:
             async with open_node(config, Saved(), snapshot_store=snapshots) as node:
                 await node.wait_leader()
                 await node.propose(b"a")
                 await abandon_hung_snapshot(node, files)
+                closing.enter_context(only_idle_time(mock_clock))
                 began = trio.current_time()
+                closing.callback(lambda: took.append(trio.current_time() - began))
                 if forced:
                     outer.cancel()
-        took = trio.current_time() - began
-        assert (
-            (0 if forced else CLOSE_TIMEOUT) <= took < (CLEAN_UP_TIMEOUT if forced else 0) + 1.9 * CLOSE_TIMEOUT + 0.2
-        )
+        assert (0 if forced else CLOSE_TIMEOUT) <= round(*took, 6) <= CLOSE_TIMEOUT
         assert not files.returned.is_set()
         files.go.set()
         await trio.to_thread.run_sync(files.returned.wait, PATIENCE)

@@ -5,6 +5,7 @@ import gc
 import math
 import sqlite3
 import threading
+import time
 from contextlib import closing
 
 import pytest
@@ -78,8 +79,11 @@ def test_one_thread_for_life(config):
     assert len(machine.calls) == 8
     key = id(machine)
     del machine
-    gc.collect()
-    assert key not in threads._pinned
+    deadline = time.monotonic() + 30
+    while key in threads._pinned:  # The thread drops its last call only after it has woken the caller.
+        assert time.monotonic() < deadline
+        time.sleep(0.001)
+        gc.collect()
 
 
 async def test_thread_has_trios_context(config):

@@ -18,6 +18,7 @@ from tests.support.extent import seeds
 from tests.support.ports import held_ports
 from tests.support.tls import Authority
 from tests.tasks.parts import handshake_of, make_config
+from tests.tasks.streams import RECORD_OVERHEAD
 from trio_raft._errors import ProtocolError
 from trio_raft._runtime.threads import client_environment
 from trio_raft._server.requests import client_service
@@ -29,9 +30,6 @@ from trio_raft._transport.tcp import TCPStream
 from trio_raft._types.messages import ClientCalls, Purpose
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it needs epoll")
-
-RECORD_OVERHEAD = 22
-"""Bytes, in TLS 1.3."""
 
 STEADY = trio_raft.Timeouts(frame_timeout=1000)
 
@@ -195,6 +193,7 @@ async def test_a_reply_never_raises_for_a_client_that_is_over_its_limit():
     connection.count(-1, -1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uses_tls", [False, True])
 async def test_many_clients_through_a_restart(tmp_path, monkeypatch, uses_tls):
     """Each command is applied once, and the reader is used, also with TLS."""

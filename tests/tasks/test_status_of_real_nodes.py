@@ -57,6 +57,7 @@ async def test_disk_low(tmp_path, free):
         assert (await until_status(node, "healthy")).members[1].disk_free is None
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("free")
 async def test_certificates(tmp_path, monkeypatch):
     """A fresh certificate is no problem, however short its life."""
@@ -123,7 +124,8 @@ async def test_slow_disk_is_told_from_a_busy_event_loop(tmp_path, monkeypatch):
             nursery.start_soon(block_the_loop)
             await write_for(3.5)
             nursery.cancel_scope.cancel()
-        assert problems(await node.status()) == set()
+        assert "disk_slow" not in {code for code, _ in problems(await node.status())}
+        await until_status(node, "healthy")
         monkeypatch.setattr(OsFiles, "write_durably", lambda *_, **__: time.sleep(0.11))
         await write_for(3.5)
         await until_status(node, "degraded", ("disk_slow", "n1"), ("disk_slow", "n2"))

@@ -36,13 +36,27 @@ class Interrupted(BaseException):
     """Raised by the handler of a signal, as KeyboardInterrupt is."""
 
 
-def interrupt() -> None:
-    """Send the signal to the thread that runs the test."""
-    signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+is_handled = threading.Event()
+
+
+async def interrupt() -> None:
+    """Send the signal to the thread that runs the test, until its handler runs.
+
+    Python does not wake for a signal that arrives just before the thread blocks on a lock.
+    """
+    while not is_handled.is_set():
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+        await trio.sleep(0.01)
 
 
 def on_signal(handler: Callable[[], object]) -> None:
-    signal.signal(signal.SIGUSR1, lambda *_: handler())
+    def once(*_: object) -> None:
+        if not is_handled.is_set():
+            is_handled.set()
+            handler()
+
+    is_handled.clear()
+    signal.signal(signal.SIGUSR1, once)
 
 
 def raise_interrupted() -> None:
@@ -99,7 +113,7 @@ def test_interrupted_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """If Ctrl-C interrupts the first call while the client is being opened, the client can be closed all the same."""
 
     async def open_slowly() -> None:
-        interrupt()
+        await interrupt()
         await trio.sleep_forever()
 
     client = make_client(monkeypatch, opening=open_slowly)
@@ -115,7 +129,7 @@ def test_interrupted_call(monkeypatch: pytest.MonkeyPatch) -> None:
     async def wait_for_ever(question: int) -> int:
         if not question:
             try:
-                interrupt()
+                await interrupt()
                 await trio.sleep_forever()
             finally:
                 cancelled.set()
@@ -133,7 +147,7 @@ def test_closed_by_the_handler_of_a_signal(monkeypatch: pytest.MonkeyPatch) -> N
     """The handler of SIGTERM may close the client, whatever the interrupted call does at that moment."""
 
     async def open_slowly() -> None:
-        interrupt()
+        await interrupt()
         await trio.sleep(0.1)
 
     client = make_client(monkeypatch, opening=open_slowly)

@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.tasks.streams import close_while_receiving, ended, receive_all
+from tests.tasks.streams import close_while_receiving, ended, receive_all, until_arrived
 from trio_raft._runtime.threads import WorkerThreads, real_environment
 from trio_raft._settings.config import Timeouts
 from trio_raft._transport.channel import Channel
@@ -31,7 +31,7 @@ async def test_send_fills_the_buffer_and_waits() -> None:
     near, far = await two_ends()
     data = bytes(range(256)) * (MORE_THAN_A_BUFFER_HOLDS // 256)
     sent = 0
-    while step := near.send_nowait(data[sent:]):
+    while step := near.send_nowait(memoryview(data)[sent:]):
         sent += step
     assert 0 < sent < len(data)
     async with trio.open_nursery() as nursery:
@@ -46,9 +46,11 @@ async def test_receive_asks_for_more_while_more_comes() -> None:
     near, far = await two_ends()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(near.send_all, bytes(MORE_THAN_A_BUFFER_HOLDS))
-        await wait_all_tasks_blocked()
+        await until_arrived(far, RECEIVE_BYTES)
         assert len(await far.receive_some()) == RECEIVE_BYTES
+        await until_arrived(far, RECEIVE_BYTES + 1)
         assert RECEIVE_BYTES < len(await far.receive_some()) <= BULK_RECEIVE_BYTES
+        await until_arrived(far, 10)
         got = len(await far.receive_some(10))
         assert got == 10
         nursery.cancel_scope.cancel()

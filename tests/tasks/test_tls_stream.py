@@ -12,7 +12,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from tests.support.tls import Authority
-from tests.tasks.streams import close_while_receiving, ended, receive_all
+from tests.tasks.streams import RECORD_OVERHEAD, close_while_receiving, ended, receive_all, until_arrived
 from trio_raft._transport.credentials import TLSSocket
 from trio_raft._transport.tls import RECORD_BYTES, RECORDS_PER_TURN, TLSStream
 from trio_raft._transport.turns import STEPS_PER_TURN, wait_for_turn
@@ -52,7 +52,7 @@ async def test_send_fills_the_buffer_and_waits(tmp_path: Path, part: int) -> Non
     near, far = await two_ends(tmp_path)
     data = b"".join(250 * number.to_bytes(4, "big") for number in range(MORE_THAN_A_BUFFER_HOLDS // 1000))
     sent = 0
-    while step := near.send_nowait(data[sent:]):
+    while step := near.send_nowait(memoryview(data)[sent:]):
         sent += step
     assert 0 < sent < len(data)
 
@@ -121,7 +121,7 @@ async def test_receive_in_small_parts(tmp_path: Path) -> None:
     await near.send_all(b"a frame")
     assert [await far.receive_some(3) for _ in range(3)] == [b"a f", b"ram", b"e"]
     await near.send_all(bytes(3 * RECORD_BYTES))
-    await wait_all_tasks_blocked()
+    await until_arrived(far, 3 * (RECORD_BYTES + RECORD_OVERHEAD))
     assert len(await far.receive_some()) == 3 * RECORD_BYTES
     await ended(near, far)
 
