@@ -1,9 +1,11 @@
 """The address on which a node listens, if its host name is unknown, incomplete, or on loopback.  With real sockets."""
 
+import errno
 import re
 import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -58,6 +60,19 @@ def hosts(monkeypatch: pytest.MonkeyPatch) -> Hosts:
     hosts = Hosts({})
     monkeypatch.setattr(socket, "getaddrinfo", hosts.look_up)
     return hosts
+
+
+@pytest.fixture(autouse=True)
+def nothing_leaves_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node dials its members, also those that are elsewhere."""
+    open_tcp_stream = trio.open_tcp_stream
+
+    async def only_on_loopback(host: str, port: int) -> trio.SocketStream:
+        if not ip_address(host).is_loopback:
+            raise OSError(errno.ENETUNREACH, "Network is unreachable")
+        return await open_tcp_stream(host, port)
+
+    monkeypatch.setattr(trio, "open_tcp_stream", only_on_loopback)
 
 
 @asynccontextmanager
