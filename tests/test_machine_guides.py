@@ -14,6 +14,7 @@ import trio
 
 import points_v1
 import trio_raft
+from tests.replicated.conftest import use_one_hash_seed
 from tests.simulation.test_fixtures import run_pytest
 from tests.support.manual import DOCS, blocks, opening
 from trio_raft.testing import ClusterSettings, OwnStorage
@@ -260,6 +261,7 @@ def test_tests_of_the_manual_pass(tmp_path):
     page = (DOCS / "testing.md").read_text(encoding="utf-8")
     source = "\n\n".join(re.findall(r"```python\n(.*?)```", page, flags=re.DOTALL))
     (tmp_path / "test_counter.py").write_text(source)
+    use_one_hash_seed(tmp_path)
     code, output = run_pytest(tmp_path)
     assert (code, "5 passed" in output, "warning" in output) == (0, True, False), output
     exec(source, {"__name__": "__main__"})

@@ -64,7 +64,7 @@ async def check_routes(web, base):
     [(in_starlette, ""), (in_starlette, "/api"), (in_fastapi, "/api"), (in_quart, ""), (in_hypercorn_0_17, "")],
 )
 async def test_mounted_on_trio(raft_cluster, mount, root_path):
-    async with raft_cluster(Notes) as cluster:
+    async with raft_cluster(Notes, size=1) as cluster:
         node = await cluster.wait_leader()
         await trio.sleep(1)
         for prefix in ("/raft", "/a/b", "/status", "/räft"):
@@ -75,7 +75,7 @@ async def test_mounted_on_trio(raft_cluster, mount, root_path):
 @pytest.mark.parametrize("start", ["", "/raft"])
 async def test_root_path_that_ends_in_a_route(raft_cluster, start):
     """Hypercorn gets the path without the root path from the proxy; uvicorn puts the root path in front again."""
-    async with raft_cluster(Notes) as cluster:
+    async with raft_cluster(Notes, size=1) as cluster:
         application = monitoring.application(await cluster.wait_leader())
         await trio.sleep(1)
         for route in (*LIVE_ROUTES, "page.js"):
@@ -114,7 +114,7 @@ async def test_node_of_plain_python(tmp_path):
 
 
 async def test_read_only(raft_cluster):
-    async with raft_cluster(Notes) as cluster:
+    async with raft_cluster(Notes, size=1) as cluster:
         web = await web_of(cluster)
         for method in ("POST", "PUT", "DELETE"):
             refused = await web.request(method, "/status")

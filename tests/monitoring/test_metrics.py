@@ -52,6 +52,7 @@ async def test_a_new_leader_reports_no_lag_that_it_does_not_know(raft_cluster):
         assert (lags.pop(old.node_id), [*lags.values()]) == (None, [0])
 
 
+@pytest.mark.slow
 async def test_metrics_follow_the_cluster(raft_cluster):
     async with raft_cluster(Notes) as cluster:
         leader = await cluster.wait_leader()
@@ -91,6 +92,7 @@ async def test_metrics_follow_the_cluster(raft_cluster):
         assert (value("has_leader"), value("failed_proposals_total")) == (0, 1)
 
 
+@pytest.mark.slow
 async def test_full_disk(raft_cluster):
     async with raft_cluster(Notes) as cluster:
         web, leader = await web_of(cluster), await cluster.wait_leader()
@@ -173,6 +175,7 @@ async def test_scrape_leaves_out_an_asyncio_node_that_hangs(tmp_path, monkeypatc
     assert samples_of(text, "trio_raft_term") == []
 
 
+@pytest.mark.slow
 async def test_manual_and_files_name_the_metrics(raft_cluster):
     async def idle(_lock):
         pass
@@ -201,6 +204,7 @@ def test_each_alert_is_tested_and_in_the_manual():
     assert alerts == set(re.findall(r"`(TrioRaft\w+)`", MANUAL.read_text()))
 
 
+@pytest.mark.slow
 @needs_prometheus
 def test_promtool_accepts_the_rules():
     subprocess.run(["promtool", "check", "rules", str(PACKAGE / "alerts.yml")], check=True)

@@ -18,6 +18,7 @@ async def parts_of(web, metric, **labels):
     return {each["store_namespace"]: value for each, value in samples if labels.items() <= each.items()}
 
 
+@pytest.mark.slow
 async def test_namespace_has_samples_only_while_it_uses_something(raft_cluster):
     async with raft_cluster(StoreMachine, SETTINGS, size=1) as cluster:
         web = await web_of(cluster)

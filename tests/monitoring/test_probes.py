@@ -8,11 +8,15 @@ import trio
 
 import trio_raft
 from tests.monitoring.support import Notes, client_of, web_of
+from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft import monitoring
 from trio_raft.testing import ClusterSettings, Latency
 
 MEMBERS = ("n1", "n2", "n3")
+
+WRITES = extent(12, 30)
+"""So many that a member that misses them needs a snapshot."""
 
 
 async def is_ready(web, member):
@@ -35,7 +39,7 @@ async def stays_unready(web, member):
 
 async def leader_and_follower(cluster):
     leader = await cluster.wait_leader()
-    for number in range(30):
+    for number in range(WRITES):
         await leader.propose(str(number))
     return leader, next(each for each in MEMBERS if each != leader.node_id)
 
@@ -59,7 +63,7 @@ async def test_ordered_first_start(tmp_path):
             nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("wiped", [None, "n1", "n2"])
+@pytest.mark.parametrize("wiped", extent([None, "n1"], [None, "n1", "n2"]))
 async def test_ordered_start_after_an_outage(raft_cluster, wiped):
     async with raft_cluster(Notes) as cluster:
         web = await web_of(cluster)
@@ -69,7 +73,7 @@ async def test_ordered_start_after_an_outage(raft_cluster, wiped):
             await cluster.restart(name, disk="wiped" if name == wiped else "same")
             await trio.sleep(10)  # Time to meet the others, and to learn bad news.
             assert [await is_ready(web, each) for each in MEMBERS[:count]] == [True] * count
-        assert [len(machine.notes) for machine in cluster.machines.values()] == [30] * 3
+        assert [len(machine.notes) for machine in cluster.machines.values()] == [WRITES] * 3
 
 
 @pytest.mark.parametrize("disk", ["same", "wiped", "old copy"])
@@ -86,7 +90,7 @@ async def test_restarted_member_is_ready_once_it_counts(raft_cluster, disk):
         await trio.sleep(0.01)
         assert not await is_ready(web, member)
         await until_ready(web, member)
-        assert len(cluster.machines[member].notes) == 60
+        assert len(cluster.machines[member].notes) == 2 * WRITES
         # The update goes on at once, so the cluster depends on this member.
         await cluster.kill(leader.node_id)
         await (await cluster.wait_leader()).propose("more")
@@ -158,7 +162,7 @@ async def test_leader_that_reports_nothing(raft_cluster, monkeypatch):
         await cluster.restart(member)
         await trio.sleep(0.01)
         await until_ready(web, member)
-        assert len(cluster.machines[member].notes) == 60
+        assert len(cluster.machines[member].notes) == 2 * WRITES
 
 
 @pytest.mark.parametrize(("error", "ready"), [(socket.EAI_NONAME, True), (socket.EAI_AGAIN, False)])

@@ -3,16 +3,55 @@ from contextlib import asynccontextmanager
 import pytest
 
 import trio_raft
+from tests.support.extent import extent
 from tests.support.ports import held_ports
+from tests.tasks.conftest import without_syncs
+from trio_raft._server.membership import bootstrap
+from trio_raft.testing._machine_check import other_processes
+
+__all__ = ["without_syncs"]
+
+SMALL_LOG = trio_raft.Limits(
+    max_command_bytes="128KiB",
+    max_batch_bytes="128KiB",
+    max_frame_body="256KiB",
+    journal_batch_bytes="128KiB",
+    segment_bytes="512KiB",
+)
+"""Each restart reads whole segments, and some tests copy them."""
 
 
 @pytest.fixture
-def config(tmp_path):
+def hash_seeds(monkeypatch):
+    """Says how many processes ``check_machine`` starts outside ``make soak``.  Each must import the test's module."""
+    every = other_processes.HASH_SEEDS
+    return lambda count: monkeypatch.setattr(other_processes, "HASH_SEEDS", extent(every[:count], every))
+
+
+def use_one_hash_seed(directory):
+    """As ``hash_seeds``, for a run of pytest in this directory."""
+    seeds = extent(other_processes.HASH_SEEDS[:1], other_processes.HASH_SEEDS)
+    (directory / "conftest.py").write_text(f"import {other_processes.__name__} as module\nmodule.HASH_SEEDS = {seeds}")
+
+
+@pytest.fixture
+def short_first_start(monkeypatch):
+    """A new cluster of one would first listen for a quarter of a second, in case it has belonged to a larger one."""
+    monkeypatch.setattr(bootstrap, "LISTENING_INTERVALS", 0.01)
+
+
+@pytest.fixture
+def config(tmp_path, short_first_start):
     """Of a cluster of one, with real files and sockets."""
     with held_ports(1) as [port]:
         members = {"n1": f"127.0.0.1:{port}"}
         yield trio_raft.Config(
-            node_id="n1", cluster_id="test", members=members, data_directory=tmp_path / "n1", max_clients=2
+            node_id="n1",
+            cluster_id="test",
+            members=members,
+            data_directory=tmp_path / "n1",
+            max_clients=2,
+            limits=SMALL_LOG,
         )
 
 

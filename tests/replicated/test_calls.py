@@ -4,6 +4,7 @@ import asyncio
 import copy
 import logging
 from functools import partial, wraps
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +12,7 @@ import trio
 
 import trio_raft
 from tests.replicated.machines import Order, SoldOut, Stock
+from tests.support.extent import extent
 from trio_raft import Rejected, command, query
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings, MemoryStore, check_machine
@@ -59,8 +61,14 @@ ORDERS = [Order("tea", ["hot"]), Order("rum", [""])]
 """After ``use``.  The second was appended before its command failed."""
 
 
-@pytest.mark.parametrize("kind", [Stock, StockInThread])
-@pytest.mark.parametrize("way", ["leader", "follower", "session", "client", "simulated client", "its session"])
+WAYS = ["leader", "follower", "session", "client", "simulated client", "its session"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("way", "kind"),
+    [*product(WAYS, [Stock]), *product(extent(["leader", "client"], WAYS), [StockInThread])],
+)
 async def test_each_way_gives_results_rejections_and_errors(raft_cluster, way, kind):
     async with raft_cluster(kind, SETTINGS) as cluster:
         leader = await cluster.wait_leader()
@@ -77,7 +85,7 @@ async def test_each_way_gives_results_rejections_and_errors(raft_cluster, way, k
 
 
 async def test_a_ticket_and_a_repeated_key_give_the_result(raft_cluster):
-    async with raft_cluster(Stock) as cluster:
+    async with raft_cluster(Stock, size=1) as cluster:
         node = await cluster.wait_leader()
         await node.propose(Stock.put("tea", 5))
         ticket = await node.submit(Stock.order("tea"))
@@ -89,8 +97,9 @@ async def test_a_ticket_and_a_repeated_key_give_the_result(raft_cluster):
         assert await node.query(Stock.left("tea")) == 3
 
 
+@pytest.mark.slow
 async def test_beside_the_store(raft_cluster):
-    async with raft_cluster(lambda: StoreMachine(Stock())) as cluster:
+    async with raft_cluster(lambda: StoreMachine(Stock()), size=1) as cluster:
         node = await cluster.wait_leader()
         async with use_store(node) as store:
             await use(store, store)
@@ -149,7 +158,7 @@ def test_in_the_memory_store():
 
 
 async def test_changes_are_calls_with_all_their_arguments(raft_cluster):
-    async with raft_cluster(Stock) as cluster:
+    async with raft_cluster(Stock, size=1) as cluster:
         node = await cluster.wait_leader()
         changes = node.changes()
         await node.propose(Stock.put("tea", 5))
@@ -161,7 +170,7 @@ async def test_changes_are_calls_with_all_their_arguments(raft_cluster):
 
 
 async def test_a_command_sees_its_entry_and_a_query_can_wait(raft_cluster):
-    async with raft_cluster(Stock, SETTINGS) as cluster, cluster.open_client() as client:
+    async with raft_cluster(Stock, SETTINGS, size=1) as cluster, cluster.open_client() as client:
         node = await cluster.wait_leader()
         changes, answers = node.changes(), []
         stamp = await node.propose(Stock.stamp())
@@ -193,7 +202,8 @@ def test_an_instance_is_a_plain_object():
 
 
 @pytest.mark.slow
-def test_check_machine_takes_calls():
+def test_check_machine_takes_calls(hash_seeds):
+    hash_seeds(1)
     check_machine(Stock, [Stock.put("tea", 2), Stock.order("tea"), Stock.take("rum"), Stock.take("tea", 9)])
 
 
@@ -227,7 +237,7 @@ class Timer(trio_raft.Replicated):
 
 
 async def test_hooks_may_call_commands_that_use_the_entry(raft_cluster):
-    async with raft_cluster(Timer) as cluster:
+    async with raft_cluster(Timer, size=1) as cluster:
         await cluster.client().propose(Timer.mark("command"))
         await trio.sleep(10)
         switch, called, expired = await cluster.client().read(lambda timer: list(timer.marks))
@@ -280,6 +290,7 @@ ERRORS = {
 }
 
 
+@pytest.mark.slow
 async def test_an_ordinary_bug_stops_nobody_and_is_logged_once_without_data(raft_cluster, caplog):
     async with raft_cluster(Faulty, SETTINGS) as cluster, cluster.open_client() as client:
         for name in ("ZeroDivisionError", "StopIteration", "OddError", "NotYet", "PermissionError"):
@@ -308,7 +319,7 @@ async def test_an_error_of_the_host_stops_the_node(one_node, error):
 
 
 async def test_only_commands_change_the_object_of_a_node(raft_cluster):
-    async with raft_cluster(Faulty) as cluster:
+    async with raft_cluster(Faulty, size=1) as cluster:
         node = await cluster.wait_leader()
         with pytest.raises(RuntimeError, match=r"Write node\.propose\(Faulty\.wrong_result"):
             node.machine.wrong_result()

@@ -55,6 +55,7 @@ def test_unit_test_passes():
     defined("A dict, a counter and a lock", "Tests")["test_the_lock_expires"]()
 
 
+@pytest.mark.slow
 async def test_second_version_is_deployed(raft_cluster):
     old, new = defined()["Stock"], defined("A second version")["Stock"]
     async with raft_cluster(old, ClusterSettings(max_clients=1)) as cluster, cluster.open_client() as client:

@@ -137,7 +137,7 @@ class Forgetful(Stock):
 async def test_a_call_that_was_meant_to_run_is_refused(raft_cluster):
     with pytest.raises(TypeError, match=r"write self\.take\(...\) or super"):
         Stock.take(Stock(), "tea")
-    async with raft_cluster(Forgetful) as cluster:
+    async with raft_cluster(Forgetful, size=1) as cluster:
         with pytest.raises(trio_raft.MethodFailed, match=r"Stock\.put\(...\) only makes a call"):
             await cluster.client().propose(Forgetful.restock())
 

@@ -90,6 +90,7 @@ def test_checks_go_on_after_many_calls(length, calls):
             machine.query(Late.look(1))
 
 
+@pytest.mark.slow
 async def test_the_digests_find_any_other_change(raft_cluster):
     async with raft_cluster(Careless) as cluster:
         cluster.expect_divergence()

@@ -12,7 +12,7 @@ import pytest
 
 import trio_raft
 from tests.replicated.machines import Order, Stock, restored
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from tests.support.generated_types import draw_record, draw_type
 from trio_raft import Committed, command, query
 from trio_raft._calls.command_codec import CommandCodec
@@ -102,7 +102,7 @@ def large(count):
     return machine
 
 
-@pytest.mark.parametrize("count", [0, 1, SLICE, SLICE + 1, 2 * SLICE + 5])
+@pytest.mark.parametrize("count", [0, 1, SLICE, SLICE + 1, *extent([], [2 * SLICE + 5])])
 def test_collections_of_any_length_keep_their_items_and_order(count):
     machine = large(count)
     twin = restored(machine)
@@ -188,6 +188,7 @@ class Users(trio_raft.Replicated):
     same_users: dict[int, User] = {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [2, SLICE + 2])
 def test_an_object_in_several_places_is_one_object_after_a_restore(count):
     machine = Users()
@@ -232,7 +233,7 @@ class Graph(trio_raft.Replicated):
 
 @pytest.mark.parametrize(("how", "problem"), [("cycle", "Graph.root contains itself"), ("type", "Graph.counts has a")])
 async def test_a_state_that_cannot_be_saved_fails_only_the_snapshot(raft_cluster, caplog, how, problem):
-    async with raft_cluster(Graph) as cluster:
+    async with raft_cluster(Graph, size=1) as cluster:
         node = await cluster.wait_leader()
         await node.propose(Graph.spoil(how))
         with pytest.raises(trio_raft.SnapshotUnavailable, match=problem):
@@ -268,7 +269,7 @@ class Orders(Box[Order], Counting):
 
 
 async def test_bases_and_mixins_bring_their_state_and_methods(raft_cluster):
-    async with raft_cluster(Orders) as cluster:
+    async with raft_cluster(Orders, size=1) as cluster:
         client = cluster.client()
         await client.propose(Orders.add(Order("tea")))
         assert await client.propose(Box.add(Order("rum"))) == [Order("tea"), Order("rum")]

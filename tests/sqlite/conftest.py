@@ -1,8 +1,9 @@
 import pytest
 
-from tests.replicated.conftest import config, one_node
+from tests.processes.conftest import warm_starts
+from tests.replicated.conftest import config, hash_seeds, one_node, short_first_start, without_syncs
 
-__all__ = ["config", "one_node"]
+__all__ = ["config", "hash_seeds", "one_node", "short_first_start", "warm_starts", "without_syncs"]
 
 
 @pytest.fixture

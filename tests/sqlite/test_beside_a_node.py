@@ -9,14 +9,17 @@ import trio
 
 import trio_raft
 from tests.sqlite.machines import plain_rows
-from tests.sqlite.test_exactly_once import REBUILT, Kill, Ledger, balance_after_start, fill
+from tests.sqlite.test_exactly_once import REBUILT, Ledger, balance_after_start, fill, kill
+
+__all__ = ["kill"]
 
 
 async def settle(node):
     """Until the node has no entry of its own to append.  One would notice the change before a reader does."""
     await node.query(Ledger.balance())
-    await trio.sleep(3 * trio_raft.Timeouts().heartbeat_interval)
-    await node.query(Ledger.balance())
+    for _ in range(3):  # The leader looks once in each interval, however long a stall makes it.
+        await trio.sleep(trio_raft.Timeouts().heartbeat_interval)
+        await node.query(Ledger.balance())
 
 
 async def test_a_checkpoint_keeps_the_busy_timeout_of_the_program(one_node, path):
@@ -66,10 +69,7 @@ async def test_a_commit_that_has_failed_is_no_reason_to_build_again(one_node, pa
     assert REBUILT not in caplog.text
 
 
-async def test_an_earlier_checkpoint_of_another_program_is_no_reason_to_build_again(
-    one_node, path, tmp_path, tmp_path_factory, caplog
-):
-    kill = Kill(tmp_path, tmp_path_factory)
+async def test_an_earlier_checkpoint_of_another_program_is_no_reason_to_build_again(one_node, path, kill, caplog):
     async with one_node(Ledger(path)) as node:
         await node.propose(Ledger.deposit())
         plain_rows(path, "pragma wal_checkpoint(truncate)")

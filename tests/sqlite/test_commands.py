@@ -151,6 +151,7 @@ async def test_a_script_is_split_only_between_its_statements(one_node, path):
         assert await node.query(Sql.rows("select text from log")) == [("one; 'two'; -- three",)]
 
 
+@pytest.mark.slow
 async def test_expire_is_a_transaction_with_the_time_of_its_entry(raft_cluster):
     class Holds(Sql):
         migrations = ["create table holds (ends real); create table ended (at default current_timestamp)"]
@@ -172,7 +173,7 @@ async def test_expire_is_a_transaction_with_the_time_of_its_entry(raft_cluster):
     async with raft_cluster(Holds) as cluster:
         node = await cluster.wait_leader()
         [(due,)] = await node.propose(
-            Sql.run("insert into holds values (strftime('%s', 'now') + 100) returning datetime(ends, 'unixepoch')")
+            Sql.run("insert into holds values (strftime('%s', 'now') + 5) returning datetime(ends, 'unixepoch')")
         )
         assert await node.query(Holds.wait()) == due
 

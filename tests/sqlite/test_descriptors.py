@@ -57,7 +57,7 @@ class Counters(trio_raft.ReplicatedSQLite):
 
 
 @pytest.fixture(autouse=True)
-def short_pauses(monkeypatch):
+def short_pauses(monkeypatch, short_first_start):
     monkeypatch.setattr(descriptors, "PAUSE_SECONDS", 0.01)
 
 

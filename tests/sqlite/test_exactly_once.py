@@ -15,6 +15,7 @@ import trio
 import trio_raft
 from tests.sqlite.machines import plain_rows
 from trio_raft._sqlite.owned_file import OwnedFile
+from trio_raft._storage.files import OsFiles
 
 REBUILT = "the node builds it again"
 
@@ -63,13 +64,24 @@ class Kill:
     def __init__(self, directory, tmp_path_factory):
         self.directory = directory
         self.image = tmp_path_factory.mktemp("killed")
+        self.is_copying = threading.Lock()
+
+    def excluding(self, function):
+        """The function, which now waits while a copy is made."""
+
+        def between_copies(*arguments):
+            with self.is_copying:
+                return function(*arguments)
+
+        return between_copies
 
     async def take(self, node):
         async with node._server.machine_thread.turn:
             self.take_now()
 
     def take_now(self):
-        subprocess.run(["cp", "-a", f"{self.directory}/.", self.image], check=True)
+        with self.is_copying:
+            subprocess.run(["cp", "-a", f"{self.directory}/.", self.image], check=True)
 
     def go_back(self):
         shutil.rmtree(self.directory)
@@ -77,8 +89,12 @@ class Kill:
 
 
 @pytest.fixture
-def kill(tmp_path, tmp_path_factory):
-    return Kill(tmp_path, tmp_path_factory)
+def kill(tmp_path, tmp_path_factory, monkeypatch):
+    kill = Kill(tmp_path, tmp_path_factory)
+    # The node prepares segments in the background, and cp fails for a file that it has listed but cannot find.
+    for name in ("rename", "remove"):
+        monkeypatch.setattr(OsFiles, name, kill.excluding(getattr(OsFiles, name)))
+    return kill
 
 
 # ------------------------------------------------------------------------------------ how a node ends

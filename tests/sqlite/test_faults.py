@@ -5,6 +5,7 @@ import pytest
 from tests.simulation import takeovers
 from tests.sqlite.faults import run_seed
 from tests.sqlite.mutants import STORAGE_MUTANTS
+from tests.support.extent import seeds
 from trio_raft._sqlite import writer
 from trio_raft.testing import SimulationFailed
 
@@ -35,7 +36,7 @@ FURTHER_SEEDS = 40
 """A change of the code may give a seed other faults.  Then these are tried, and the table should get a new one."""
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(1, 3))
 def test_a_bank_keeps_its_total_and_each_transfer_once(seed):
     assert run_seed(seed)["acknowledged"] > 0
 

@@ -14,6 +14,7 @@ import trio
 import trio_raft
 import trio_raft.aio
 import trio_raft.sync
+from tests.replicated.conftest import use_one_hash_seed
 from tests.simulation.test_fixtures import run_pytest
 from tests.sqlite.machines import plain_rows
 from tests.support.manual import blocks, opening
@@ -71,6 +72,7 @@ async def test_migration_runs_after_the_last_restart(raft_cluster):
 def test_tests_pass(tmp_path):
     source = "\n\n".join([opening(PAGE), *blocks(PAGE, "Migrations"), *blocks(PAGE, "Tests")])
     (tmp_path / "test_bank.py").write_text(source)
+    use_one_hash_seed(tmp_path)
     code, output = run_pytest(tmp_path)
     assert (code, "3 passed" in output, "warning" in output) == (0, True, False), output
 

@@ -97,6 +97,7 @@ async def test_a_machine_beside_the_store_has_its_large_results_decoded_in_a_thr
     assert [thread is threading.current_thread() for thread in decoders] == [True, True, False, False]
 
 
+@pytest.mark.slow
 async def test_a_large_result_outlasts_its_simulated_node(tmp_path, autojump_clock):
     numbers = itertools.count()
     async with running_scenario(machine=lambda: Shop(tmp_path / f"{next(numbers)}.db")) as cluster:

@@ -27,6 +27,7 @@ async def stored(one_node, path):
         await node.propose(Sql.run("insert into t values (1), (1)"))
 
 
+@pytest.mark.slow
 async def test_a_new_migration_runs_once_all_members_have_it(raft_cluster):
     async with raft_cluster(with_migrations(FIRST)) as cluster:
         await (await cluster.wait_leader()).propose(Sql.run("insert into t values (1)"))
@@ -71,6 +72,7 @@ async def test_a_member_that_replays_the_log_with_an_edited_migration_stops(one_
             await trio.sleep_forever()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("raft_seed", [5])  # With it, n3 is elected before it has applied that hash.
 async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
     """It must not log its own hash beside that of the last leader, because no class would pass both."""
@@ -209,6 +211,7 @@ async def without_a_founder(cluster):
     return await cluster.wait_leader()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["it returns", "it is removed", "it returns under the next leader"])
 async def test_commands_of_a_new_cluster_wait_for_a_missing_member(raft_cluster, caplog, end):
     """They would find no tables."""
@@ -227,6 +230,7 @@ async def test_commands_of_a_new_cluster_wait_for_a_missing_member(raft_cluster,
         assert await ticket.wait() == [(1,)]
 
 
+@pytest.mark.slow
 async def test_a_missing_member_holds_no_command_of_a_database_in_use(raft_cluster):
     """Commands have made its tables, and now it gets its first migration."""
     async with raft_cluster(Sql) as cluster:

@@ -120,7 +120,7 @@ class Words(trio_raft.ReplicatedSQLite):
 
 
 @pytest.fixture
-def config(tmp_path):
+def config(tmp_path, short_first_start):
     with held_ports() as [port]:
         yield trio_raft.Config(
             node_id="n1",
@@ -206,6 +206,7 @@ async def test_large_query_of_a_client(config, words):
         assert await client.query(Words.count("a" * 100_000)) == 1
 
 
+@pytest.mark.slow
 async def test_queries_are_bounded(kind, config, words, gate):
     """Further ones wait for a place.  They delay no write, even if they are more than a client's limit of calls."""
     async with opened(kind, config, words) as (_, caller, nursery):
@@ -388,6 +389,7 @@ def simulated(tmp_path):
     return running_scenario(machine=lambda: Words(tmp_path / f"{next(numbers)}.db"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consistency", ["linearizable", "lease", "stale"])
 async def test_first_read_of_a_new_cluster_finds_the_tables(consistency, tmp_path, autojump_clock):
     async def read(node):
@@ -399,6 +401,7 @@ async def test_first_read_of_a_new_cluster_finds_the_tables(consistency, tmp_pat
             nursery.start_soon(read, node)
 
 
+@pytest.mark.slow
 async def test_queries_on_followers_are_linearizable(tmp_path, autojump_clock):
     """Also on one that is slow to apply (Q1)."""
     async with simulated(tmp_path) as cluster:
@@ -409,6 +412,7 @@ async def test_queries_on_followers_are_linearizable(tmp_path, autojump_clock):
             assert count == await follower.query(Words.count("a"))
 
 
+@pytest.mark.slow
 async def test_client_asks_another_member_if_its_own_closes(tmp_path, autojump_clock):
     async with simulated(tmp_path) as cluster, cluster.open_client("client") as client:
         await client.propose(Words.add("a"))
@@ -422,6 +426,7 @@ async def test_client_asks_another_member_if_its_own_closes(tmp_path, autojump_c
             assert await answer.receive() == 1
 
 
+@pytest.mark.slow
 async def test_query_may_outlast_every_timeout(tmp_path, autojump_clock, gate):
     """The client keeps its connection, so the query runs once.  No member reports a stalled machine."""
     async with simulated(tmp_path) as cluster, cluster.open_client("client") as client:

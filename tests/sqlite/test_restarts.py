@@ -252,21 +252,22 @@ def test_the_present_time_of_a_probe_without_a_node(expression):
     assert machine.next_expiry() == "1970-01-03"
 
 
+@pytest.mark.slow
 async def test_next_expiry_has_the_time_of_the_state_after_a_restart_and_a_restore(raft_cluster):
     class Periodic(with_migrations("create table ticks (at)")):
         def next_expiry(self):
-            return self.db.execute("select (strftime('%s', 'now') / 10 + 1) * 10").fetchone()[0]
+            return self.db.execute("select (strftime('%s', 'now') / 3 + 1) * 3").fetchone()[0]
 
         def expire(self, time):
-            self.db.execute("insert into ticks values (?)", (int(time) // 10,))
+            self.db.execute("insert into ticks values (?)", (int(time) // 3,))
 
     async with raft_cluster(Periodic) as cluster:
         await cluster.wait_leader()
         for options in ({}, {"disk": "wiped"}):
-            await trio.sleep(20)
+            await trio.sleep(6)
             await cluster.nodes["n1"].snapshot()
             await cluster.restart("n1", **options)
-        await trio.sleep(20)
+        await trio.sleep(6)
         ticks = [at for (at,) in await cluster.nodes["n1"].query(Sql.rows("select at from ticks"))]
         assert len(ticks) >= 6
         assert ticks == list(range(ticks[0], ticks[-1] + 1))
@@ -387,6 +388,7 @@ async def test_a_query_uses_the_stored_statistics(one_node, path, script):
         assert await node.query(FIRST_BY_PLAN) == [(1,)]
 
 
+@pytest.mark.slow
 async def test_a_query_uses_the_statistics_of_a_restored_snapshot(raft_cluster):
     snapshots = trio_raft.Snapshots(trailing_entries=0, pinned_entries=0)
     async with raft_cluster(Pairs, trio_raft.testing.ClusterSettings(snapshots=snapshots)) as cluster:

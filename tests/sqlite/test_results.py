@@ -163,6 +163,7 @@ def simulated(tmp_path):
     return running_scenario(machine=lambda: Results(tmp_path / f"{next(numbers)}.db"))
 
 
+@pytest.mark.slow
 async def test_values_of_sqlite_fit(tmp_path, autojump_clock):
     async with simulated(tmp_path) as cluster, cluster.open_client("client") as client:
         node = await cluster.elected()
@@ -174,6 +175,7 @@ async def test_values_of_sqlite_fit(tmp_path, autojump_clock):
                     assert_same(expected, await caller.query(getattr(Results, f"read_fitting_{number}")()))
 
 
+@pytest.mark.slow
 async def test_a_misfit_rolls_its_command_back(tmp_path, autojump_clock):
     async with simulated(tmp_path) as cluster, cluster.open_client("client") as client:
         node = await cluster.elected()
@@ -229,7 +231,8 @@ def test_an_instance_checks_only_the_outermost_call():
 
 
 @pytest.mark.slow
-def test_check_machine_agrees():
+def test_check_machine_agrees(hash_seeds):
+    hash_seeds(0)
     names = ["nested", "write_misfit_3", "write_fitting_1", "write_fitting_9", "write_fitting_26"]
     check_machine(Results, [getattr(Results, name)() for name in names])
 

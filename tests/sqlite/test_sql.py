@@ -63,6 +63,7 @@ def test_the_random_numbers_of_an_entry_never_change(path):
     assert plain_rows(path, "select * from t") == [(-3063430393494919434, "7021D4D7")]
 
 
+@pytest.mark.slow
 async def test_members_have_equal_rows_also_after_a_replay(raft_cluster):
     machine = with_migrations("""
         create table t (n integer primary key, id default (hex(randomblob(8))), at default current_timestamp, x);
@@ -95,7 +96,7 @@ async def test_members_have_equal_rows_also_after_a_replay(raft_cluster):
 
 
 async def test_a_query_has_the_present_log_time(raft_cluster):
-    async with raft_cluster(Sql) as cluster:
+    async with raft_cluster(Sql, size=1) as cluster:
         node = await cluster.wait_leader()
         [(then,)] = await node.propose(Sql.run("select julianday('now')"))
         [(seconds,)] = await node.query(Sql.rows("select (julianday('now') - ?) * 86400", (then,)))

@@ -42,10 +42,13 @@ async def test_a_new_cluster_passes_through_each_version(one_node, path):
     assert plain_rows(path, "select format from _trio_raft") == [(2,)]
 
 
-def test_check_machine_passes_through_each_version():
+@pytest.mark.slow
+def test_check_machine_passes_through_each_version(hash_seeds):
+    hash_seeds(0)
     check_machine(Third, [Sql.run("insert into people values ('ada', 'ADA')")])
 
 
+@pytest.mark.slow
 async def test_a_trial_fills_the_rows_that_the_next_migration_needs(raft_cluster):
     async with raft_cluster(First) as cluster:
         client = cluster.client(session_lifetime=60)
@@ -95,6 +98,7 @@ async def test_the_old_way_hides_no_mistake_of_a_step(one_node, path, mistake, i
             pass
 
 
+@pytest.mark.slow
 async def test_the_second_format_waits_for_all_members(raft_cluster, monkeypatch):
     machine = with_migrations(PEOPLE, GIVEN)
     version = Sql.rows("select format from _trio_raft")

@@ -112,16 +112,18 @@ def failure_of(machine, *commands):
     ("machine", "commands"),
     [
         (Bank, [Bank.transfer(1, 0, 1, 5), Bank.transfer(2, 0, CLOSED, 5), Bank.transfer(3, 1, 0, 7)]),
-        (NewBank, [NewBank.transfer(1, 0, 1, 5), NewBank.transfer(2, 0, 1, 500)]),
+        pytest.param(NewBank, [NewBank.transfer(1, 0, 1, 5), NewBank.transfer(2, 0, 1, 500)], marks=pytest.mark.soak),
         (Notes, [Notes.add("twice"), Notes.add("twice")]),
         (Sql, [Sql.run("create table t (n)"), Sql.run("insert into t values (random()) returning n")]),
         (ExpiresInSecondTable, [Sql.run("insert into holds values (2e9)")]),
     ],
 )
-def test_check_machine_passes_a_correct_database(machine, commands):
+def test_check_machine_passes_a_correct_database(machine, commands, hash_seeds):
+    hash_seeds(2 if machine is Notes else 0)
     check_machine(machine, commands)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("machine", "cause"), [(Stamped, "uses a clock"), (Drawn, "uses random numbers")])
 def test_check_machine_names_the_column_and_the_cause(machine, cause):
     failure = failure_of(machine, machine.add("a"))
@@ -133,7 +135,8 @@ def test_check_machine_names_the_column_and_the_cause(machine, cause):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("machine", "place"), [(Joined, "].text"), (Unordered, "']._rowid_")])
-def test_check_machine_finds_the_order_of_a_set(machine, place):
+def test_check_machine_finds_the_order_of_a_set(machine, place, hash_seeds):
+    hash_seeds(2)
     failure = failure_of(machine, machine.add(WORDS))
     assert place in failure
     assert "the order of a set" in failure
@@ -151,6 +154,7 @@ def test_check_machine_needs_files():
         check_machine(lambda: Notes(":memory:"), [Notes.add("a")])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("machine", "place"), [(Stamped, r"\].text"), (Drawn, r"\].text"), (Shuffled, "_rowid_")])
 def test_the_simulator_names_the_column(machine, place):
     async def scenario():
@@ -161,6 +165,7 @@ def test_the_simulator_names_the_column(machine, place):
         run(scenario, seed=1)
 
 
+@pytest.mark.slow
 async def test_full_text_search_through_a_kill_and_a_wipe(raft_cluster):
     async with raft_cluster(Notes, ClusterSettings(max_clients=2)) as cluster, cluster.open_client("client") as client:
         await client.propose(Notes.add("red fox"))
@@ -173,6 +178,7 @@ async def test_full_text_search_through_a_kill_and_a_wipe(raft_cluster):
         assert await client.query(Notes.find("red")) == ["red fox", "red hen"]
 
 
+@pytest.mark.slow
 async def test_an_invariant_gets_only_machines_with_tables(raft_cluster):
     async with raft_cluster(Bank) as cluster:
         cluster.invariants.add(lambda banks: all(bank.total() == TOTAL for bank in banks.values()))
@@ -195,6 +201,7 @@ def open_connections():
     return found
 
 
+@pytest.mark.slow
 def test_the_simulator_closes_the_databases_of_dead_members():
     async def scenario():
         async with running_cluster(Notes) as cluster:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import attrs
 
+from tests.support.extent import extent
 from trio_raft._storage.files import Files, OsFiles
 from trio_raft._storage.log_index import Locations
 from trio_raft._storage.log_store import FileLogStore
@@ -192,10 +193,10 @@ def places_in(row: Locations, first: int, behind: int) -> list[tuple[int, int]]:
 def power_cuts(disk: SimDisk, *, at_most: int = 256) -> Iterator[SimDisk]:
     """The disks that a power cut may leave now: all of them if they are few, else a selection."""
     units = disk.unsynced()
-    if 1 << len(units) <= at_most:
+    if 1 << len(units) <= extent(min(at_most, 16), at_most):
         choices: Iterator[tuple[bool, ...]] = itertools.product((False, True), repeat=len(units))
     else:
-        choices = _some_choices(len(units), at_most)
+        choices = _some_choices(len(units), extent(2, at_most))
     seen: set[tuple[tuple[Path, bytes], ...]] = set()
     for choice in choices:
         kept = {id(unit) for unit, keep in zip(units, choice, strict=True) if keep}

@@ -29,6 +29,7 @@ from tests.storage.support import (
     save,
     vote,
 )
+from tests.support.extent import extent
 from trio_raft._errors import StorageError
 from trio_raft._storage.log_segments import segment_numbers
 from trio_raft._storage.log_store import FileLogStore
@@ -237,12 +238,12 @@ def test_power_cut_anywhere_beside_a_snapshot(script: Script) -> None:
             check_recovery(after, [life.promised, life.attempted], snapshot=life.snapshot)
 
 
-@pytest.mark.parametrize("script", WITH_SNAPSHOTS.values(), ids=WITH_SNAPSHOTS)
-def test_power_cut_anywhere_beside_a_snapshot_lets_the_log_go_on(script: Script) -> None:
+@pytest.mark.parametrize("name", extent(["compact-all", "markers", "conflict"], [*WITH_SNAPSHOTS]))
+def test_power_cut_anywhere_beside_a_snapshot_lets_the_log_go_on(name: str) -> None:
     """After any crash the log continues above the snapshot or the remaining entries, and the next start finds the new
     entries (S6, N1).
     """
-    for disk, life in lives(script):
+    for disk, life in lives(WITH_SNAPSHOTS[name]):
         for after in power_cuts(disk, at_most=4):
             store = make_store(after, segment_bytes=SEGMENT_BYTES)
             found = store.open(identity(), memory_bytes=ENOUGH_MEMORY, snapshot=life.snapshot)

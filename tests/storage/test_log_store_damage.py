@@ -280,6 +280,7 @@ def rotated_log() -> Log:
     )
 
 
+@pytest.mark.slow
 def test_corrupt_flipped_bits_are_noticed() -> None:
     """A flipped bit is refused everywhere, except in the zeros after the log's end, where it is removed (S3)."""
     log = rotated_log()

@@ -518,6 +518,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_lock_holds_between_processes(directory: Path) -> None:
     """While another process has the directory open, it cannot be opened; after that process is killed, it can (S10)."""

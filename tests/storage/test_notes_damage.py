@@ -7,6 +7,7 @@ import pytest
 
 from tests.scenarios.test_stored_machines import NOTES, IndexedLock, restarted, running
 from tests.simulation.test_snapshots_cluster import SMALL, Remembered, write
+from tests.support.extent import extent
 from trio_raft import LogCorrupt
 from trio_raft._server.core.notes import Notes, notes_in
 from trio_raft._storage.memory import MemoryLogStore
@@ -38,7 +39,7 @@ def test_every_flipped_bit_is_found(appended):
         assert caught.value.offset == max(end for end in (0, *ends) if end <= position)
 
 
-@pytest.mark.parametrize("padding", range(476, 490))
+@pytest.mark.parametrize("padding", extent([476, 481, 485, 489], range(476, 490)))
 def test_torn_appends_are_dropped(padding):
     """A crash may cut the file anywhere, or lose any unsynced sector, even one with a part of a header (S3)."""
     values = [b"x" * padding, b"y" * 600, (1, 2), b"z" * 500]

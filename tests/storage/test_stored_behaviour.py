@@ -65,6 +65,7 @@ def test_recorded_entries_give_the_same_outcomes_and_snapshots(run):
     assert player.machine.state_version == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", store_runs_v3.RUNS)
 def test_recorded_steps_of_format_3_give_the_same_outcomes_answers_and_digests(run):
     player = store_runs_v3.Player()

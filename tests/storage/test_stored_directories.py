@@ -4,7 +4,10 @@ import pytest
 
 from tests.golden.sample import Ledger, Write
 from tests.support.samples import SAMPLES, opened, unpack
+from tests.tasks.conftest import without_syncs
 from trio_raft import CommandKey, Expired, recovery
+
+__all__ = ["without_syncs"]
 
 
 async def check_contents(node, facts):

@@ -4,7 +4,10 @@ import pytest
 
 from tests.golden.programs import Basket, Shelf
 from tests.support.samples import ARCHIVES, opened, unpack
+from tests.tasks.conftest import without_syncs
 from trio_raft import CommandKey, Rejected, recovery
+
+__all__ = ["without_syncs"]
 
 CLASSES = ARCHIVES.with_name("classes")
 DATABASES = ARCHIVES.with_name("databases")

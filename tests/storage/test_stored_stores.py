@@ -5,6 +5,7 @@ import trio
 
 from tests.golden.sample import SMALL_FILES, OwnLedger, Pay
 from tests.support.samples import ARCHIVES, unpack
+from tests.tasks.conftest import without_syncs
 from trio_raft import Config, open_node, recovery
 from trio_raft.store import Conflict, StoreMachine, raw, use_store
 from trio_raft.store._client.schedules import list_schedules
@@ -12,6 +13,8 @@ from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._format.schedules import OUTCOMES
 from trio_raft.testing._world.network import MemoryNetwork
+
+__all__ = ["without_syncs"]
 
 STORES = ARCHIVES.with_name("stores")
 VALUES = {"plain": {"list": [1, 2.5, None, True, b"\xff", "é"]}, "ttl": "long", "leased": "here", "count": 7}

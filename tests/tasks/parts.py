@@ -446,10 +446,11 @@ def about(seconds: float) -> Any:
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Wait until the condition is true, in steps of one millisecond."""
+    """Wait until the condition is true, in steps of a millisecond, or of 0.5 % of a longer wait."""
+    began = trio.current_time()
     with trio.fail_after(1000):
         while not condition():  # noqa: ASYNC110  # there is no event to wait for
-            await trio.sleep(0.001)
+            await trio.sleep(max(0.001, (trio.current_time() - began) / 200))
 
 
 async def settle(turns: int = 20) -> None:

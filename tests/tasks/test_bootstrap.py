@@ -136,6 +136,7 @@ async def test_settle_map_changes_during_a_write(autojump_clock: MockClock, nurs
     assert frame.message.incarnations == stored.incarnations
 
 
+@pytest.mark.slow
 async def test_settle_replaced_directory_returns(autojump_clock: MockClock) -> None:
     """A member whose directory was replaced is readmitted, and ``wait_leader`` returns there (O1, X3)."""
     async with running_scenario(forwarding=False) as cluster:

@@ -327,6 +327,7 @@ def test_float_any(value: float) -> None:
     assert back == value or (math.isnan(back) and math.isnan(value))
 
 
+@pytest.mark.slow
 @hypothesis.given(
     value=st.builds(
         Book,

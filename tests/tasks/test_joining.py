@@ -1,6 +1,7 @@
 """What a server learns while it asks to be a member."""
 
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import cast
 
@@ -9,6 +10,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from tests.support.scenario import Journal
 from tests.tasks.parts import N3, make_config, make_server
 from trio_raft import Node
@@ -42,8 +44,13 @@ async def test_places_of_members_that_refuse(monkeypatch: pytest.MonkeyPatch) ->
     assert server.addresses.told == {"n7": "a:1", "n9": "b:1"}
 
 
-@pytest.mark.parametrize("then", ["corrected", "left running", "restarted"])
-@pytest.mark.parametrize("joins", [False, True])
+@pytest.mark.parametrize(
+    ("joins", "then"),
+    extent(
+        [(False, "corrected"), (False, "left running"), (True, "restarted")],
+        [*product([False, True], ["corrected", "left running", "restarted"])],
+    ),
+)
 async def test_start_in_another_working_directory(
     autojump_clock: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, then: str, joins: bool
 ) -> None:

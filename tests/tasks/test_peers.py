@@ -558,6 +558,7 @@ async def test_reply_is_ready_before_its_task_begins(autojump_clock: MockClock, 
     nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_serve_replaces_half_open_connections(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """New connections of a peer replace those that it never closed, and take no place from other peers (W3)."""
     network = MemoryNetwork()

@@ -7,6 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.support.extent import extent
 from tests.tasks.parts import (
     N1,
     N2,
@@ -202,6 +203,7 @@ async def test_follower_that_lost_data_on_a_slow_link(autojump_clock: MockClock,
     assert waits == [pytest.approx(factor * request_timeout, abs=0.1) for factor in (1, 2, 4)]
 
 
+@pytest.mark.slow
 async def test_older_follower_that_lost_data(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """A follower of an older version, which cannot note its loss, is sent nothing and does not count (R6)."""
     setup = await set_up(nursery, terms=(1,))
@@ -461,7 +463,7 @@ async def test_pipeline_idle_has_no_deadline(autojump_clock: MockClock, nursery:
     setup = await set_up(nursery)
     channel = await setup.pipeline()
     nursery.start_soon(follow_script, channel)
-    await trio.sleep(20 * setup.server.config.timeouts.request_timeout)
+    await trio.sleep(extent(5, 20) * setup.server.config.timeouts.request_timeout)
     setup.server.proposals.submit_nowait(b"a")
     await until(lambda: setup.progress.match_index == 2)
     assert [purpose for _, purpose in setup.peer.dials].count(Purpose.REPLICATION) == 1

@@ -43,6 +43,7 @@ def members() -> Iterator[dict[str, str]]:
         yield {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, start=1)}
 
 
+@pytest.mark.slow
 async def test_cluster_with_certificates(members: dict[str, str], tmp_path: Path) -> None:
     """Three nodes with a certificate each elect a leader and commit a command."""
     authority = Authority(tmp_path)

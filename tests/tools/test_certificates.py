@@ -22,6 +22,8 @@ from trio_raft._cli.offline import certificates
 
 Captured = pytest.CaptureFixture[str]
 
+pytestmark = pytest.mark.usefixtures("shared_parser")
+
 
 def create(directory: Path, *arguments: str, status: int = 0) -> None:
     assert main(["certificates", str(directory), *arguments]) == status

@@ -33,6 +33,8 @@ from trio_raft.abc import SaveSnapshot
 
 Captured = pytest.CaptureFixture[str]
 
+pytestmark = pytest.mark.usefixtures("shared_parser")
+
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
@@ -382,6 +384,7 @@ def test_output_on_a_full_disk(directory: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_starts")
 def test_statuses_of_the_program(directory: Path) -> None:
     """The program exits with the statuses that its help documents."""
 

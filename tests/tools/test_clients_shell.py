@@ -28,7 +28,7 @@ MAX_CLIENTS = 8
 
 
 @pytest.fixture(scope="module")
-def terminals(tmp_path_factory):
+def terminals(tmp_path_factory, warm_module):
     flags = shlex.join([f"--max-clients={MAX_CLIENTS}", *STEADY_FLAGS])
     with open_terminals(tmp_path_factory.mktemp("shell"), members=3, tls=True, flags=flags) as terminals:
         yield terminals

@@ -9,10 +9,12 @@ from typing import Any, cast
 import attrs
 import pytest
 import trio
+from trio.testing import MockClock
 
 import trio_raft
 from trio_raft import Config, Rejected, StateMachine, StateMachineError, open_node
 from trio_raft.testing import check_machine
+from trio_raft.testing._world.environment import test_environment as make_environment
 from trio_raft.testing._world.network import MemoryNetwork
 
 MANUAL = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
@@ -45,8 +47,9 @@ async def run_cluster(directory: Path, machine: type[StateMachine[Split, int]], 
 
     async def run(name: str) -> None:
         config = Config(node_id=name, cluster_id="c", members=MEMBERS, data_directory=directory / name)
+        environment = make_environment([*MEMBERS].index(name))
         try:
-            async with open_node(config, machine(), transport=network.transport(name)) as node:
+            async with open_node(config, machine(), transport=network.transport(name), environment=environment) as node:
                 nodes[name] = node
                 await trio.sleep_forever()
         except StateMachineError as error:
@@ -72,7 +75,8 @@ async def run_cluster(directory: Path, machine: type[StateMachine[Split, int]], 
 
 
 @pytest.mark.slow
-async def test_steps_of_the_manual(tmp_path: Path) -> None:
+@pytest.mark.usefixtures("warm_starts")
+async def test_steps_of_the_manual(tmp_path: Path, autojump_clock: MockClock) -> None:
     """The nodes stop at the command; with the corrected program they refuse it, and the cluster goes on (X4)."""
     stopped = await run_cluster(tmp_path, shown_class(corrected=False), [0])
     assert stopped[0] is StateMachineError

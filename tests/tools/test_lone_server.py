@@ -38,7 +38,7 @@ def test_empty_list_of_members(members):
 
 
 @pytest.mark.slow
-def test_wildcard_begins_no_cluster_by_mistake(tmp_path):
+def test_wildcard_begins_no_cluster_by_mistake(tmp_path, warm_starts):
     """A log alone is no cluster, but the directory of a deliberate lone server is one (O3)."""
     with held_ports(2) as (port, other):
         serve = [sys.executable, "-m", "trio_raft", "serve", "--data-directory", tmp_path / "d"]

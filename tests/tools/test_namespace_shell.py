@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
-def terminals(tmp_path_factory):
+def terminals(tmp_path_factory, warm_module):
     with open_terminals(tmp_path_factory.mktemp("shell"), tls=True) as terminals:
         terminals.store.put("secret", "of the operator")
         terminals.store.put("shop2/secret", "of a neighbour")

@@ -9,10 +9,12 @@ from contextlib import contextmanager
 
 import pytest
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+from tests.processes.programs import ROOT
+
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.usefixtures("warm_starts")]
 
 COMMAND = [sys.executable, "-m", "trio_raft"]
-ENVIRONMENT = {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)), "TRIO_RAFT_TIMEOUT": "60"}
+ENVIRONMENT = {"PYTHONPATH": str(ROOT), "TRIO_RAFT_TIMEOUT": "60"}
 
 
 def run(directory, line, **variables):

@@ -43,7 +43,7 @@ class Result:
 
 
 @pytest.fixture(scope="module")
-def terminals(tmp_path_factory):
+def terminals(tmp_path_factory, warm_module):
     with open_terminals(tmp_path_factory.mktemp("shell")) as terminals:
         terminals.store.set_quota(1 << 30)  # Switches to store format 2, whichever test comes first.
         yield terminals
@@ -55,7 +55,7 @@ def store(terminals):
 
 
 @pytest.fixture
-def tool(terminals, monkeypatch, capsys):
+def tool(terminals, monkeypatch, capsys, shared_parser):
     """Runs a command in this process, without a terminal."""
 
     def run(*words):
