@@ -31,8 +31,9 @@ class AllVersions(warm_starts.Template):
         return request and request | {"directory": directory, "path": [directory, str(ROOT)], "variables": variables}
 
     def _fork(self, request, descriptors):
-        with self._lock:
-            return template_in(request["directory"])._fork(request, descriptors)
+        template = template_in(request["directory"])
+        template._started = self._started
+        return template._fork(request, descriptors)
 
 
 class OneVersion(warm_starts.Template):
