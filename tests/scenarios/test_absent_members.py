@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "new_leader"),
     extent(
-        [("down", False), ("paused", True), ("cut off", False)],
+        [("down", False), ("paused", True)],
         [*product(["down", "paused", "cut off"], [False, True])],
     ),
 )
@@ -26,7 +26,7 @@ async def test_absence_is_no_stall(autojump_clock, how, new_leader):
     async with running_scenario(3) as cluster:
         leader = await cluster.elected()
         away, other = (name for name in cluster.ids if name != leader.node_id)
-        for seconds in (13.1, 40.5):
+        for seconds in extent([13.1], [13.1, 40.5]):
             if how == "down":
                 await cluster.kill(away)
             elif how == "paused":
@@ -62,7 +62,7 @@ async def test_stall_between_absences_is_reported(autojump_clock):
         await trio.sleep(20)
 
 
-@pytest.mark.parametrize("case", ["plain", "new leader", "named"])
+@pytest.mark.parametrize("case", extent(["new leader", "named"], ["plain", "new leader", "named"]))
 async def test_spare_takes_the_place_of_a_dead_newcomer(autojump_clock, case):
     """Unless an operator has named the newcomer as a voter (M4)."""
     async with running_scenario(4, start=False) as cluster:
@@ -81,10 +81,10 @@ async def test_spare_takes_the_place_of_a_dead_newcomer(autojump_clock, case):
             with trio.move_on_after(1):
                 await leader.add_member("n3", "n3:1")
         await join(cluster, "n4")
-        await trio.sleep(10)
+        await trio.sleep(extent(5, 10))
         assert voters(leader) == (["n1", "n2"] if case == "named" else ["n1", "n2", "n4"])
         await cluster.start("n3")
-        await trio.sleep(10)
+        await trio.sleep(extent(5, 10))
         third, spare = ("n3", "n4") if case == "named" else ("n4", "n3")
         assert voters(leader) == ["n1", "n2", third]
         await cluster.kill(third)

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from itertools import cycle, product
 
 import attrs
 import pytest
@@ -44,8 +45,9 @@ async def outcome_of(call: Callable[[Node], Awaitable[object]], node: Node) -> t
 # ---------------------------------------------------------------------------------------------- every call, every role
 
 
-@pytest.mark.parametrize("forwarding", [True, False])
-@pytest.mark.parametrize("name", CALLS)
+@pytest.mark.parametrize(
+    ("forwarding", "name"), extent([*zip(cycle([True, False]), CALLS)], [*product([True, False], CALLS)])
+)
 async def test_call_in_every_role(autojump_clock: object, name: str, forwarding: bool) -> None:
     """Every call ends in bounded time on a leader, a follower, a lonely candidate and a closed node (X3)."""
     call = CALLS[name]
@@ -144,7 +146,7 @@ async def test_call_waits_for_an_election(autojump_clock: object) -> None:
 async def test_step_down_with_waiting_clients(autojump_clock: object) -> None:
     """When a leader steps down, each waiting client gets its own result or LeadershipLost (X1)."""
     rounds = lost = 0
-    runs, turns = extent((1, 10), (3, 30))
+    runs, turns = extent((1, 4), (3, 30))
     for seed in range(runs):
         async with running_scenario(seed=seed) as cluster:
             for turn in range(turns):
@@ -190,7 +192,7 @@ async def test_every_proposal_ends(autojump_clock: object) -> None:
             await cluster.elected()
             ended: list[float] = []
             async with trio.open_nursery() as proposals:
-                with trio.move_on_after(15):
+                with trio.move_on_after(extent(8, 15)):
                     while True:
                         await trio.sleep(cluster.random.uniform(0, 0.1))
                         for node in cluster.running():
@@ -251,7 +253,7 @@ async def test_close_with_waiting_clients(autojump_clock: object) -> None:
 @pytest.mark.parametrize("role", ["leader", "follower", "candidate", "first start"])
 async def test_close_in_every_situation(autojump_clock: object, role: str) -> None:
     """Closing takes bounded time in every role, also with a hung disk or a hung dial, and may be repeated (X2)."""
-    for hung in (False, True):
+    for hung in extent([True], [False, True]):
         async with running_scenario(start=False) as cluster:
             if role == "first start":
                 await cluster.start("n1")
@@ -300,7 +302,7 @@ async def cancelled_after(cluster: Scenario, node: Node, command: bytes) -> None
 
 async def test_ticket_wait_repeated(autojump_clock: object) -> None:
     """Any number of tasks may wait for a ticket, again and after a cancelled wait, and all get the same result (X1)."""
-    async with running_scenario() as cluster:
+    async with running_scenario(1) as cluster:
         leader = await cluster.elected()
         ticket = leader.submit_nowait(b"a")
         with trio.move_on_after(0.0001):
@@ -342,7 +344,7 @@ async def test_waiting_commands_go_in_order(autojump_clock: object) -> None:
         turns = [0] * 100
 
         async def write_on(number: int) -> None:
-            while sum(turns) < 1000:
+            while sum(turns) < extent(400, 1000):
                 await leader.propose(b"%d" % number + bytes(100))
                 turns[number] += 1
 
@@ -424,7 +426,7 @@ async def test_apply_fails(autojump_clock: object) -> None:
             await later.wait()
         assert isinstance(caught.value.__cause__, StateMachineError)
         # The next leader fails on the same entry.  The third server has no majority left to learn of it.
-        await trio.sleep(20)
+        await trio.sleep(extent(8, 20))
         assert len(cluster.failures) == 2
         for name, failure in cluster.failures.items():
             assert isinstance(failure, StateMachineError)
@@ -468,7 +470,7 @@ async def test_async_apply_and_read_are_refused(autojump_clock: object) -> None:
 
 async def test_read_function_raises(autojump_clock: object) -> None:
     """An exception in a read function is raised to the caller, and the node continues (X4)."""
-    async with running_scenario() as cluster:
+    async with running_scenario(1) as cluster:
         leader = await cluster.elected()
         with pytest.raises(ZeroDivisionError):
             await leader.read(lambda machine: 1 / 0)
@@ -482,7 +484,7 @@ class Shape:
 
 async def test_propose_refuses_invalid_commands(autojump_clock: object) -> None:
     """A command of another type, or too large, is refused before anything is queued (X1)."""
-    async with running_scenario(limits=limits_with(max_command_bytes=100)) as cluster:
+    async with running_scenario(1, limits=limits_with(max_command_bytes=100)) as cluster:
         leader = await cluster.elected()
         last_index = leader.statistics().last_index
         for wrong in ("text", 7, None, Shape(), bytearray(b"a")):

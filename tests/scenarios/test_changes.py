@@ -4,11 +4,12 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from tests.support.scenario import Journal, limits_with, running_scenario
 from trio_raft import Committed, LogCompacted, Node, Rejected, Snapshots
 from trio_raft._types.entry import CommandId, EntryKind, in_session
 
-WAITERS = 5000
+WAITERS = extent(1000, 5000)
 
 
 async def take(changes: trio_raft.Changes[bytes], count: int) -> list[Committed[bytes]]:

@@ -66,7 +66,7 @@ async def assert_refused(node, command, text):
             await session.propose(command)
 
 
-@pytest.mark.parametrize("leader", extent(["n1", "n3"], ["n1", "n2", "n3"]))
+@pytest.mark.parametrize("leader", extent(["n3"], ["n1", "n2", "n3"]))
 async def test_rolling_upgrade(autojump_clock, leader):
     """Whoever leads, a new class or field is refused until the last member has it.  Other commands pass (C5)."""
     async with running_scenario(machine=Old) as cluster:
@@ -204,7 +204,7 @@ async def test_refusal_in_a_session_among_other_writes(autojump_clock):
             nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("leader", ["n1", "n3"])
+@pytest.mark.parametrize("leader", extent(["n3"], ["n1", "n3"]))
 async def test_member_that_announces_nothing(autojump_clock, monkeypatch, leader):
     """It is taken to know ``earlier_command_type`` while the instance has one, also when it leads."""
     async with running_scenario(machine=Careful) as cluster:
@@ -283,6 +283,7 @@ class ChangesFormat(trio_raft.StateMachine[int, None]):
         self.state_version, self.total = state.version, int(b"".join(state), 16 if state.version == 2 else 10)
 
 
+@pytest.mark.usefixtures("one_hash_seed")
 @pytest.mark.slow
 def test_checks_restore_with_the_version_of_the_writer():
     """Both ``check_machine`` and the simulator."""

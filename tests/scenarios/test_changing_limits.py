@@ -4,6 +4,7 @@ import attrs
 import pytest
 import trio
 
+from tests.support.extent import extent
 from tests.support.scenario import Journal, SavedJournal, limits_with, running_scenario
 
 SMALL = limits_with(max_command_bytes=1000, max_batch_bytes=1000, max_frame_body=2000)
@@ -18,10 +19,10 @@ def set_limits(cluster, limits):
 async def restart_with(cluster, limits, name):
     set_limits(cluster, limits)
     await cluster.restart(name)
-    await trio.sleep(8)
+    await trio.sleep(extent(3, 8))
 
 
-@pytest.mark.parametrize(("before", "after"), [(SMALL, LARGE), (LARGE, SMALL)])
+@pytest.mark.parametrize(("before", "after"), extent([(SMALL, LARGE)], [(SMALL, LARGE), (LARGE, SMALL)]))
 async def test_members_with_different_limits(autojump_clock, before, after):
     """Whoever leads, batches fit their receiver, and a command is logged only if it fits every member (W1)."""
     async with running_scenario(limits=before) as cluster:
@@ -55,7 +56,7 @@ async def test_limit_of_a_member_that_is_down(autojump_clock):
         with pytest.raises(ValueError, match="max_frame_body of n3 is 2000"):
             await leader.propose(BIG)
         await leader.remove_member("n3")
-        await trio.sleep(30)
+        await trio.sleep(extent(10, 30))
         assert await leader.propose(BIG) == 1
 
 
@@ -65,7 +66,7 @@ async def test_limit_lowered_below_a_logged_entry(autojump_clock, snapshots):
     async with running_scenario(limits=LARGE, machine=SavedJournal if snapshots else Journal) as cluster:
         leader = await cluster.converged()
         name = cluster.others(leader)[0]
-        for count in (1, 2):
+        for count in extent([1], [1, 2]):
             await cluster.kill(name)
             for command in (b"a", b"b", BIG):
                 await leader.propose(command)

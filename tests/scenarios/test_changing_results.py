@@ -5,6 +5,7 @@ import dataclasses
 import datetime
 import enum
 from contextlib import asynccontextmanager
+from itertools import product
 from typing import Any, Literal, NamedTuple, TypedDict
 
 import attrs
@@ -13,6 +14,7 @@ import pydantic
 import pytest
 
 import trio_raft
+from tests.support.extent import extent
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft.testing import ClusterSettings, running_cluster
 
@@ -80,12 +82,16 @@ def model(fields):
 
 
 RECORDS = [slotted, validated, dataclass, named_tuple, model]
+FIELDS = [(bytes, b"a"), (datetime.date, DAY), (dict[Any, Any], {1: 2})]
 
 
-@pytest.mark.parametrize("make", [*RECORDS, typed_dict])
-@pytest.mark.parametrize(("kind", "value"), [(bytes, b"a"), (datetime.date, DAY), (dict[Any, Any], {1: 2})])
-async def test_a_new_field_is_ignored_at_any_depth(autojump_clock, make, kind, value):
+@pytest.mark.parametrize(
+    ("make", "field"),
+    extent([*zip([*RECORDS, typed_dict], FIELDS * 2, strict=True)], [*product([*RECORDS, typed_dict], FIELDS)]),
+)
+async def test_a_new_field_is_ignored_at_any_depth(autojump_clock, make, field):
     """The type of the field decides in which form the whole result is written."""
+    kind, value = field
     old, new = make({"total": int}), make({"total": int, "more": kind})
     item = new(total=1, more=value)
     assert 2 * [old(total=1)] == await read_as(old, new, item)

@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 import trio_raft
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from trio_raft.testing import Latency
 
 
@@ -95,7 +95,7 @@ async def test_refusal_needs_a_quorum(raft_cluster):
 
 
 @pytest.mark.parametrize("raft_seed", seeds(1, 3))
-@pytest.mark.parametrize("successors", [[1], [2], [2, 0, 1, 2]], ids=str)
+@pytest.mark.parametrize("successors", extent([[2, 0, 1, 2]], [[1], [2], [2, 0, 1, 2]]), ids=str)
 async def test_order_across_transfers(raft_cluster, successors, raft_seed):
     """The commands of one task keep their order, also among refused ones, and if its own server takes over (T3)."""
     async with raft_cluster(Positive) as cluster:

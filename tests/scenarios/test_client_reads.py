@@ -8,6 +8,7 @@ import trio
 
 import trio_raft
 from tests.scenarios.test_clients import Store, client_of
+from tests.support.extent import extent, seeds
 from tests.support.scenario import running_scenario
 from trio_raft._server.requests import client_queries
 from trio_raft.testing import Latency
@@ -79,7 +80,7 @@ async def test_lone_calls_wake_no_task_for_their_replies(autojump_clock):
     """The steps of tasks are much of the CPU time that a member needs for a lone call."""
     async with client_of_the_leader() as (_, _, client):
         trio.lowlevel.add_instrument(steps := Steps())
-        for _ in range(50):
+        for _ in range(extent(20, 50)):
             await client.query("first")
             await client.propose(b"more")
             await trio.sleep(0.01)
@@ -99,7 +100,7 @@ class Mirror(Store):
         return "wrong type" if kind == "wrong" else bytes(int(kind))
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(1, 3))
 async def test_a_lone_call_gets_what_the_task_would_reply(autojump_clock, seed):
     draws = random.Random(seed)
     async with client_of_the_leader(machine=Mirror) as (_, _, client):

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from tests.store.limited import SETTINGS, caught_up, limited_client
+from tests.support.extent import extent
 from trio_raft import ClientUsage, NoLeader, NotYet, PermissionDenied, StateMachine
 from trio_raft._client.listing import list_clients
 from trio_raft._transport import frames
@@ -156,11 +157,12 @@ async def test_operator_lists_the_clients_of_all_members(raft_cluster):
         web = await connect(stack, cluster, "web", at="n1")
         await connect(stack, cluster, "shop", at="n2")
         operator = await connect(stack, cluster, "")
-        await trio.sleep(30)
+        seconds = extent(5, 30)
+        await trio.sleep(seconds)
         found = await list_clients(operator)
         limited = [each for each in found.connections if each.namespace]
         assert [(each.member, each.namespace) for each in limited] == [("n1", "web"), ("n2", "shop")]
-        assert all(30 <= each.age < 40 for each in limited)
+        assert all(seconds <= each.age < seconds + 10 for each in limited)
         assert not found.missing
         with pytest.raises(PermissionDenied, match="limited to the namespace 'web'"):
             await list_clients(web)

@@ -77,11 +77,12 @@ async def test_every_member_serves_clients(autojump_clock: object, forwarding: b
 @pytest.mark.parametrize("seed", seeds(1, 3))
 async def test_no_write_is_lost_or_applied_twice(autojump_clock: object, seed: int) -> None:
     """While members crash and the network fails, every write of a client is applied exactly once (C1)."""
+    count = extent(10, 20)
     async with running_stores(seed=seed) as cluster, client_of(cluster) as client:
         answered: list[bytes] = []
 
         async def write(writer: int) -> None:
-            for number in range(20):
+            for number in range(count):
                 command = b"%d.%d" % (writer, number)
                 position = await client.propose(command)
                 assert position > len(answered) - 8
@@ -89,7 +90,7 @@ async def test_no_write_is_lost_or_applied_twice(autojump_clock: object, seed: i
                 await trio.sleep(cluster.random.uniform(0, 0.1))
 
         async def disturb() -> None:
-            while len(answered) < 8 * 20:
+            while len(answered) < 8 * count:
                 leader = await cluster.elected()
                 await trio.sleep(cluster.random.uniform(0, 0.3))
                 match cluster.random.randrange(3):
@@ -109,7 +110,7 @@ async def test_no_write_is_lost_or_applied_twice(autojump_clock: object, seed: i
             nursery.start_soon(disturb)
         leader = await cluster.converged()
         assert sorted(leader.machine.commands) == sorted(answered)
-        assert len(answered) == len(set(answered)) == 8 * 20
+        assert len(answered) == len(set(answered)) == 8 * count
 
 
 async def test_client_leaves_a_member_without_a_leader(autojump_clock: object) -> None:
@@ -378,7 +379,7 @@ class Unique(Store):
             raise Refused(1)
 
 
-@pytest.mark.parametrize("transfers", [False, True])
+@pytest.mark.parametrize("transfers", extent([True], [False, True]))
 async def test_move_to_the_leader_repeats_no_command(autojump_clock: object, transfers: bool) -> None:
     """The client waits for the replies that are due before it moves (C1, C4)."""
     async with running_scenario(machine=Unique) as cluster:
@@ -404,7 +405,7 @@ async def test_move_to_the_leader_repeats_no_command(autojump_clock: object, tra
         assert len(leader.machine.commands) == 8 * 60
 
 
-@pytest.mark.parametrize("seed", extent((0, 2), range(3)))
+@pytest.mark.parametrize("seed", extent([2], range(3)))
 async def test_silent_member_is_left_within_two_seconds(autojump_clock: object, seed: int) -> None:
     """Also by a client that has no call under way (W3)."""
     async with running_stores(seed=seed) as cluster, client_of(cluster) as client:

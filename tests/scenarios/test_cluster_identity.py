@@ -62,7 +62,7 @@ async def test_wiped_founders_rejoin(autojump_clock, count, has_leader):
         assert cluster.commands("n1") == [b"kept"]
 
 
-@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize("count", extent([1], [1, 2]))
 async def test_second_cluster_gives_way(autojump_clock, count):
     """A second cluster ends when the first reaches it, and cannot stop the first by adding its members (O3)."""
     async with running_scenario(2 * count + 1, start=False) as cluster:
@@ -141,7 +141,10 @@ async def test_second_cluster_that_has_grown(autojump_clock):
         await cluster.until(lambda: cluster.commands("n1") == [b"goes on"])
 
 
-@pytest.mark.parametrize(("living", "is_cut_off"), [(["n1"], False), (["n1", "n2"], False), (["n1", "n2"], True)])
+@pytest.mark.parametrize(
+    ("living", "is_cut_off"),
+    extent([(["n1"], False), (["n1", "n2"], True)], [(["n1"], False), (["n1", "n2"], False), (["n1", "n2"], True)]),
+)
 async def test_init_on_a_new_server(autojump_clock, living, is_cut_off):
     """After ``init``, a server gives way to the cluster in ``join`` also if that has never heard of it (O3)."""
     async with running_scenario(start=False) as cluster:
@@ -164,7 +167,10 @@ async def test_init_on_a_new_server(autojump_clock, living, is_cut_off):
         await cluster.write(leader, b"goes on")
 
 
-@pytest.mark.parametrize("then", ["same leader", "next leader", "snapshot", "it is elected"])
+@pytest.mark.parametrize(
+    "then",
+    extent(["same leader", "snapshot", "it is elected"], ["same leader", "next leader", "snapshot", "it is elected"]),
+)
 async def test_member_whose_log_diverged(autojump_clock, then):
     """After a restored directory has cost a write, the member that has it serves nothing, even if restarted (O4)."""
     async with running_scenario(start=False, snapshots=trio_raft.Snapshots(trailing_entries=0)) as cluster:
@@ -231,7 +237,7 @@ async def test_scale_up_with_empty_volumes(autojump_clock):
         await cluster.until(lambda: [member.role for member in leader.members.values()] == ["voter"] * 3)
 
 
-@pytest.mark.parametrize("was_down", [False, True])
+@pytest.mark.parametrize("was_down", extent([True], [False, True]))
 async def test_scale_up_with_a_kept_volume(autojump_clock, was_down):
     """A removed server that is started again and again comes back by ``add_member``, and only by that (M6)."""
     async with running_scenario(start=False) as cluster, trio.open_nursery() as nursery:

@@ -71,7 +71,7 @@ async def test_program_that_crashes_at_any_step(autojump_clock: object, seed: in
 @pytest.mark.parametrize("how", ["expired", "released"])
 async def test_forgotten_key_is_refused(autojump_clock: object, how: str) -> None:
     """A key that the cluster has forgotten is never treated as new, nor is its successor (C1)."""
-    async with running_stores() as cluster, client_of(cluster) as client:
+    async with running_stores(1) as cluster, client_of(cluster) as client:
         key = await client.new_key(lifetime=5)
         await client.propose(b"a", key=key)
         if how == "expired":
@@ -87,7 +87,7 @@ async def test_forgotten_key_is_refused(autojump_clock: object, how: str) -> Non
 
 async def test_misused_key_is_refused(autojump_clock: object) -> None:
     """A key serves one command in one cluster, until the next key is used."""
-    async with running_stores() as cluster, client_of(cluster) as client:
+    async with running_stores(1) as cluster, client_of(cluster) as client:
         key = await client.new_key()
         await client.propose(b"a", key=key)
         with pytest.raises(SessionExpired, match="two different commands"):

@@ -4,6 +4,7 @@ import random
 import statistics
 from collections import Counter
 from contextlib import asynccontextmanager
+from itertools import product
 
 import attrs
 import pytest
@@ -11,6 +12,7 @@ import trio
 
 from tests.scenarios.test_clients import Store, client_of
 from tests.scenarios.test_membership_safety import versions  # noqa: F401
+from tests.support.extent import extent
 from tests.support.scenario import running_scenario
 from trio_raft._server.core.server import Server
 from trio_raft._server.reads.confirming import PATIENCE
@@ -60,8 +62,10 @@ def total(answered, kind):
     return sum(count for (each, _), count in answered.items() if each == kind)
 
 
-@pytest.mark.parametrize("way", ["client", "leader", "follower"])
-@pytest.mark.parametrize("size", [3, 4, 5])
+@pytest.mark.parametrize(
+    ("way", "size"),
+    extent([("client", 3), ("leader", 4), ("follower", 5)], [*product(["client", "leader", "follower"], [3, 4, 5])]),
+)
 async def test_only_a_majority_is_asked(autojump_clock, answered, size, way):
     async with reading(size, way) as (_, _, read):
         answered.clear()
@@ -80,8 +84,10 @@ async def test_the_nearest_voter_is_asked(autojump_clock):
             cluster.network.set_delay(far, leader.node_id, 0.0001)
 
 
-@pytest.mark.parametrize("way", ["client", "leader"])
-@pytest.mark.parametrize("fault", ["pause", "cut", "kill"])
+@pytest.mark.parametrize(
+    ("way", "fault"),
+    extent([("client", "pause"), ("leader", "kill")], [*product(["client", "leader"], ["pause", "cut", "kill"])]),
+)
 async def test_a_silent_follower_delays_one_read_briefly(autojump_clock, answered, fault, way):
     async with reading(3, way) as (cluster, leader, read):
         answered.clear()
@@ -93,12 +99,12 @@ async def test_a_silent_follower_delays_one_read_briefly(autojump_clock, answere
             cluster.network.cut(asked, leader.node_id)
         else:
             await cluster.kill(asked)
-        durations = [await read() for _ in range(100)]
+        durations = [await read() for _ in range(extent(30, 100))]
         assert max(durations) < 2 * PATIENCE * INTERVAL + 0.002
         assert len([each for each in durations if each > 0.002]) <= 1
 
 
-@pytest.mark.parametrize("old", [("n1", "n2", "n3"), ("n2",)])
+@pytest.mark.parametrize("old", extent([("n2",)], [("n1", "n2", "n3"), ("n2",)]))
 async def test_an_earlier_release_gets_only_heartbeats(autojump_clock, answered, versions, old):  # noqa: F811
     versions.update(dict.fromkeys(old, FEATURES - Feature.CONFIRMATIONS))
     async with reading(3, "client") as (cluster, leader, read):
@@ -108,7 +114,9 @@ async def test_an_earlier_release_gets_only_heartbeats(autojump_clock, answered,
         assert not [name for kind, name in answered if kind == "confirm" and name in old]
 
 
-@pytest.mark.parametrize("change", [{"round": 1 << 40}, {"round": 1}, {"term": 99}])
+@pytest.mark.parametrize(
+    "change", extent([{"round": 1 << 40}, {"term": 99}], [{"round": 1 << 40}, {"round": 1}, {"term": 99}])
+)
 async def test_a_reply_to_another_question_confirms_nothing(autojump_clock, monkeypatch, change):
     """It ends the connection, and heartbeats confirm the read (Q4)."""
     async with reading(3, "client") as (cluster, leader, read):
@@ -152,7 +160,7 @@ async def test_a_read_after_overlapping_ones_takes_one_round_trip(autojump_clock
             return trio.current_time() - began
 
         await trio.sleep(1)
-        for _ in range(150):
+        for _ in range(extent(50, 150)):
             async with trio.open_nursery() as nursery:
                 for _ in range(3):
                     nursery.start_soon(read, draws.uniform(0, 0.05))
@@ -173,7 +181,7 @@ async def test_a_read_on_a_follower_does_not_wait_for_its_next_write(autojump_cl
         async with trio.open_nursery() as nursery:
             nursery.start_soon(write)
             await trio.sleep(1)
-            for _ in range(100):
+            for _ in range(extent(30, 100)):
                 await trio.sleep(draws.uniform(0, 0.04))
                 began = trio.current_time()
                 await follower.barrier()

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from tests.scenarios.test_clients import running_stores
+from tests.support.extent import extent
 from tests.support.scenario import limits_with
 from trio_raft._client import crowd, link, members
 
@@ -56,7 +57,7 @@ async def test_handshakes_of_clients_do_not_end_each_other(autojump_clock, dials
         assert len(dials) == CLIENTS
 
 
-@pytest.mark.parametrize("is_killed", [True, False])
+@pytest.mark.parametrize("is_killed", extent([True], [True, False]))
 async def test_crowd_follows_the_leadership_in_turns(autojump_clock, dials, is_killed):
     """All are soon served again, and by the new leader once they are busy.  Few of them dial at the same time."""
     async with running_stores(max_clients=CLIENTS) as cluster:
@@ -68,7 +69,7 @@ async def test_crowd_follows_the_leadership_in_turns(autojump_clock, dials, is_k
             await (cluster.kill(leader.node_id) if is_killed else leader.transfer_leadership())
             with trio.fail_after(1.2 + crowd.ELECTION if is_killed else 0.2):
                 await all_served(clients)
-            await trio.sleep(20)
+            await trio.sleep(extent(8, 20))
             assert (await cluster.elected()).statistics().clients < CLIENTS
             with trio.move_on_after(8):
                 while True:
@@ -89,7 +90,7 @@ async def test_idle_clients_do_not_join_a_crowd_at_the_leader(autojump_clock, mo
         for _ in range(CLIENTS):
             await stack.enter_async_context(cluster.open_client(members=[follower]))
             await trio.sleep(1)
-        await trio.sleep(200)
+        await trio.sleep(extent(30, 200))
         assert (leader.statistics().clients, cluster.nodes[follower].statistics().clients) == (4, CLIENTS - 4)
 
 

@@ -2,11 +2,13 @@
 
 import errno
 from contextlib import suppress
+from itertools import product
 
 import pytest
 import trio
 
 from tests.scenarios.test_stored_machines import STORED, feed, restarted, running
+from tests.support.extent import extent
 from tests.support.scenario import SavedJournal, limits_with, running_scenario
 from trio_raft import DiskFull, LeadershipLost, NoLeader, Snapshots, SnapshotUnavailable, StorageFull
 from trio_raft._server.machine import machine_notes
@@ -41,8 +43,14 @@ async def write(cluster, node, count, size=1):
         await cluster.write(node, b"%d %s" % (len(cluster.written), b"x" * size))
 
 
-@pytest.mark.parametrize(("operation", "number"), [("create", errno.EMFILE), ("sync_directory", errno.ENFILE)])
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize(
+    ("size", "operation", "number"),
+    [
+        (1, "create", errno.EMFILE),
+        (3, "sync_directory", errno.ENFILE),
+        *extent([], [(3, "create", errno.EMFILE), (1, "sync_directory", errno.ENFILE)]),
+    ],
+)
 async def test_rotation_waits(autojump_clock, size, operation, number):
     """The attempts are paced, the status names the cause, and a power cut afterwards loses nothing (S2)."""
     async with running_scenario(size) as cluster:
@@ -200,8 +208,13 @@ async def test_notes_need_no_descriptor_within_an_entry(autojump_clock, kind):
             assert first == await session.propose(("alice", 1.0), key=key)
 
 
-@pytest.mark.parametrize("operation", ["create", "sync_directory"])
-@pytest.mark.parametrize("kind", STORED)
+@pytest.mark.parametrize(
+    ("operation", "kind"),
+    extent(
+        [*zip(["create", "sync_directory", "create"], STORED, strict=True)],
+        [*product(["create", "sync_directory"], STORED)],
+    ),
+)
 async def test_entries_wait_for_the_compaction_of_notes(autojump_clock, monkeypatch, kind, operation):
     monkeypatch.setattr(machine_notes, "SPARE_BYTES", 100)
     async with running(kind) as (cluster, disk):

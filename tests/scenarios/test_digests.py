@@ -33,7 +33,7 @@ def spoil(cluster, name, error=1):
     cluster.nodes[name].machine.error = error
 
 
-@pytest.mark.parametrize("victim", ["follower", "leader"])
+@pytest.mark.parametrize("victim", extent(["leader"], ["follower", "leader"]))
 async def test_diverged_member_is_named_until_it_is_rebuilt(autojump_clock, victim):
     """The leader finds it by itself, and says so once (V1)."""
     async with comparing() as (cluster, leader):
@@ -46,7 +46,7 @@ async def test_diverged_member_is_named_until_it_is_rebuilt(autojump_clock, vict
         for node in cluster.running():
             status = await until_status(node, "degraded", ("diverged", name), within=0.1)
             assert f"at log index {index}" in problem(status, "diverged").text
-        for _ in range(6):
+        for _ in range(extent(2, 6)):
             await leader.propose(1)
             await trio.sleep(INTERVAL)
         assert len(cluster.seen(leader.node_id, ReplicaDiverged)) == 1
@@ -129,7 +129,7 @@ async def test_idle_cluster_writes_no_marks(raft_cluster):
     async with raft_cluster(Compared) as cluster:
         leader, _ = await begin(cluster)
         before = leader.commit_index
-        await trio.sleep(10 * INTERVAL)
+        await trio.sleep(extent(3, 10) * INTERVAL)
         assert leader.commit_index == before + 1
 
 
@@ -229,10 +229,11 @@ EQUAL = {
 )
 async def test_equal_states_raise_no_alarm(raft_cluster, raft_seed, machine, threshold):
     """With expiries at marks, and marks that are replayed after restarts and installs (V1)."""
+    turns = extent(6, 14)
     rng, compared = random.Random(raft_seed), 0
     snapshots = trio_raft.Snapshots(threshold_entries=threshold, trailing_entries=0, pinned_entries=0, chunk_bytes=4096)
     async with raft_cluster(EQUAL[machine], ClusterSettings(snapshots=snapshots)) as cluster:
-        for _ in range(14):
+        for _ in range(turns):
             victim = rng.choice(cluster.ids)
             if rng.random() < 0.3:
                 await cluster.kill(victim)
@@ -249,4 +250,4 @@ async def test_equal_states_raise_no_alarm(raft_cluster, raft_seed, machine, thr
             await cluster.wait_leader()
             await trio.sleep(0.5)
             assert "diverged" not in [each.code for each in (await cluster.nodes[victim].status()).problems]
-    assert compared >= 28
+    assert compared >= 2 * turns

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import trio_raft
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from tests.support.scenario import SETTINGS, Scenario, limits_with, running_scenario
 from trio_raft import DiskFull, DiskHasRoom, DiskRecovered, DiskStalled, LeadershipLost, Node, NoLeader
 from trio_raft._runtime.environment import Worker
@@ -44,7 +44,7 @@ async def test_slow_disks_cause_no_election(autojump_clock: object) -> None:
         leader = await cluster.elected()
         for name in cluster.ids:
             cluster.workers[name].latency = Latency(0.9 * TIMEOUTS.disk_stall_timeout)
-        for turn in range(5):
+        for turn in range(extent(2, 5)):
             await cluster.write_many(leader, [b"%d.%d" % (turn, n) for n in range(100)])
         await trio.sleep(5)
         assert cluster.leaders_by_term() == {leader.term: [leader.node_id]}
@@ -57,7 +57,7 @@ async def test_slow_disk_of_one_follower(autojump_clock: object) -> None:
     async with running_scenario() as cluster:
         leader = await cluster.elected()
         cluster.workers[cluster.others(leader)[0]].latency = Latency(1.5)
-        for turn in range(30):
+        for turn in range(extent(10, 30)):
             began = trio.current_time()
             await cluster.write(leader, b"%d" % turn)
             assert trio.current_time() - began < 0.01
@@ -201,7 +201,7 @@ async def test_stalled_follower_does_not_campaign(autojump_clock: object) -> Non
             lambda sender, receiver, message: asked.append(sender) if isinstance(message, RequestVote) else None
         )
         await cluster.kill(leader.node_id)
-        await trio.sleep(20)
+        await trio.sleep(extent(8, 20))
         assert set(asked) == {other}
         assert cluster.leaders_by_term() == {term: [leader.node_id]}
         assert "stalled" in cluster.nodes[stalled].statistics().why_no_leader
@@ -256,7 +256,7 @@ async def test_stalled_reads_of_the_leader(autojump_clock: object) -> None:
 
 async def test_crash_between_queue_and_sync(autojump_clock: object) -> None:
     """A leader that crashes between queue and sync loses no acknowledged write (S1)."""
-    for seed in seeds(2, 12):
+    for seed in seeds(1, 12):
         async with running_scenario(seed=seed) as cluster:
             leader = await cluster.elected()
             for name in cluster.ids:
@@ -406,7 +406,7 @@ async def test_full_disk_of_the_leader(autojump_clock: object) -> None:
         await cluster.write(new, b"after")
         # The full server must not replace the new leader.
         term = new.term
-        await trio.sleep(10)
+        await trio.sleep(extent(5, 10))
         assert (new.role, new.term) == ("leader", term)
         cluster.disks[old.node_id].capacity = None
         await cluster.until(lambda: cluster.seen(old.node_id, DiskHasRoom))
@@ -420,7 +420,7 @@ async def test_full_disks_of_all(autojump_clock: object) -> None:
         await cluster.write(leader, b"before")
         assert "nothing" not in await fill_disks(cluster, leader, *cluster.ids)
         for node in cluster.running():
-            for n in range(6):
+            for n in range(extent(2, 6)):
                 assert await outcome_of(node, b"%d" % n, within=20) != "nothing"
         await trio.sleep(5)
         assert [node.role for node in cluster.running()].count("leader") == 0

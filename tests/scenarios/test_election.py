@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import trio_raft
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from tests.support.scenario import Scenario, running_scenario
 from trio_raft._types.messages import Message, RequestVote, RequestVoteReply
 from trio_raft.testing._world.member import SimulatedMember
@@ -19,7 +19,7 @@ FAILOVER = 2 * TIMEOUTS.heartbeat_timeout + 2 * TIMEOUTS.election_timeout
 """Seconds for a follower to miss the leader and for two rounds of elections."""
 
 
-@pytest.mark.parametrize("size", [1, 2, 3, 5])
+@pytest.mark.parametrize("size", extent([1, 2, 5], [1, 2, 3, 5]))
 async def test_first_election(autojump_clock: object, size: int) -> None:
     """A new cluster of any size elects one leader, which commits a write (paper 5.2)."""
     for seed in seeds(1, 3):
@@ -68,25 +68,26 @@ async def test_restart_without_a_majority_is_reported(autojump_clock: object) ->
         await cluster.elected()
         await cluster.kill(*cluster.ids)
         await cluster.start("n1")
-        await trio.sleep(30)
+        await trio.sleep(extent(12, 30))
         assert missing() == [("n2", "n3")]
         await cluster.start("n2", "n3")
         await cluster.converged()
         await cluster.kill("n2", "n3")
-        await trio.sleep(30)
+        await trio.sleep(extent(12, 30))
         assert missing() == [("n2", "n3")] * 2
         await cluster.start("n2", "n3")
 
 
 async def test_every_leader_crashes_in_turn(autojump_clock: object) -> None:
-    """No acknowledged write is lost when ten leaders crash one after the other (S1)."""
+    """No acknowledged write is lost when leaders crash one after the other (S1)."""
+    turns = extent(3, 10)
     async with running_scenario(5) as cluster:
-        for turn in range(10):
+        for turn in range(turns):
             leader = await cluster.elected()
             await cluster.write_many(leader, [b"%d.%d" % (turn, n) for n in range(10)])
             await cluster.restart(leader.node_id)
         await cluster.converged()
-        assert len(cluster.written) == 100
+        assert len(cluster.written) == 10 * turns
 
 
 async def test_minority_keeps_its_term(autojump_clock: object) -> None:
@@ -95,7 +96,7 @@ async def test_minority_keeps_its_term(autojump_clock: object) -> None:
         leader = await cluster.elected()
         lost = cluster.others(leader)[:2]
         cluster.partition(lost, [name for name in cluster.ids if name not in lost])
-        await trio.sleep(60)
+        await trio.sleep(extent(10, 60))
         assert [cluster.nodes[name].term for name in lost] == [leader.term, leader.term]
         assert [cluster.nodes[name].role for name in lost] == ["candidate", "candidate"]
 
@@ -120,7 +121,7 @@ async def test_restarted_follower_does_not_depose_the_leader(autojump_clock: obj
         term, (deaf, other) = leader.term, cluster.others(leader)
         cluster.partition([deaf], [leader.node_id])
         await cluster.restart(deaf)
-        await trio.sleep(30)
+        await trio.sleep(extent(8, 30))
         assert (leader.role, leader.term) == ("leader", term)
         assert cluster.nodes[deaf].term == term
         assert "hears a leader" in cluster.nodes[deaf].statistics().why_no_leader
@@ -133,7 +134,7 @@ async def test_former_leader_waits_before_it_campaigns(autojump_clock: object) -
     for seed in seeds(1, 5):
         async with running_scenario(seed=seed) as cluster:
             leader = await cluster.elected()
-            await trio.sleep(10)
+            await trio.sleep(extent(3, 10))
             await cluster.kill(*cluster.others(leader))
             await cluster.until(lambda: leader.role == "follower")  # noqa: B023
             await trio.sleep(TIMEOUTS.heartbeat_timeout - 0.01)
@@ -230,7 +231,7 @@ async def test_candidate_waits_for_its_own_disk(autojump_clock: object) -> None:
 
 async def test_voter_that_crashes_votes_once(autojump_clock: object) -> None:
     """A voter that crashes at any moment of an election never votes for two candidates in one term (E1, E2)."""
-    for seed in seeds(2, 16):
+    for seed in seeds(1, 16):
         async with running_scenario(seed=seed) as cluster:
             await first_request_for_votes(cluster)
             for _ in range(3):

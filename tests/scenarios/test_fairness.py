@@ -70,7 +70,11 @@ async def callers(cluster, route):
 
 
 @pytest.mark.parametrize(
-    ("route", "kind"), [("client of the leader", "query"), *((route, "command") for route in ROUTES[1:])]
+    ("route", "kind"),
+    extent(
+        [("client of the leader", "query"), ("follower", "command")],
+        [("client of the leader", "query"), *((route, "command") for route in ROUTES[1:])],
+    ),
 )
 async def test_calls_that_began_one_by_one_are_taken_together(autojump_clock, route, kind):
     """The frames that arrive during one long turn of a member's loop do not each need a turn of their own (A3)."""
@@ -87,7 +91,7 @@ async def test_calls_that_began_one_by_one_are_taken_together(autojump_clock, ro
 
 @pytest.mark.parametrize(
     ("route", "size"),
-    extent([*zip(ROUTES, [200, 40_000, 40_000, 200], strict=True)], [*product(ROUTES, [200, 40_000])]),
+    extent([("leader", 200), ("client of a follower", 40_000)], [*product(ROUTES, [200, 40_000])]),
 )
 async def test_urgent_commands_overtake_others_but_not_each_other(autojump_clock, route, size):
     """Under backpressure, each kind keeps its order, and an urgent command does not wait for the others (X5, X8)."""
@@ -128,7 +132,7 @@ async def test_urgent_commands_keep_their_order_while_their_session_opens(autoju
         assert cluster.machines[leader.node_id].commands == [*"0123456789"]
 
 
-@pytest.mark.parametrize("route", ROUTES[1:])
+@pytest.mark.parametrize("route", extent(ROUTES[1:3], ROUTES[1:]))
 async def test_urgent_command_passes_the_queue_of_other_members(autojump_clock, route):
     """The leader's own callers fill its queue.  A renewal from elsewhere gets room and its reply first (X8)."""
     async with running_scenario(machine=Notes, limits=limits_with(pending_bytes=1000)) as cluster:

@@ -2,7 +2,6 @@
 
 import pytest
 
-from tests.support.extent import SOAK
 from tests.support.scenario import Scenario, prepared_commands, running_scenario
 from trio_raft import Node
 from trio_raft._types.messages import AppendEntries, AppendEntriesReply, Message
@@ -57,6 +56,7 @@ async def test_figure_7_rejections(autojump_clock: object) -> None:
         assert refusals == {"n1": 0, "n2": 1, "n3": 1, "n4": 0, "n5": 0, "n6": 2, "n7": 1}
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_figure_7_any_leader(autojump_clock: object) -> None:
     """Whichever server of Figure 7 wins, its log is as up-to-date as a majority's, and all get that log (E3)."""
@@ -70,8 +70,6 @@ async def test_figure_7_any_leader(autojump_clock: object) -> None:
             await cluster.converged()
             for name in cluster.ids:
                 assert cluster.commands(name) == prepared_commands(FIGURE_7[leader.node_id])
-        if len(winners) > 1 and not SOAK:
-            break
     assert winners <= {"n1", "n2", "n4", "n5"}
     assert len(winners) > 1
 

@@ -14,7 +14,7 @@ from trio_raft import BootstrapDone, BootstrapWaiting, PeerRefused, RoleChanged
 from trio_raft._types.messages import AppendEntriesReply, Message, RequestVote, RequestVoteReply
 
 
-@pytest.mark.parametrize("order", list(permutations(["n1", "n2", "n3"]))[:: extent(5, 1)])
+@pytest.mark.parametrize("order", list(permutations(["n1", "n2", "n3"]))[:: extent(6, 1)])
 async def test_start_in_any_order(autojump_clock: object, order: tuple[str, ...]) -> None:
     """Members may be started in any order, with pauses in between (O1)."""
     async with running_scenario(start=False) as cluster:
@@ -35,7 +35,7 @@ async def test_missing_member_is_named(autojump_clock: object) -> None:
             lambda sender, receiver, message: votes.append(message) if isinstance(message, RequestVote) else None
         )
         await cluster.start("n1", "n2")
-        await trio.sleep(30)
+        await trio.sleep(extent(10, 30))
         assert votes == []
         for name in ("n1", "n2"):
             assert cluster.seen(name, RoleChanged) == []
@@ -65,7 +65,7 @@ async def test_different_member_lists(autojump_clock: object) -> None:
         cluster.network.has_certificates = False  # A peer that proves its id is told more.
         await cluster.start("n1", "n2", members=["n1", "n2", "n3"])
         await cluster.start("n3", members=["n1", "n2", "n3", "n4"])
-        await trio.sleep(20)
+        await trio.sleep(extent(8, 20))
         assert cluster.leaders_by_term() == {}
         refusals = [event for name in ("n1", "n2", "n3") for event in cluster.seen(name, PeerRefused)]
         assert {event.code for event in refusals} == {"members"}
@@ -81,7 +81,7 @@ async def test_different_member_lists(autojump_clock: object) -> None:
 
 async def test_directory_emptied_during_first_start(autojump_clock: object) -> None:
     """A cluster finishes its first start even if a directory is emptied during it (O1)."""
-    for seed in extent((0, 4), range(5)):
+    for seed in extent([4], range(5)):
         async with running_scenario(seed=seed, start=False) as cluster:
             await cluster.start("n1", "n2")
             await trio.sleep(0.001 * seed)
@@ -96,7 +96,7 @@ async def test_directory_emptied_during_first_start(autojump_clock: object) -> N
 
 async def test_restarts_during_first_start(autojump_clock: object) -> None:
     """A cluster finishes its first start even if members restart at any moment of it (O1)."""
-    for seed in seeds(2, 12):
+    for seed in seeds(1, 12):
         async with running_scenario(seed=seed) as cluster:
             for _ in range(4):
                 await trio.sleep(cluster.random.choice([0.0001, 0.0007, 0.002, 0.05]))
@@ -107,7 +107,7 @@ async def test_restarts_during_first_start(autojump_clock: object) -> None:
 
 async def test_directory_emptied_at_any_moment_of_first_start(autojump_clock: object) -> None:
     """A directory that is emptied during the first start is either accepted by all members or refused by all (O1)."""
-    for seed in extent((0, 3, 6, 11), range(12)):
+    for seed in extent((0, 11), range(12)):
         async with running_scenario(seed=seed) as cluster:
             await trio.sleep(0.0004 * seed)
             settled_before = [name for name in cluster.ids if cluster.seen(name, BootstrapDone)]

@@ -46,7 +46,7 @@ def count_messages(cluster: Scenario) -> Counter[type[Message]]:
 # ---------------------------------------------------------------------------------------------- every call
 
 
-@pytest.mark.parametrize("name", CALLS)
+@pytest.mark.parametrize("name", extent(["propose", "read"], CALLS))
 async def test_call_on_a_follower(autojump_clock: object, name: str) -> None:
     """Every call works on a follower, and takes one round trip more than on the leader (X3)."""
     async with running_scenario() as cluster:
@@ -159,7 +159,7 @@ async def test_leadership_is_transferred_from_a_follower(autojump_clock: object)
 # ---------------------------------------------------------------------------------------------- few messages
 
 
-@pytest.mark.parametrize("callers", [64, 1024])
+@pytest.mark.parametrize("callers", extent([1024], [64, 1024]))
 async def test_concurrent_commands_share_frames(autojump_clock: object, callers: int) -> None:
     """The commands of many callers leave in few frames, and all get their own results."""
     # All commands fit into one frame, and into one write.
@@ -216,7 +216,7 @@ async def test_local_and_forwarded_commands_take_turns(autojump_clock: object) -
         turns: Counter[str] = Counter()
 
         async def write_on(node: Node) -> None:
-            while turns.total() < 2000:
+            while turns.total() < extent(600, 2000):
                 await node.propose(bytes(100))
                 turns[node.node_id] += 1
 
@@ -233,7 +233,7 @@ async def test_local_and_forwarded_commands_take_turns(autojump_clock: object) -
 
 async def test_leader_dies_with_forwarded_commands(autojump_clock: object) -> None:
     """When the leader dies, callers on followers learn it at once, and no command is applied twice (C3)."""
-    unknown, runs = 0, seeds(3, 10)
+    unknown, runs = 0, seeds(1, 10)
     for seed in runs:
         async with running_scenario(seed=seed) as cluster:
             leader, follower = await leader_and_follower(cluster)
@@ -314,24 +314,25 @@ async def test_command_without_a_leader_goes_to_the_next(autojump_clock: object)
 
 
 async def test_writes_on_all_members_during_transfers(autojump_clock: object) -> None:
-    """Leaders change between thousands of writes on all members, and each write has a result (C3, T1)."""
+    """Leaders change between many writes on all members, and each write has a result (C3, T1)."""
+    count, transfers = extent((100, 1), (300, 5))
     async with running_scenario() as cluster:
         await cluster.elected()
 
         async def write(name: str, caller: int) -> None:
-            for number in range(300):
+            for number in range(count):
                 await cluster.write(cluster.nodes[name], b"%s %d %d" % (name.encode(), caller, number))
 
         async with trio.open_nursery() as nursery:
             for name in cluster.ids:
                 for caller in range(3):
                     nursery.start_soon(write, name, caller)
-            for _ in range(5):
+            for _ in range(transfers):
                 await trio.sleep(0.05)
                 await (await cluster.elected()).transfer_leadership()
-        assert len(cluster.leaders_by_term()) >= 6
+        assert len(cluster.leaders_by_term()) > transfers
         await cluster.converged()
-        assert len(cluster.commands("n1")) == 2700
+        assert len(cluster.commands("n1")) == 9 * count
 
 
 async def test_deposed_leader_asks_the_new_one(autojump_clock: object) -> None:
@@ -360,7 +361,7 @@ async def test_leader_that_is_found_too_late(autojump_clock: object) -> None:
     """NoLeader always has a reason, also if the caller's time ends just when the leader is found (X3)."""
     async with running_scenario() as cluster:
         reasons: list[str] = []
-        for tenths in range(10, 20):
+        for tenths in range(extent(15, 10), 20):
             _leader, follower = await leader_and_follower(cluster)
             others = cluster.others(follower)
             for name in others:
@@ -418,7 +419,7 @@ async def test_idle_connection_to_the_leader(autojump_clock: object) -> None:
         cluster.network.forget_idle(leader.node_id, follower.node_id, after=TIMEOUTS.request_timeout)
         assert await cluster.write(follower, b"0") == 1
         for number in range(1, extent(2, 3)):
-            await trio.sleep(60)
+            await trio.sleep(extent(15, 60))
             assert await cluster.write(follower, b"%d" % number) == number + 1
 
 
@@ -533,7 +534,7 @@ async def test_check_of_a_forwarded_command(autojump_clock: object) -> None:
         assert cluster.stored(leader.node_id) == [(1, b"a")]
 
 
-@pytest.mark.parametrize("on_leader", [True, False])
+@pytest.mark.parametrize("on_leader", extent([False], [True, False]))
 async def test_many_refused_commands(autojump_clock: object, on_leader: bool) -> None:
     """If more commands wait than one turn admits, and ``check`` refuses them all, the next ones still follow (X5)."""
     async with running_scenario(machine=Checked) as cluster:
@@ -563,7 +564,7 @@ async def test_many_refused_commands(autojump_clock: object, on_leader: bool) ->
         await cluster.converged()
 
 
-@pytest.mark.parametrize("command", [b"refused", b"bad"])
+@pytest.mark.parametrize("command", extent([b"refused"], [b"refused", b"bad"]))
 async def test_check_of_a_returned_command(autojump_clock: object, command: bytes) -> None:
     """If a leader returns a command, and its member leads next and refuses it, only the caller gets the error (A5)."""
     async with running_scenario(machine=Checked) as cluster:
@@ -602,9 +603,10 @@ async def test_session_on_a_follower(autojump_clock: object) -> None:
 
 async def test_large_command_on_a_slow_link(autojump_clock: object) -> None:
     """A command may take longer than ``request_timeout`` to reach the leader, in which nothing else does (R15)."""
+    seconds = extent(8, 20)
     async with running_scenario(limits=trio_raft.Limits()) as cluster:
         leader = await cluster.elected()
         follower = cluster.nodes[cluster.others(leader)[0]]
         cluster.network.set_bandwidth(follower.node_id, leader.node_id, 50_000)
-        with trio.fail_after(25):
-            assert await follower.propose(bytes(1_000_000)) == 1
+        with trio.fail_after(1.25 * seconds):
+            assert await follower.propose(bytes(50_000 * seconds)) == 1

@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from tests.support.scenario import SavedJournal, running_scenario
 from tests.support.status import problem, problems, until_status
 from trio_raft import MachineResumed, MachineStalled
@@ -17,7 +18,7 @@ class InThread(SavedJournal):
     runs_in_thread = True
 
 
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("size", extent([3], [1, 3]))
 async def test_a_hung_apply_is_named_in_place_of_the_lag(autojump_clock, size):
     async with running_scenario(size, machine=InThread) as cluster:
         leader = await cluster.elected()

@@ -3,12 +3,14 @@
 import json
 import logging
 from contextlib import suppress
+from itertools import product
 
 import attrs
 import pytest
 import trio
 
 from tests.store.limited import SETTINGS, caught_up, limited_client, send, sessions_of
+from tests.support.extent import extent
 from tests.support.scenario import Journal
 from trio_raft import HandshakeRefused, NoLeader, PermissionDenied, SessionExpired, StateMachine, Timeouts
 from trio_raft._calls.command_encoder import QUICK_BYTES
@@ -84,7 +86,7 @@ def logged(caplog):
 # ---------------------------------------------------------------------------------------------- sessions
 
 
-@pytest.mark.parametrize("kind", [Counts, InThread, Stored, StoredInThread])
+@pytest.mark.parametrize("kind", extent([Counts, StoredInThread], [Counts, InThread, Stored, StoredInThread]))
 async def test_session_keeps_its_owner(raft_cluster, kind):
     """After a restart from the log, the installation of a snapshot, and a restart from that (A7, C1)."""
 
@@ -212,8 +214,13 @@ async def test_each_connection_has_the_rights_of_its_certificate(raft_cluster):
 # ---------------------------------------------------------------------------------------------- own machines
 
 
-@pytest.mark.parametrize("is_beside_store", [False, True])
-@pytest.mark.parametrize("kind", [Undecided, Counts, InThread])
+@pytest.mark.parametrize(
+    ("is_beside_store", "kind"),
+    extent(
+        [(False, Undecided), (False, InThread), (True, Undecided), (True, Counts)],
+        [*product([False, True], [Undecided, Counts, InThread])],
+    ),
+)
 async def test_machine_decides(raft_cluster, kind, is_beside_store):
     """Only True permits a call, and no failure of the method stops a member (A7)."""
 

@@ -129,7 +129,7 @@ PREPARATIONS = [promotion, replacement, spare, readmission]
 
 @pytest.mark.parametrize(
     ("log_store", "prepare"),
-    extent([*zip(LOG_STORES * 2, PREPARATIONS, strict=True)], [*product(LOG_STORES, PREPARATIONS)]),
+    extent([*zip(LOG_STORES, [promotion, readmission], strict=True)], [*product(LOG_STORES, PREPARATIONS)]),
     indirect=["log_store"],
 )
 async def test_learner_with_the_newest_log(autojump_clock, log_store, prepare):
@@ -173,7 +173,7 @@ async def test_learner_whose_handover_fails(autojump_clock, monkeypatch):
         await voter_leads(cluster)
         leader = await cluster.elected()
         term = leader.term
-        await trio.sleep(10)
+        await trio.sleep(extent(4, 10))
         await cluster.write(leader, b"a")
         assert (leader.term, roles_of(cluster, "n4").count("leader")) == (term, 1)
 
@@ -234,7 +234,7 @@ async def test_learner_that_campaigns_in_vain(autojump_clock):
         assert (await cluster.converged()).term == term
         roles = roles_of(cluster, learner)
         cluster.partition([learner])
-        await trio.sleep(10)
+        await trio.sleep(extent(5, 10))
         assert roles_of(cluster, learner) == roles
 
 
@@ -249,7 +249,7 @@ async def test_voter_that_is_demoted_while_cut_off(autojump_clock):
         await cluster.kill(leader.node_id)
         lose_messages(cluster, demoted)
         successor = await cluster.elected(within=1)
-        await trio.sleep(10)
+        await trio.sleep(extent(4, 10))
         assert successor.role == "leader"
         assert demoted not in voters(cluster.nodes[demoted])
 
@@ -270,8 +270,9 @@ async def start_two(cluster, leader, *, other):
     return node
 
 
-@pytest.mark.parametrize("snapshot", [False, True])
-@pytest.mark.parametrize("demotes", [False, True])
+@pytest.mark.parametrize(
+    ("demotes", "snapshot"), extent([(False, True), (True, False)], [*product([False, True], repeat=2)])
+)
 @pytest.mark.parametrize(("leaves", "stays"), [("n1", "n2"), pytest.param("n2", "n1", marks=pytest.mark.soak)])
 async def test_only_the_leader_knows_that_it_leaves(autojump_clock, log_store, leaves, stays, demotes, snapshot):
     """The other voter needs its vote, and cannot get it.  So it must win itself, and finish the change (E7, M4)."""
@@ -336,7 +337,7 @@ async def test_leader_that_misses_the_commit_of_its_removal(autojump_clock):
 # ---------------------------------------------------------------------------------------------- an unknown candidate
 
 
-@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("size", extent([3], [3, 5]))
 async def test_newcomer_whose_certificate_names_only_its_host(autojump_clock, size):
     """It has the newest log.  Voters that missed its admission learn its host from another member (A1, E7)."""
     async with running_scenario(size + 1, start=False) as cluster:
@@ -369,9 +370,7 @@ def keep_only(cluster, links):
             cluster.partition([one], [other])
 
 
-@pytest.mark.parametrize(
-    "other_links", extent(["ab", "ab ae ec ed", "ab ac"], ["", "ab", "ae be", "ab ec", "ab ae ec ed", "ab ac"])
-)
+@pytest.mark.parametrize("other_links", extent(["ab ae ec ed"], ["", "ab", "ae be", "ab ec", "ab ae ec ed", "ab ac"]))
 async def test_majority_whose_members_reach_each_other(autojump_clock, other_links):
     """While b, c and d reach each other, a leader commits and stays, whatever the old leader a still reaches (E9)."""
     async with running_scenario(5) as cluster:
@@ -397,7 +396,7 @@ async def test_only_the_oldest_log_reaches_a_majority(autojump_clock):
         await cluster.kill(old.node_id)
         keep_only(cluster, [(hub, spoke) for spoke in spokes])
         await cluster.start(hub)
-        await trio.sleep(15)
+        await trio.sleep(extent(6, 15))
         assert [node for node in cluster.running() if node.role == "leader"] == []
         cluster.heal()
         keep_only(cluster, [*((hub, spoke) for spoke in spokes), spokes[:2]])

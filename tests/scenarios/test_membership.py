@@ -134,7 +134,7 @@ async def test_members_on_the_server_that_was_called(autojump_clock: object) -> 
         leader = await start_three(cluster)
         name = next(name for name in THREE if name != leader.node_id)
         await cluster.kill(name)
-        await trio.sleep(20)
+        await trio.sleep(extent(8, 20))
         await join(cluster, "n4")
         await cluster.start(name, members=THREE)
         await cluster.nodes[name].add_member("n4", "n4:1")
@@ -147,7 +147,7 @@ async def test_add_before_it_is_started(autojump_clock: object) -> None:
         leader = await start_three(cluster)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(leader.add_member, "n4", "n4:1")
-            await trio.sleep(20)
+            await trio.sleep(extent(8, 20))
             assert len(cluster.seen(leader.node_id, trio_raft.MemberAwaited)) == 1
             await join(cluster, "n4")
         assert voters(leader) == ["n1", "n2", "n3", "n4"]
@@ -167,7 +167,7 @@ async def test_remove_a_follower(autojump_clock: object) -> None:
         await cluster.start(gone)
         assert cluster.nodes[gone] is None
         assert isinstance(cluster.failures[gone], trio_raft.Removed)
-        await trio.sleep(30)
+        await trio.sleep(extent(5, 30))
         assert leader.role == "leader"
 
 
@@ -216,6 +216,7 @@ async def test_replace_a_member(autojump_clock: object) -> None:
         await cluster.write(leader, b"after")
 
 
+@pytest.mark.soak
 async def test_replace_every_member(autojump_clock: object) -> None:
     """Three new servers take the places of the old ones, one after the other; no write is lost."""
     async with running_scenario(6, start=False) as cluster:
@@ -232,7 +233,7 @@ async def test_replace_every_member(autojump_clock: object) -> None:
         await cluster.converged()
 
 
-@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("restarts", extent([True], [False, True]))
 async def test_return_with_an_empty_disk(autojump_clock: object, restarts: bool) -> None:
     """A member that lost its disk is readmitted by itself, as a learner first (M6, O1)."""
     async with running_scenario(3, snapshots=trio_raft.Snapshots(threshold_entries=5, trailing_entries=1)) as cluster:
@@ -432,7 +433,7 @@ async def test_change_that_cannot_finish(autojump_clock: object, how: str) -> No
             nursery.start_soon(add)
             await wait_until(cluster, lambda: "n4" in leader.members)
             cluster.partition(["n4"], THREE)
-            await trio.sleep(30)
+            await trio.sleep(extent(6, 30))
             assert (leader.members["n4"].role, raised) == ("joining", [])
             await end(cluster, leader)
             await cluster.until(lambda: raised, within=10)
@@ -479,7 +480,7 @@ async def test_all_members_move(autojump_clock: object) -> None:
         await cluster.write(await cluster.elected(), b"after")
         await cluster.converged()
         index = (await cluster.elected()).commit_index
-        await trio.sleep(60)
+        await trio.sleep(extent(8, 60))
         assert (await cluster.elected()).commit_index == index
 
 
@@ -510,7 +511,7 @@ async def test_removed_while_cut_off(autojump_clock: object) -> None:
         gone = cluster.others(leader)[0]
         cluster.partition([gone], [name for name in THREE if name != gone])
         await leader.remove_member(gone)
-        await trio.sleep(60)
+        await trio.sleep(extent(12, 60))
         term = leader.term
         cluster.heal()
         await ends_removed(cluster, gone)
@@ -556,10 +557,10 @@ async def test_automatic_admission(autojump_clock: object) -> None:
         await trio.sleep(1)
         await cluster.kill("n5")
         await leader.remove_member("n5")
-        await trio.sleep(10)
+        await trio.sleep(extent(6, 10))
         await join(cluster, "n5")
         await ends_removed(cluster, "n5")
-        await trio.sleep(10)
+        await trio.sleep(extent(6, 10))
         assert "n5" not in leader.members
 
 
@@ -591,7 +592,7 @@ async def test_removed_server_does_not_join_again(autojump_clock: object, gone: 
             await trio.sleep(1)
             await cluster.kill(gone)
             await leader.remove_member(gone)
-            await trio.sleep(10)
+            await trio.sleep(extent(6, 10))
             cluster.members[gone].address = f"{gone}:2"
             await join(cluster, gone)
         else:
@@ -601,7 +602,7 @@ async def test_removed_server_does_not_join_again(autojump_clock: object, gone: 
             # Its disk needs a while to note the removal.
             workers.stall(0.05, Worker.JOURNAL)
         await ends_removed(cluster, gone)
-        await trio.sleep(10)
+        await trio.sleep(extent(6, 10))
         assert gone not in leader.members
         assert leader._server.state.configuration.index == leader.commit_index
 
@@ -679,7 +680,7 @@ async def test_learner(autojump_clock: object) -> None:
         assert leader.members["n4"].role == "learner"
         assert leader.members["n4"].match_index == leader._server.state.log.last_index
         await cluster.kill(*cluster.others(leader)[:2])
-        await trio.sleep(30)
+        await trio.sleep(extent(6, 30))
         assert {event.role for event in cluster.seen("n4", trio_raft.RoleChanged)} <= {"follower"}
         await cluster.start(*cluster.others(leader)[:2], members=THREE)
         leader = await cluster.elected()
@@ -846,6 +847,7 @@ async def test_grow_and_shrink_under_load(autojump_clock: object) -> None:
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_leader_leaves_under_load(autojump_clock: object) -> None:
     """The leader of five removes itself while clients write; then one that is replaced by a newcomer (M4, M5)."""
     async with running_scenario(6, start=False) as cluster:
@@ -930,7 +932,7 @@ async def test_second_server_with_the_id_of_a_member(autojump_clock: object) -> 
         leader = await start_three(cluster)
         member = cluster.others(leader)[0]
         async with n4_as(cluster, member):
-            await trio.sleep(20)
+            await trio.sleep(extent(8, 20))
             [waits] = cluster.seen("n4", trio_raft.WaitsForAdmission)
             assert f"{member} is a member with another data directory, and was heard a moment ago" in waits.problem
             assert cluster.nodes[member].leader == leader.node_id
@@ -949,7 +951,7 @@ async def test_copy_of_a_member_elsewhere(autojump_clock: object) -> None:
         cluster.replace_disk("n4", cluster.disks[member].snapshot())
         index = leader.commit_index
         async with n4_as(cluster, member, members={member: "n4:1", leader.node_id: f"{leader.node_id}:1"}, join=[]):
-            await trio.sleep(20)
+            await trio.sleep(extent(8, 20))
             assert (leader.role, leader.commit_index, recorded(leader)[member]) == ("leader", index, f"{member}:1")
             assert any(
                 "runs in two processes" in each.problem for each in cluster.seen("n4", trio_raft.WaitsForAdmission)
@@ -962,7 +964,7 @@ async def test_join_without_a_cluster(autojump_clock: object) -> None:
         await join(cluster, "n4")
         with pytest.raises(trio_raft.NoLeader, match=r"waits to be a member of the cluster: n1:1: .*refused"):
             await cluster.nodes["n4"].propose(b"too early")
-        await trio.sleep(30)
+        await trio.sleep(extent(10, 30))
         assert len(cluster.seen("n4", trio_raft.WaitsForAdmission)) == 1
         leader = await start_three(cluster)
         await leader.add_member("n4", "n4:1")

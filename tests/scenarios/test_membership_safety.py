@@ -8,7 +8,7 @@ import trio
 
 import trio_raft
 from tests.scenarios.test_membership import THREE, join, start_automatic, start_three, voters, wait_until
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from tests.support.scenario import running_scenario
 from trio_raft._runtime.environment import Worker
 from trio_raft._transport.handshake import Handshake
@@ -74,7 +74,7 @@ async def test_readmission_needs_a_fresh_answer(autojump_clock):
         await wait_until(cluster, lambda: cluster.nodes[wiped].leader and voters(cluster.nodes[wiped]) == THREE)
 
 
-@pytest.mark.parametrize("caller", ["leader", "follower", "no forwarding"])
+@pytest.mark.parametrize("caller", extent(["follower", "no forwarding"], ["leader", "follower", "no forwarding"]))
 async def test_error_of_a_change_that_may_commit(autojump_clock, caller):
     """The error says that the outcome is unknown, and handlers of NoLeader and NotLeader catch it (M7)."""
     async with running_scenario(4, start=False, forwarding=caller != "no forwarding") as cluster:
@@ -129,7 +129,7 @@ async def test_spares_fill_vacancies(autojump_clock):
         assert voters(node) == ["n1", "n2"]
 
 
-@pytest.mark.parametrize("how", ["replace", "add", "change", "automatic"])
+@pytest.mark.parametrize("how", extent(["replace", "automatic"], ["replace", "add", "change", "automatic"]))
 async def test_address_of_a_lost_member(autojump_clock, how):
     """A new server may have the address of a member that is gone (M6)."""
     async with running_scenario(4, start=False) as cluster:

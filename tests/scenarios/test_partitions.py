@@ -192,13 +192,15 @@ async def test_one_way_cut_to_one_follower(autojump_clock: object, towards_follo
                 cluster.network.cut(leader.node_id, lost)
             else:
                 cluster.network.cut(lost, leader.node_id)
-            for turn in range(20):
+            for turn in range(extent(6, 20)):
                 began = trio.current_time()
                 await cluster.write(leader, b"%d" % turn)
                 assert trio.current_time() - began < 0.01
                 await trio.sleep(1)
             assert [event.peer for event in cluster.seen(leader.node_id, trio_raft.ContactLost)] == [lost]
             assert (await cluster.converged()).term == term
+            # The log may catch up before the next heartbeat is answered.
+            await cluster.until(partial(cluster.seen, leader.node_id, trio_raft.ContactResumed), within=2)
             assert [event.peer for event in cluster.seen(leader.node_id, trio_raft.ContactResumed)] == [lost]
 
 
@@ -207,7 +209,7 @@ async def test_cut_between_two_followers(autojump_clock: object) -> None:
     async with running_scenario() as cluster:
         leader = await cluster.elected()
         cluster.partition(*[[name] for name in cluster.others(leader)])
-        await trio.sleep(20)
+        await trio.sleep(extent(6, 20))
         await cluster.write(leader, b"a")
         assert len(cluster.leaders_by_term()) == 1
 
@@ -218,11 +220,11 @@ async def test_two_halves_share_one_server(autojump_clock: object) -> None:
         async with running_scenario(5, seed=seed) as cluster:
             await cluster.elected()
             cluster.partition(["n1", "n2"], ["n4", "n5"])
-            await trio.sleep(8)
+            await trio.sleep(extent(5, 8))
             terms = {node.term for node in cluster.running()}
             (leader,) = [node for node in cluster.running() if node.role == "leader"]
             await cluster.write(leader, b"over the bridge")
-            await trio.sleep(8)
+            await trio.sleep(extent(5, 8))
             assert leader.role == "leader"
             assert leader.term == max(terms)
             await cluster.converged()
@@ -236,7 +238,7 @@ async def test_half_open_follower(autojump_clock: object) -> None:
         isolated = [name for name in cluster.ids if name != lost]
         cluster.partition([lost], isolated)
         slowest = 0.0
-        for turn in range(100):
+        for turn in range(extent(25, 100)):
             began = trio.current_time()
             await cluster.write_many(leader, [b"%d.%d" % (turn, n) for n in range(3)])
             slowest = max(slowest, trio.current_time() - began)
@@ -259,7 +261,7 @@ async def test_reset_connections(autojump_clock: object) -> None:
 
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(reset)
-                for turn in range(40):
+                for turn in range(extent(12, 40)):
                     await cluster.write_many(leader, [b"%d.%d" % (turn, n) for n in range(20)])
                     await trio.sleep(0.05)
                 nursery.cancel_scope.cancel()
@@ -273,7 +275,7 @@ async def test_refused_dials(autojump_clock: object) -> None:
         leader = await cluster.elected()
         down = cluster.others(leader)[0]
         await cluster.kill(down)
-        for turn in range(30):
+        for turn in range(extent(10, 30)):
             began = trio.current_time()
             await cluster.write(leader, b"%d" % turn)
             assert trio.current_time() - began < 0.01

@@ -65,7 +65,7 @@ async def test_paused_leader_answers_no_stale_read(autojump_clock: object) -> No
 
 async def test_paused_leader_proposals(autojump_clock: object) -> None:
     """Proposals of a stopped leader end soon after it continues: committed, or LeadershipLost (X1, K2)."""
-    for seed in extent((0, 2, 5), range(6)):
+    for seed in extent([2], range(6)):
         async with running_scenario(seed=seed) as cluster:
             old = await cluster.elected()
             tickets = [old.submit_nowait(b"%d" % n) for n in range(10)]
@@ -84,7 +84,7 @@ async def test_paused_leader_proposals(autojump_clock: object) -> None:
 
 async def test_paused_majority(autojump_clock: object) -> None:
     """A cluster whose majority was stopped continues without losing a write (K2)."""
-    for seed in extent((0, 5), range(6)):
+    for seed in extent([5], range(6)):
         async with running_scenario(seed=seed) as cluster:
             leader = await cluster.elected()
             await cluster.write(leader, b"before")
@@ -98,7 +98,7 @@ async def test_paused_majority(autojump_clock: object) -> None:
 
 async def test_paused_machine(autojump_clock: trio.testing.MockClock) -> None:
     """After the whole machine was suspended, no follower campaigns against the leader (E10, K2)."""
-    for seed in seeds(2, 10):
+    for seed in seeds(1, 10):
         async with running_scenario(seed=seed) as cluster:
             leader = await cluster.elected()
             await trio.sleep(cluster.random.uniform(0, 0.5))

@@ -57,7 +57,7 @@ async def test_idle_follower_receives_only_heartbeats_and_keep_alives(autojump_c
         leader = await cluster.elected()
         sent: list[Message] = []
         cluster.checker.watchers.append(lambda sender, receiver, message: sent.append(message))
-        for turn in range(extent(3, 10)):
+        for turn in range(extent(2, 10)):
             await cluster.write_many(leader, [b"%d.%d" % (turn, n) for n in range(turn)])
             await trio.sleep(3 * TIMEOUTS.commit_timeout)
             sent.clear()
@@ -79,7 +79,7 @@ async def test_leader_far_from_most_followers_keeps_leading(autojump_clock: obje
             cluster.network.set_delay(leader.node_id, name, 0.1)
             cluster.network.set_delay(name, leader.node_id, 0.1)
         term = leader.term
-        await trio.sleep(extent(30, 120))
+        await trio.sleep(extent(10, 120))
         assert (leader.role, leader.term) == ("leader", term)
 
 
@@ -92,7 +92,7 @@ async def test_leader_with_random_round_trips_keeps_leading(size: int, autojump_
             cluster.network.set_delay(source, target, random.uniform(0.0, 0.1))
         leader = await cluster.elected()
         await trio.sleep(5)
-        term, written, seconds = leader.term, 0, extent(30, 60)
+        term, written, seconds = leader.term, 0, extent(15, 60)
         with trio.move_on_after(seconds):
             while True:
                 await cluster.write_many(leader, [b"%d" % (written + number) for number in range(random.randrange(9))])
@@ -168,12 +168,13 @@ async def test_commit_index_follows_when_writes_stop(autojump_clock: object) -> 
 
 async def test_backlog_is_sent_at_window_speed(autojump_clock: object) -> None:
     """A backlog is sent as fast as the round trip and the window allow, not one batch per wake-up (R12)."""
+    entries = extent(3000, 10_000)
     limits = limits_with(max_batch_entries=100)
     async with running_scenario(limits=limits) as cluster:
         leader = await cluster.elected()
         behind = cluster.others(leader)[0]
         await cluster.kill(behind)
-        tickets = [await leader.submit(b"%d" % n) for n in range(10_000)]
+        tickets = [await leader.submit(b"%d" % n) for n in range(entries)]
         await tickets[-1].wait()
         await cluster.start(behind)
         peer = leader.statistics().peers[trio_raft.ServerId(behind)]
@@ -181,8 +182,8 @@ async def test_backlog_is_sent_at_window_speed(autojump_clock: object) -> None:
         await cluster.until(lambda: peer_of(leader, behind).mode == "pipeline")
         began = trio.current_time()
         await cluster.until(lambda: peer_of(leader, behind).match_index == leader.statistics().last_index)
-        # 100 batches, four in flight, round trips of one millisecond.
-        assert trio.current_time() - began < 0.1
+        # Batches of 100, four in flight, round trips of one millisecond.
+        assert trio.current_time() - began < entries / 100_000
         await cluster.converged()
 
 
@@ -211,7 +212,7 @@ async def test_backlog_is_read_from_the_store(autojump_clock: object) -> None:
         leader = await cluster.elected()
         behind = cluster.others(leader)[0]
         await cluster.kill(behind)
-        for turn in range(20):
+        for turn in range(extent(6, 20)):
             await cluster.write_many(leader, [b"%d.%d" % (turn, n) for n in range(50)])
         await cluster.start(behind)
         await cluster.converged()
@@ -222,6 +223,7 @@ async def test_backlog_is_read_from_the_store(autojump_clock: object) -> None:
 
 async def test_replay_yields_to_the_event_loop(autojump_clock: object) -> None:
     """A long replay yields to the event loop after each batch, and causes no election (K1)."""
+    entries = extent(1000, 5000)
     limits = limits_with(apply_batch_entries=64)
     applied_in_turn = [0]
 
@@ -233,18 +235,18 @@ async def test_replay_yields_to_the_event_loop(autojump_clock: object) -> None:
             return super().apply(entry)
 
     async def count_turns() -> None:
-        while sum(applied_in_turn) < 5000:
+        while sum(applied_in_turn) < entries:
             await trio.lowlevel.checkpoint()
             applied_in_turn.append(0)
 
     async with running_scenario(limits=limits) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.elected()
-        tickets = [await leader.submit(b"%d" % n) for n in range(5000)]
+        tickets = [await leader.submit(b"%d" % n) for n in range(entries)]
         await tickets[-1].wait()
         await trio.sleep(0.5)
         cluster.make_machine = Counting
         await cluster.restart(cluster.others(leader)[0])
-        await cluster.until(lambda: sum(applied_in_turn) == 5000)
+        await cluster.until(lambda: sum(applied_in_turn) == entries)
         # One count may include two batches, since the counter may run just before one and just after the next.
         assert max(applied_in_turn[1:]) <= 2 * 64
         assert len(cluster.leaders_by_term()) == 1
@@ -256,7 +258,7 @@ async def test_large_commands_delay_no_heartbeat(autojump_clock: object) -> None
         leader = await cluster.elected()
         large = bytes(trio_raft.Limits().max_command_bytes)
         async with trio.open_nursery() as nursery:
-            for n in range(4):
+            for n in range(extent(2, 4)):
                 nursery.start_soon(leader.propose, b"%d" % n + large[1:])
             for _ in range(20):
                 began = trio.current_time()
@@ -279,7 +281,7 @@ async def test_unexpected_error_restarts_one_task(autojump_clock: object, kind: 
         observer = raise_on(kind, lambda: RuntimeError("injected"), sender=leader.node_id, receivers=[victim], times=3)
         cluster.checker.watchers.append(observer)
         expect_restarts(cluster, victim)
-        for turn in range(20):
+        for turn in range(extent(8, 20)):
             await cluster.write(leader, b"%d" % turn)
             await trio.sleep(0.3)
         restarts = cluster.seen(leader.node_id, ReplicationRestarted)
@@ -341,7 +343,7 @@ async def test_stalled_replication_with_heartbeats(autojump_clock: object) -> No
                 times=10**6,
             )
         )
-        await trio.sleep(30)
+        await trio.sleep(extent(13, 30))
         assert leader.role == "leader", "with nothing uncommitted there is nothing to step down for"
         began = trio.current_time()
         with pytest.raises(LeadershipLost):
@@ -439,7 +441,7 @@ def peer_of(leader: Node, name: str) -> trio_raft.PeerStatistics:
     return leader.statistics().peers[trio_raft.ServerId(name)]
 
 
-@pytest.mark.parametrize("earlier", ["n1", "n2", "n3"])
+@pytest.mark.parametrize("earlier", extent(["n1", "n2"], ["n1", "n2", "n3"]))
 async def test_compact_headers_only_for_members_that_read_them(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, earlier: str
 ) -> None:

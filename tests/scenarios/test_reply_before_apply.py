@@ -2,11 +2,13 @@
 
 import math
 from functools import partial
+from itertools import product
 
 import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from tests.support.scenario import Journal, running_scenario
 from trio_raft._types.messages import AppendEntriesReply
 from trio_raft.testing import Latency
@@ -84,8 +86,7 @@ async def test_stalled_follower_applies_what_is_durable_and_replies_nothing(auto
         assert await ticket.wait() == 2
 
 
-@pytest.mark.parametrize("callers", [1, 8])
-@pytest.mark.parametrize("sync", [0.0005, 0.02])
+@pytest.mark.parametrize(("callers", "sync"), extent([(1, 0.02), (8, 0.0005)], [*product([1, 8], [0.0005, 0.02])]))
 async def test_steady_load_does_not_starve_applying(autojump_clock, callers, sync):
     """Each request brings new entries, and yet each write of the follower is followed by applying."""
     async with running_scenario() as cluster:
@@ -107,7 +108,7 @@ async def test_steady_load_does_not_starve_applying(autojump_clock, callers, syn
         assert max(seen) <= 2 * callers
 
 
-@pytest.mark.parametrize("is_slow", [False, True])
+@pytest.mark.parametrize("is_slow", extent([True], [False, True]))
 async def test_reads_and_forwarded_writes_on_a_busy_follower(autojump_clock, is_slow):
     """They see every write that has completed, and wait for no timer (Q5, C3)."""
     async with running_scenario(machine=Slow) as cluster:

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from tests.support.scenario import Journal, SavedJournal, limits_with, running_scenario
 from trio_raft import LeadershipLost, NoLeader, NotLeader, Rejected
 from trio_raft._types.entry import COMMAND_ID_BYTES, CommandId, EntryKind, in_session, record_size
@@ -55,7 +56,7 @@ class Stored(SavedJournal):
         return trio_raft.LogIndex(self.applied[-1][0] if self.applied else 0)
 
 
-@pytest.mark.parametrize("snapshot", [False, True])
+@pytest.mark.parametrize("snapshot", extent([True], [False, True]))
 async def test_session_with_a_machine_that_stores_its_state(autojump_clock: object, snapshot: bool) -> None:
     """After a restart, such a machine applies nothing twice, and its server still knows the sessions (C1, S8)."""
     async with running_scenario(machine=OwnStorage(Stored, list)) as cluster:
@@ -214,7 +215,7 @@ async def test_leases_expire_without_commands(autojump_clock: object, machine: t
         await cluster.until(lambda: all(len(each.expired) == 2 for each in leases))
         # Log time is behind by up to three heartbeat intervals, at both ends of the lease.
         assert abs(trio.current_time() - began - 5) < 3 * trio_raft.Timeouts().heartbeat_interval
-        await trio.sleep(100)
+        await trio.sleep(extent(10, 100))
         assert [each.expired for each in leases] == 3 * [leases[0].expired]
         assert len(leases[0].expired) == 2
         assert leader.commit_index == before + 1
@@ -263,7 +264,7 @@ async def test_session_across_leaders(autojump_clock: object) -> None:
         async with home.session() as session, trio.open_nursery() as nursery:
             for task in range(10):
                 nursery.start_soon(propose, session, task)
-            for _ in range(3):
+            for _ in range(extent(1, 3)):
                 leader = await cluster.elected()
                 await trio.sleep(0.5)
                 victim = leader.node_id if leader is not home else cluster.others(home)[0]

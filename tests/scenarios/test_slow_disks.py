@@ -79,7 +79,7 @@ async def named(node):
 @pytest.mark.parametrize(
     ("disk", "traffic"),
     extent(
-        [(Latency(0.3), "light"), (Latency(1.9), "heavy"), (Sometimes(1.0), "light")],
+        [(Latency(0.3), "light"), (Latency(1.9), "heavy")],
         [*product([*map(Latency, (0.3, 0.8, 1.5, 1.9)), Sometimes(1.0)], ["light", "heavy"])],
     ),
     ids=lambda value: value if isinstance(value, str) else f"{type(value).__name__}-{value.typical}",
@@ -120,7 +120,7 @@ async def test_disk_that_is_throttled_most_of_the_time(autojump_clock):
 
 
 @pytest.mark.parametrize(
-    ("size", "second", "fast"), [(3, 0.15, 0), (5, 1.5, -1), *extent([], [(3, 0.15, -1), (5, 1.5, 0)])]
+    ("size", "second", "fast"), [(3, 0.15, 0), *extent([], [(5, 1.5, -1), (3, 0.15, -1), (5, 1.5, 0)])]
 )
 async def test_fastest_follower_takes_over(autojump_clock, size, second, fast):
     async with running_scenario(size) as cluster:
@@ -134,6 +134,7 @@ async def test_fastest_follower_takes_over(autojump_clock, size, second, fast):
         assert took[-1] < 0.5
 
 
+@pytest.mark.soak
 async def test_follower_with_noisy_disk_and_far_away_takes_over(autojump_clock):
     """Rare slow writes of healthy followers, and a round trip of 60 ms, do not keep a slow leader in place."""
     async with running_scenario(link=Latency(0.03), disk=Latency(0.005, jitter=0.9, tail=0.02, longest=0.4)) as cluster:
@@ -145,9 +146,7 @@ async def test_follower_with_noisy_disk_and_far_away_takes_over(autojump_clock):
 
 @pytest.mark.parametrize(
     ("holder", "slow_from"),
-    extent(
-        [("client", 2.2), ("leader", 2.2), ("follower", 0.0)], [*product(["client", "leader", "follower"], [0.0, 2.2])]
-    ),
+    extent([("client", 2.2)], [*product(["client", "leader", "follower"], [0.0, 2.2])]),
 )
 async def test_lock_is_kept_through_the_handover(autojump_clock, holder, slow_from):
     """A renewal at the slow server waits for two of its writes at most.  A client follows the leadership."""
@@ -178,7 +177,7 @@ async def test_transfer_avoids_the_slow_server(autojump_clock):
         leader = await cluster.elected()
         slow = cluster.others(leader)[0]
         set_disks(cluster, 0.8, slow)
-        for _ in range(4):
+        for _ in range(extent(2, 4)):
             await write_for(cluster, 1)
             await (await cluster.converged()).transfer_leadership()
         assert slow not in leaders(cluster)
@@ -202,11 +201,12 @@ async def test_failed_handover_is_repeated_ever_more_rarely(autojump_clock, monk
     async with running_scenario() as cluster:
         leader = await cluster.elected()
         set_disks(cluster, 0.8, leader.node_id)
-        took = await write_for(cluster, 110)
+        seconds, least_pauses = extent((60, [10, 20]), (110, [10, 20, 40]))
+        took = await write_for(cluster, seconds)
         times = [at for at, _, event in cluster.events if isinstance(event, TransferAbandoned)]
         pauses = [later - earlier for earlier, later in pairwise(times)]
-        assert len(pauses) == 3
-        assert all(pause >= least for pause, least in zip(pauses, (10, 20, 40), strict=True))
+        assert len(pauses) == len(least_pauses)
+        assert all(pause >= least for pause, least in zip(pauses, least_pauses, strict=True))
         assert max(took) < 5
         assert leaders(cluster) == [leader.node_id]
 
@@ -219,7 +219,7 @@ ALL_SLOW = {"0.3": Latency(0.3), "1.9": Latency(1.9), "jitter": Latency(0.8, jit
 
 @pytest.mark.parametrize(
     ("disk", "traffic"),
-    extent([("1.9", "heavy"), ("jitter", "heavy"), ("some", "light")], [*product(ALL_SLOW, ["light", "heavy"])]),
+    extent([("jitter", "heavy")], [*product(ALL_SLOW, ["light", "heavy"])]),
 )
 async def test_all_disks_are_slow(autojump_clock, disk, traffic):
     """No handover would help, so the leader stays, and the status names every member (K1)."""
@@ -232,7 +232,7 @@ async def test_all_disks_are_slow(autojump_clock, disk, traffic):
         assert all(1 <= len(cluster.seen(name, DiskSlow)) <= 2 for name in cluster.ids)
 
 
-@pytest.mark.parametrize("trouble", ["slow", "down", "stalled"])
+@pytest.mark.parametrize("trouble", extent(["slow", "down"], ["slow", "down", "stalled"]))
 async def test_leader_stays_without_a_fast_quorum(autojump_clock, trouble):
     """With one of two followers in trouble, the leader's disk is needed in any case (S9)."""
     async with running_scenario() as cluster:
@@ -249,6 +249,7 @@ async def test_leader_stays_without_a_fast_quorum(autojump_clock, trouble):
         assert cluster.seen(leader.node_id, DiskSlow) == [DiskSlow(pytest.approx(0.8), hands_over=False)]
 
 
+@pytest.mark.soak
 async def test_one_of_five_is_down(autojump_clock):
     async with running_scenario(5) as cluster:
         old = await cluster.elected()
@@ -257,7 +258,7 @@ async def test_one_of_five_is_down(autojump_clock):
         assert (await write_for(cluster, 10))[-1] < 0.01
 
 
-@pytest.mark.parametrize("size", [1, 2])
+@pytest.mark.parametrize("size", extent([1], [1, 2]))
 async def test_small_cluster(autojump_clock, size):
     async with running_scenario(size) as cluster:
         leader = await cluster.elected()
@@ -307,7 +308,7 @@ async def test_short_spells_change_nothing(autojump_clock):
     async with running_scenario() as cluster:
         leader = await cluster.elected()
         async with writing(cluster):
-            for seconds, lasts in [*[(1.9, 0.3)] * 4, (0.3, 3), (1.9, 0.3)]:
+            for seconds, lasts in [*[(1.9, 0.3)] * extent(1, 4), (0.3, 3), (1.9, 0.3)]:
                 set_disks(cluster, seconds, leader.node_id)
                 await trio.sleep(lasts)
                 set_disks(cluster, FAST, leader.node_id)

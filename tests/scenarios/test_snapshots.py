@@ -9,6 +9,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from tests.support.scenario import SavedJournal, Scenario, running_scenario
 from trio_raft import LogShortened, Node, SnapshotInstalled, SnapshotReceiving, Snapshots, SnapshotTaken
 from trio_raft._runtime.environment import Worker
@@ -82,6 +83,7 @@ async def test_slightly_lagging_follower_gets_no_snapshot(autojump_clock: object
         assert cluster.seen(lagging, SnapshotInstalled) == []
 
 
+@pytest.mark.soak
 async def test_empty_follower_gets_a_snapshot(autojump_clock: object) -> None:
     """A server with an empty log is brought up to date by a snapshot (paper 7)."""
     async with running_scenario(snapshots=SMALL) as cluster:
@@ -144,7 +146,7 @@ async def test_slow_transfer_delays_nothing(autojump_clock: object) -> None:
         assert (leader.role, leader.term) == ("leader", term)
 
 
-@pytest.mark.parametrize("stall_timeout", [0.6, 1.0, 10.0])
+@pytest.mark.parametrize("stall_timeout", extent([0.6], [0.6, 1.0, 10.0]))
 async def test_slow_transfer_that_the_quorum_needs(autojump_clock: object, stall_timeout: float) -> None:
     """The pace of a transfer is no stall (R14).  Otherwise each new leader would begin again, and none would finish."""
     timeouts = trio_raft.Timeouts(
@@ -155,18 +157,19 @@ async def test_slow_transfer_that_the_quorum_needs(autojump_clock: object, stall
         lagging, other = cluster.others(leader)
         await cluster.kill(lagging)
         await trio.sleep(AWAY)
-        await write(cluster, leader, 1, 200)
+        last = extent(80, 200)
+        await write(cluster, leader, 1, last)
         await cluster.start(lagging)
         await cluster.until(lambda: cluster.seen(lagging, SnapshotReceiving))
         await cluster.kill(other)
         began, term = trio.current_time(), leader.term
-        await write(cluster, leader, 201, 201)
+        await write(cluster, leader, last + 1, last + 1)
         assert trio.current_time() - began > 10
         assert (leader.role, leader.term) == ("leader", term)
 
 
 async def test_slow_restore_delays_nothing(autojump_clock: object) -> None:
-    """A follower whose state machine takes a minute to restore still acknowledges entries (K1, R14)."""
+    """A follower whose state machine takes long to restore still acknowledges entries (K1, R14)."""
     async with running_scenario(snapshots=SMALL) as cluster:
         leader = await cluster.elected()
         lagging, other = cluster.others(leader)
@@ -180,7 +183,7 @@ async def test_slow_restore_delays_nothing(autojump_clock: object) -> None:
         await cluster.kill(other)
         for number in range(91, 96):
             await (await leader.submit(b"%d" % number)).wait()
-            await trio.sleep(12)
+            await trio.sleep(extent(3, 12))
         assert cluster.nodes[lagging].statistics().snapshots.restoring
         assert leader.role == "leader"
         cluster.workers[lagging].mend()
@@ -254,7 +257,7 @@ async def test_restart_from_snapshot_and_log(autojump_clock: object) -> None:
     async with running_scenario(snapshots=SMALL) as cluster:
         leader = await cluster.elected()
         await write(cluster, leader, 1, 50)
-        for life in range(3):
+        for life in range(extent(1, 3)):
             await cluster.restart(*cluster.ids)
             leader = await cluster.elected()
             await cluster.write(leader, b"again %d" % life)
@@ -267,7 +270,7 @@ async def test_restart_from_snapshot_and_log(autojump_clock: object) -> None:
 @pytest.mark.slow
 async def test_crash_during_an_install(autojump_clock: object) -> None:
     """A follower that crashes at any moment of an install is brought up to date after its restart (N8)."""
-    for moment in range(0, 60, 7):
+    for moment in extent([7, 35], range(0, 60, 7)):
         async with running_scenario(seed=moment, snapshots=SMALL) as cluster:
             leader = await cluster.elected()
             lagging = cluster.others(leader)[0]

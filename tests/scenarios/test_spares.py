@@ -7,6 +7,7 @@ import trio
 
 from tests.scenarios.test_clients import running_stores
 from tests.scenarios.test_crowds import CLIENTS, all_served, crowd_of, dials, most_at_once
+from tests.support.extent import extent
 from trio_raft._client import crowd, spare
 from trio_raft._server import peer_service
 from trio_raft._server.requests import spares
@@ -46,11 +47,11 @@ def counts(cluster):
     return sorted(node.statistics().clients for node in cluster.running())
 
 
-@pytest.mark.parametrize("failure", ["killed", "power", "cut off"])
+@pytest.mark.parametrize("failure", extent(["power"], ["killed", "power", "cut off"]))
 async def test_crowd_moves_without_a_handshake(autojump_clock, dials, failure):
     """Until then, each client counts once.  Afterwards it gets a new spare, when all have arrived."""
     async with crowd_at_leader() as (cluster, leader, clients):
-        await trio.sleep(22)
+        await trio.sleep(extent(4, 22))
         assert counts(cluster) == [0, 0, CLIENTS]
         assert len(dials) == 2 * CLIENTS
         others = cluster.others(leader)
@@ -89,9 +90,9 @@ async def test_fleet_that_fills_all_members_still_fits(autojump_clock, dials, co
             client = await stack.enter_async_context(cluster.open_client(members=[follower]))
             with trio.fail_after(0.1):
                 await client.query("")
-        await trio.sleep(100)
+        await trio.sleep(extent(30, 100))
         dials.clear()
-        await trio.sleep(100)
+        await trio.sleep(extent(30, 100))
         assert counts(cluster) == [CLIENTS, CLIENTS]
         assert len(dials) <= 2 * 2 * CLIENTS
         assert cluster.seen(follower, PeerRefused) == []
@@ -134,7 +135,7 @@ async def test_no_spare_where_it_would_do_harm(autojump_clock, dials, monkeypatc
     else:
         monkeypatch.setattr(handshake, "FEATURES", handshake.FEATURES - Feature.SPARES)
     async with crowd_at_leader():
-        await trio.sleep(30)
+        await trio.sleep(extent(10, 30))
         assert len(dials) == CLIENTS
 
 
@@ -144,7 +145,7 @@ async def test_member_with_few_files_holds_no_spares(autojump_clock, count_spare
         assert count_spares() == CLIENTS
         monkeypatch.setattr(spares, "are_files_scarce", lambda: True)
         await trio.sleep(11)
-        for _ in range(30):
+        for _ in range(extent(10, 30)):
             assert count_spares() == 0
             await trio.sleep(1)
         await all_served(clients)

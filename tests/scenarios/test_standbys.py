@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from tests.scenarios.test_clients import running_stores
+from tests.support.extent import extent
 from tests.support.scenario import limits_with
 from trio_raft._server.core import peers
 from trio_raft._types.messages import Purpose
@@ -33,7 +34,7 @@ async def next_leader(cluster, names, *, within):
     return next(cluster.nodes[name] for name in names if cluster.nodes[name].role == "leader")
 
 
-@pytest.mark.parametrize("late_by", [1, 25])
+@pytest.mark.parametrize("late_by", extent([1], [1, 25]))
 async def test_crowd_does_not_delay_a_late_election(autojump_clock, monkeypatch, late_by):
     """The members accept five connections a second, so each dial times out behind those of the clients (E15).
 
@@ -82,7 +83,7 @@ async def test_failover_dials_no_living_voter(autojump_clock, control_dials):
             assert len([voter for _, voter in control_dials if voter in living]) <= len(living) - 3
 
 
-@pytest.mark.parametrize("trouble", ["forgotten", "half open", "restarted", "moved"])
+@pytest.mark.parametrize("trouble", extent(["forgotten", "moved"], ["forgotten", "half open", "restarted", "moved"]))
 async def test_useless_standby_costs_at_most_a_heartbeat_interval(autojump_clock, trouble):
     """A candidate dials as well, and does not wait until its round is over (E15)."""
     async with running_stores() as cluster:
@@ -137,7 +138,7 @@ async def test_standbys_are_few_and_follow_the_membership(autojump_clock, contro
 async def test_no_standbys_without_clients_or_room(autojump_clock, settings):
     async with running_stores(**settings) as cluster:
         await cluster.elected()
-        await trio.sleep(25)
+        await trio.sleep(extent(8, 25))
         assert cluster.network.open_connections == 2 * 2
 
 

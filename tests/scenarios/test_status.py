@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from tests.support.scenario import running_scenario
 from tests.support.status import Compared, Total, begin, fill_disk, problems, until_status
 from trio_raft._errors import HandshakeRefused
@@ -20,7 +21,9 @@ SLOW = trio_raft.Timeouts(heartbeat_timeout=10, election_timeout=10, leader_leas
 
 
 @pytest.mark.parametrize(
-    "settings", [{}, {"link": Latency(0.03), "disk": Latency(0.01)}, {"timeouts": SLOW}], ids=["near", "far", "patient"]
+    "settings",
+    [pytest.param({}, marks=pytest.mark.soak), {"link": Latency(0.03), "disk": Latency(0.01)}, {"timeouts": SLOW}],
+    ids=["near", "far", "patient"],
 )
 async def test_busy_cluster_is_healthy(raft_cluster, settings):
     async def write(node, pause):
@@ -30,7 +33,7 @@ async def test_busy_cluster_is_healthy(raft_cluster, settings):
 
     async with raft_cluster(Compared, ClusterSettings(snapshots=trio_raft.Snapshots(), **settings)) as cluster:
         leader, _ = await begin(cluster)
-        for pause, turns in ((0.02, 4), (0.7, 25)):
+        for pause, turns in ((0.02, 4), (0.7, extent(6, 25))):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(write, leader, pause)
                 for _ in range(turns):
@@ -41,7 +44,9 @@ async def test_busy_cluster_is_healthy(raft_cluster, settings):
                 nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("size", "tolerated"), [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)])
+@pytest.mark.parametrize(
+    ("size", "tolerated"), extent([(2, 0), (3, 1), (5, 2)], [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)])
+)
 async def test_tolerates(raft_cluster, size, tolerated):
     """As many voters may fail as it says, and no more.  A learner does not count."""
     async with raft_cluster(Total, size=size) as cluster:

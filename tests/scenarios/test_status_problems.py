@@ -10,6 +10,7 @@ import trio
 import trio_raft
 import trio_raft.testing
 from tests.scenarios.test_cluster_identity import grow_and_wipe
+from tests.support.extent import extent
 from tests.support.scenario import running_scenario
 from tests.support.status import Compared, Total, begin, fill_disk, problem, problems, until_status
 from trio_raft._runtime.environment import Worker
@@ -17,7 +18,7 @@ from trio_raft._server.status import reporting
 from trio_raft._types.messages import Purpose
 
 
-@pytest.mark.parametrize("end", ["crash", "kill"])
+@pytest.mark.parametrize("end", extent(["crash"], ["crash", "kill"]))
 async def test_unreachable_and_no_quorum(raft_cluster, end):
     """The very first status after a failure is right."""
     async with raft_cluster(Total) as cluster:
@@ -113,7 +114,7 @@ async def test_disk_full(autojump_clock):
         status = await leader.status()
         assert (status.health, status.tolerates) == ("degraded", 0)
         assert problem(status, "disk_full").member == one
-        await trio.sleep(60)
+        await trio.sleep(extent(15, 60))
         assert "disk_stalled" not in [each.code for each in (await leader.status()).problems]
         cluster.disks[one].capacity = None
         await until_status(leader, "healthy")
@@ -137,7 +138,7 @@ async def test_joiner_waits(raft_cluster):
         leader, _ = await begin(cluster)
         new = await cluster.start_new()
         await trio.sleep(1)
-        for _ in range(20):
+        for _ in range(extent(5, 20)):
             await until_status(leader, "healthy", ("joiner_waits", new), within=0.1)
             await trio.sleep(3)
         await until_status(cluster.nodes[new], "unavailable", ("no_leader", ""), ("joiner_waits", new), within=0.1)
@@ -151,7 +152,7 @@ async def test_member_awaited(raft_cluster):
         leader, (one, _) = await begin(cluster)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(leader.add_member, "n9", "n9:1")
-            await trio.sleep(100)
+            await trio.sleep(extent(65, 100))
             await until_status(cluster.nodes[one], "healthy", ("member_awaited", "n9"), within=0.1)
             nursery.cancel_scope.cancel()
         await until_status(cluster.nodes[one], "healthy", within=0.1)
@@ -223,7 +224,7 @@ async def test_snapshot_failed(raft_cluster):
         cluster.disks[one].fail("rename", errno.EIO, times=None)
         for _ in range(6):
             await leader.propose(1)
-        for _ in range(4):
+        for _ in range(extent(2, 4)):
             await trio.sleep(40)
             await until_status(leader, "degraded", ("snapshot_failed", one), within=0.1)
         cluster.repair()

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from tests.support.scenario import limits_with, running_scenario
 from trio_raft import Expired, LogCompacted, NoLeader, Rejected, SessionExpired, Snapshots
 from trio_raft._server.machine import history, machine_notes
@@ -122,7 +123,7 @@ async def test_restart_after_any_transaction(autojump_clock, kind):
         node = await restarted(cluster)
         await contend(node)
         expected, changes = list(disk), await feed(node, after=0, expiries=True)
-        for kept in [*range(len(disk), 0, -1), *range(1, len(disk))]:
+        for kept in [*range(len(disk), 0, -1), *extent([], range(1, len(disk)))]:
             del disk[kept:]
             node = await restarted(cluster)
             assert disk == expected
@@ -237,7 +238,7 @@ async def test_changes_omit_unapplied_commands(autojump_clock, monkeypatch, reme
             assert await feed(node, after=after) == [(index, ("alice", 1e6))]
 
 
-@pytest.mark.parametrize("leads", [False, True])
+@pytest.mark.parametrize("leads", extent([True], [False, True]))
 async def test_changes_require_a_leader(autojump_clock, leads):
     """A reader waits in an idle cluster, fails while its server is cut off, and can go on afterwards."""
     async with running_scenario() as cluster:

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from tests.support.scenario import Scenario, running_scenario
 from trio_raft import LeadershipLost, Node, NotLeader, ProposalDropped, RoleChanged, TransferAbandoned, TransferFailed
 from trio_raft._server.elections.transfer import answer_timeout_now
@@ -45,7 +46,7 @@ async def test_transfer(autojump_clock: object) -> None:
         await cluster.converged()
 
 
-@pytest.mark.parametrize("size", [2, 7])
+@pytest.mark.parametrize("size", extent([2], [2, 7]))
 async def test_transfer_to_a_named_server(autojump_clock: object, size: int) -> None:
     """The named server takes over, and gives the leadership back (T2)."""
     async with running_scenario(size) as cluster:
@@ -113,11 +114,12 @@ async def test_transfer_picks_the_longest_log(autojump_clock: object) -> None:
 
 @pytest.mark.parametrize("forwarding", [True, False])
 async def test_transfer_with_writes(autojump_clock: object, forwarding: bool) -> None:
-    """Transfers between thousands of writes: each write has a result, or an error that is true (X1, T1)."""
+    """Transfers between many writes: each write has a result, or an error that is true (X1, T1)."""
+    size, count, transfers = extent((3, 160, 1), (7, 300, 3))
     outcomes: Counter[str] = Counter()
 
     async def write(cluster: Scenario, name: str) -> None:
-        for number in range(300):
+        for number in range(count):
             node = next((node for node in cluster.running() if node.role == "leader"), cluster.nodes["n1"])
             command = b"%s %d" % (name.encode(), number)
             try:
@@ -127,16 +129,16 @@ async def test_transfer_with_writes(autojump_clock: object, forwarding: bool) ->
                 outcomes[type(error).__name__] += 1
                 await trio.sleep(0.001)
 
-    async with running_scenario(7, forwarding=forwarding) as cluster:
+    async with running_scenario(size, forwarding=forwarding) as cluster:
         await cluster.elected()
         async with trio.open_nursery() as nursery:
             for number in range(10):
                 nursery.start_soon(write, cluster, f"w{number}")
-            for _ in range(3):
+            for _ in range(transfers):
                 await trio.sleep(0.05)
                 leader = await cluster.elected()
                 await leader.transfer_leadership()
-        assert outcomes.total() == 3000
+        assert outcomes.total() == 10 * count
         # Those that waited went to the next leader, or back to their callers.
         assert (outcomes["ProposalDropped"] > 0) is not forwarding
         # The old leader waited for the results, so no outcome is unknown.

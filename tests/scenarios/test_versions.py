@@ -11,6 +11,7 @@ import pytest
 import trio
 
 import trio_raft
+from tests.support.extent import extent
 from trio_raft import ConfigurationError, IncompatibleVersion, MembershipRefused, Snapshots, StateMachineError, recovery
 from trio_raft._cli.cluster.output import status_lines
 from trio_raft._server.core import snapshot_io
@@ -111,8 +112,14 @@ def codes(status):
     return {(each.code, each.member) for each in status.problems}
 
 
-@pytest.mark.parametrize(("old", "new"), [(Euros, Cents), (EurosInThread, CentsInThread)])
-@pytest.mark.parametrize("settings", [SETTINGS, MANY_SNAPSHOTS])
+@pytest.mark.parametrize(
+    ("old", "new", "settings"),
+    [
+        (Euros, Cents, SETTINGS),
+        (EurosInThread, CentsInThread, MANY_SNAPSHOTS),
+        *extent([], [(Euros, Cents, MANY_SNAPSHOTS), (EurosInThread, CentsInThread, SETTINGS)]),
+    ],
+)
 async def test_the_last_upgrade_switches_and_a_replay_gives_each_entry_its_version(raft_cluster, old, new, settings):
     """Until then, a member can go back (C7)."""
     async with deployed(raft_cluster, old, settings) as deploy:
@@ -285,7 +292,7 @@ async def test_a_restore_that_replaces_all_attributes_keeps_the_version_in_force
         assert getattr(machine, "own", machine).state_version == 1
 
 
-@pytest.mark.parametrize("replaces", [False, True])
+@pytest.mark.parametrize("replaces", extent([False], [False, True]))
 async def test_a_server_with_an_older_class_is_not_added(raft_cluster, replaces):
     async with deployed(raft_cluster, Cents) as deploy:
         cluster = deploy.cluster
@@ -454,6 +461,7 @@ async def test_a_rebuilt_cluster_keeps_the_version(tmp_path, tool):
     old, new = tmp_path / "old", tmp_path / "new"
     await add_alone(old, Euros())
     async with alone(old, Cents()) as node:
+        await node.wait_leader()
         await node.propose(0)
         await node.propose(1)
         await node.snapshot()
@@ -475,6 +483,7 @@ async def test_a_snapshot_store_of_an_earlier_release_keeps_the_version(tmp_path
     )
     await add_alone(tmp_path, Euros())
     async with alone(tmp_path, Cents()) as node:
+        await node.wait_leader()
         await node.propose(0)
         await node.propose(1)
         await node.snapshot()
@@ -490,6 +499,7 @@ async def test_a_snapshot_without_the_version_does_not_repeat_the_switch(tmp_pat
             snapshot_io, "begin_snapshot", lambda store, meta: store.begin(attrs.evolve(meta, version_in_force=1))
         )
         async with alone(tmp_path, Cents()) as node:
+            await node.wait_leader()
             await node.propose(0)
             await node.propose(1)
             await node.snapshot()

@@ -80,7 +80,7 @@ either = pytest.mark.parametrize("kind", ["node", "client"])
 @pytest.mark.parametrize(
     ("kind", "leads", "machine"),
     extent(
-        [("client", False, Board), ("node", True, Board), ("node", False, SlowBoard)],
+        [("client", False, Board), ("node", True, SlowBoard)],
         [*product(["node", "client"], [True, False], [Board, SlowBoard])],
     ),
 )
@@ -89,7 +89,7 @@ async def test_woken_by_topic_and_at_once(autojump_clock, kind, leads, machine):
     async with boards(machine) as (cluster, leader):
         member = leader.node_id if leads else cluster.others(leader)[0]
         async with asker(cluster, kind, member) as caller, waiting(caller, b"a", b"b") as answers:
-            await trio.sleep(100)
+            await trio.sleep(extent(25, 100))
             assert (answers, cluster.nodes[member].machine.asked) == ({}, 2)
             await leader.propose(b"b")
             written = trio.current_time()
@@ -116,7 +116,7 @@ async def test_cancelled_queries_leave_nothing(autojump_clock, kind):
 @pytest.mark.parametrize(
     ("kind", "fault"),
     extent(
-        [("client", "crash"), ("client", "silence"), ("node", "transfer")],
+        [("client", "silence"), ("node", "crash")],
         [*product(["node", "client"], ["crash", "silence", "transfer"])],
     ),
 )
@@ -126,7 +126,7 @@ async def test_goes_on_after_a_failover(autojump_clock, kind, fault):
         others = cluster.others(leader)
         async with asker(cluster, kind, leader.node_id if kind == "client" else others[0]) as caller:
             async with waiting(caller, b"a") as answers:
-                await trio.sleep(60)
+                await trio.sleep(extent(25, 60))
                 cluster.heal()
                 if fault == "crash":
                     await cluster.kill(leader.node_id)
