@@ -9,12 +9,14 @@ import signal
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 import trio
 
-from tests.support.extent import seeds
+from tests.support.extent import SOAK, seeds
+from tests.support.warm_starts import Template
 from trio_raft.testing.__main__ import main
 from trio_raft.testing._faults.fault_plan import FAULTS
 from trio_raft.testing._mutants import MUTANTS
@@ -27,23 +29,32 @@ from trio_raft.testing._swarm.summary import Summary
 from trio_raft.testing._world.errors import NodeFailed
 
 SHORT = ("--seconds", "1")
+SMALL = (*SHORT, "--size", "3")
 CAUGHT = ("half-is-a-majority", "2")
 """A mutant, and a seed that finds it, also in a short run."""
 
 
+@pytest.fixture(scope="module", autouse=True)
+def warm_starts():
+    """The worker processes need not import the simulator."""
+    is_cold = SOAK or sys.platform != "linux"
+    with nullcontext() if is_cold else Template("trio_raft.testing._swarm").in_use():
+        yield
+
+
 def test_run(capfd: pytest.CaptureFixture[str]) -> None:
     """``run`` prints its speed, the injected faults, what happened, and whether all seeds passed."""
-    assert main(["run", "--seeds", "0:3", *SHORT, "--processes", "1"]) == 0
+    assert main(["run", "--seeds", "0:2", *SMALL, "--processes", "1"]) == 0
     text = capfd.readouterr().out
-    assert text.startswith("3 seeds, ")
+    assert text.startswith("2 seeds, ")
     for part in ("seeds per second", "virtual seconds per real second", "faults injected:", "elections", "lives"):
         assert part in text
-    assert text.endswith("passed: 0 of 3 seeds failed\n")
+    assert text.endswith("passed: 0 of 2 seeds failed\n")
 
 
 def test_run_json(capfd: pytest.CaptureFixture[str]) -> None:
     """With ``--json`` the output is one JSON object."""
-    assert main(["run", "--seeds", "3:5", *SHORT, "--processes", "2", "--json"]) == 0
+    assert main(["run", "--seeds", "3:5", *SMALL, "--processes", "2", "--json"]) == 0
     result = json.loads(capfd.readouterr().out)
     assert (result["seeds"], result["passed"], result["failed"]) == (2, True, [])
     assert sorted(result["trace_hashes"]) == ["3", "4"]
@@ -417,7 +428,7 @@ def test_mutants_with_a_closed_pipe() -> None:
 @pytest.mark.processes
 def test_replay_with_a_closed_pipe() -> None:
     """If the reader closes the pipe, ``replay`` ends without a traceback."""
-    command = [sys.executable, "-m", "trio_raft.testing", "replay", "7", "--seconds", "5"]
+    command = [sys.executable, "-m", "trio_raft.testing", "replay", "7", "--seconds", "5", "--size", "3"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         assert "plan seed 7" in process.stdout.readline()

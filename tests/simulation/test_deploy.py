@@ -7,19 +7,19 @@ import trio
 import trio_raft
 from tests.scenarios.test_versions import Cents, Euros
 from tests.simulation.deploys import KINDS, AsksItsClass, run_seed
-from tests.support.extent import extent
+from tests.support.extent import extent, seeds
 from trio_raft import IncompatibleVersion, Snapshots
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, OwnStorage
 
 
-@pytest.mark.parametrize("seed", [*range(extent(len(KINDS), 30)), 346])
+@pytest.mark.parametrize("seed", [*extent([0, 4], range(30)), 346])
 def test_under_random_faults(seed):
     """Replicas stay equal, and each entry has one version (C7).  In the last seed, the switch brings an expiry."""
     run_seed(seed)
 
 
-@pytest.mark.parametrize("seed", range(extent(len(KINDS), 30)))
+@pytest.mark.parametrize("seed", seeds(len(KINDS), 30))
 def test_a_machine_that_asks_its_class_for_the_version_fails(seed):
     with pytest.raises(InvariantViolation):
         run_seed(seed, AsksItsClass)

@@ -13,6 +13,7 @@ from unittest import mock
 import pytest
 
 from tests.support.box_office import BoxOffice, Hold
+from tests.support.extent import extent
 from trio_raft import StateMachine
 from trio_raft.testing import InvariantViolation, MachineCheckFailed, OwnStorage, check_machine
 
@@ -75,7 +76,7 @@ def no_files_are_left(tmp_path_factory, monkeypatch):
     assert list(directory.iterdir()) == []
 
 
-@pytest.fixture(params=["path", "own connection", "own path", "own text", "no argument"])
+@pytest.fixture(params=["path", "own connection", *extent([], ["own path"]), "own text", "no argument"])
 def on_storage(request, tmp_path):
     """Each way to give machines of a class their storage."""
     paths = (tmp_path / f"{number}.db" for number in itertools.count())
@@ -218,7 +219,7 @@ async def test_crash_loses_what_was_not_committed(raft_cluster):
     assert set(starts) == {0}
 
 
-@pytest.mark.parametrize("snapshots", [True, False])
+@pytest.mark.parametrize("snapshots", extent([True], [True, False]))
 async def test_schema_may_record_when_it_was_made(raft_cluster, snapshots):
     times = "strftime('%Y-%m-%d %H:%M:%f'), strftime('%H:%M:%f'), strftime('%s') + strftime('%f') / 100, julianday()"
     schema = f"create table if not exists migrations as select {times};"
@@ -232,7 +233,7 @@ def after_each_command(statement):
     return f"create trigger if not exists t after update on raft begin {statement}; end;"
 
 
-@pytest.mark.parametrize("first", ["1000000000", "2400000", "'1970-01-01'"])
+@pytest.mark.parametrize("first", extent(["1000000000", "'1970-01-01'"], ["1000000000", "2400000", "'1970-01-01'"]))
 async def test_constant_that_looks_like_a_time_is_state(raft_cluster, first):
     schema = f"create table if not exists bank as select {first} total;"
     schema += after_each_command("update bank set total = random()")

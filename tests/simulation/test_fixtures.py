@@ -11,6 +11,7 @@ import pytest
 
 import trio_raft.testing
 from tests.simulation.simulated import Counter
+from tests.support.extent import extent
 from trio_raft.testing import running_cluster
 
 ROOT = Path(__file__).parents[2]
@@ -62,7 +63,7 @@ def test_other_tests_do_not_load_the_library(tmp_path):
     assert code == 0, output
 
 
-@pytest.mark.parametrize("options", [(), ("--disable-plugin-autoload",)])
+@pytest.mark.parametrize("options", extent([("--disable-plugin-autoload",)], [(), ("--disable-plugin-autoload",)]))
 def test_plugin_by_name(tmp_path, options):
     """The plugin can be named with -p, whether or not pytest finds it too."""
     source = "def test(raft_seed): assert raft_seed == 7"
@@ -136,6 +137,7 @@ def test_other():
     assert code == 0
 
 
+@pytest.mark.soak
 def test_runs_repeat(tmp_path: Path) -> None:
     """The same seed gives the same run under different hash seeds; another seed gives another run."""
     source = """

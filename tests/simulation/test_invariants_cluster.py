@@ -66,6 +66,7 @@ def test_run_without_a_violation(size: int) -> None:
     assert trace.count > 20
 
 
+@pytest.mark.soak
 def test_run_twice_has_one_digest() -> None:
     """The same seed gives the same trace; another seed gives another one."""
     digests = [simulate(crashes_and_cuts, seed=seed).digest() for seed in (7, 7, 8)]

@@ -82,7 +82,7 @@ def events_of(receiver: trio_raft.EventReceiver, *kinds: type[trio_raft.Event]) 
 # ------------------------------------------------------------------------------------------- the log
 
 
-@pytest.mark.parametrize("bandwidth", extent([4_000, 190_000], [4_000, 12_000, 50_000, 190_000, 500_000]))
+@pytest.mark.parametrize("bandwidth", extent([4_000], [4_000, 12_000, 50_000, 190_000, 500_000]))
 @simulated
 async def test_backlog_over_a_slow_link(bandwidth: int) -> None:
     """A follower on a slow link catches up nearly as fast as the link allows, however long one message takes (R15)."""
@@ -115,6 +115,7 @@ async def test_large_command_over_slow_links() -> None:
             assert events_of(events, trio_raft.ContactLost, trio_raft.RoleChanged) == []
 
 
+@pytest.mark.soak
 @simulated
 async def test_several_slow_followers() -> None:
     """Slow followers delay neither each other nor the writes (R12, W3)."""
@@ -201,7 +202,7 @@ async def test_snapshot_that_is_sent_again_is_no_stall() -> None:
 # ------------------------------------------------------------------------------------------- idle connections
 
 
-@pytest.mark.parametrize("forgets_after", [3.0, 6.0, 60.0])
+@pytest.mark.parametrize("forgets_after", extent([3.0], [3.0, 6.0, 60.0]))
 @simulated
 async def test_idle_connections_stay_alive(forgets_after: float) -> None:
     """A firewall that forgets idle connections delays no write after a quiet time (R12)."""
@@ -298,7 +299,7 @@ async def test_stalled_follower_does_not_keep_the_log_for_ever() -> None:
         await caught_up(cluster, leader, follower, within=10)
 
 
-@pytest.mark.parametrize("seconds", [1.5, 5.0])
+@pytest.mark.parametrize("seconds", extent([1.5], [1.5, 5.0]))
 @simulated
 async def test_interrupted_snapshot_goes_on(seconds: float) -> None:
     """A transfer whose connection breaks every few seconds goes on with the same snapshot (N3, N5, N7)."""

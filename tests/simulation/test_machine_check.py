@@ -24,6 +24,7 @@ from tests.simulation.faulty_machines import (
     Words,
     make_shop,
 )
+from tests.support.extent import extent
 from trio_raft.testing import MachineCheckFailed, SimulationFailed, check_machine, run, running_cluster
 from trio_raft.testing._checks import value_comparison
 
@@ -39,7 +40,7 @@ def name(mistake: Mistake) -> str:
 
 def test_the_order_of_a_set_is_named_whatever_the_hashes() -> None:
     """Only a few sets of words show their order in no other way than in the run that found it."""
-    for number in range(100):
+    for number in range(extent(20, 100)):
         with pytest.raises(MachineCheckFailed, match="the order of a set"):
             check_machine(SetInState, [f"{word}{number}" for word in "abcbdeafghijk"])
 
@@ -57,6 +58,7 @@ def test_mistake_is_found(mistake: Mistake) -> None:
     assert len(message) <= SCREEN[1]
 
 
+@pytest.mark.usefixtures("one_hash_seed")
 @pytest.mark.parametrize(
     ("machine", "commands"),
     [(Words, FRUIT), (Shop, FRUIT), (make_shop, FRUIT), (Measured, NUMBERS), (Unsaved, [b"one", b"three"])],
@@ -150,7 +152,7 @@ check_machine(Wrong, ["x", "y"])
 """
 
 
-@pytest.mark.parametrize("guard", ["", "if __name__ == '__main__':\n    "])
+@pytest.mark.parametrize("guard", extent([""], ["", "if __name__ == '__main__':\n    "]))
 def test_machine_in_the_program_itself(tmp_path: Path, guard: str) -> None:
     """A program may check the machines that it defines, with and without a guard against a second run."""
     before, _, calls = PROGRAM.partition('print("runs")\n')
@@ -207,6 +209,7 @@ class Timers(trio_raft.StateMachine[int, int]):
         self.ends = [end for end in self.ends if end > time]
 
 
+@pytest.mark.usefixtures("one_hash_seed")
 def test_next_expiry_of_none():
     """None means that nothing expires, in the check and in a node (C2)."""
     check_machine(Timers, [0, -1, 2, 1])

@@ -223,6 +223,7 @@ def lock_without_path():
     return Lock(":memory:")
 
 
+@pytest.mark.usefixtures("one_hash_seed")
 @pytest.mark.parametrize("machine", [Lock, ExpiresWithoutIndex, CommitsRarely, Names, lock_without_path])
 def test_correct_machine_passes(machine):
     """A correct machine passes, however it stores its state (S8)."""
@@ -235,6 +236,7 @@ def test_box_office_passes():
     check_machine(BoxOffice, [*commands, Buy("a", "bob"), Hold("b", "cy", math.nan), Hold("a", "cy")])
 
 
+@pytest.mark.usefixtures("one_hash_seed")
 def test_state_that_cannot_be_seen():
     """A warning says if only results could be compared."""
     with pytest.warns(UserWarning, match="compared only results.*define __eq__"):
@@ -265,6 +267,7 @@ def test_command_that_changes():
         check_machine(Notes, [note])
 
 
+@pytest.mark.usefixtures("one_hash_seed")
 @pytest.mark.parametrize(("text", "message"), [("a", "declared type"), ("", r"slice\(None, 3, None\) when sent")])
 def test_outcome_that_does_not_travel(text, message):
     """A warning names a result or a rejection that a client would not get."""

@@ -12,6 +12,7 @@ from starlette.routing import Route
 
 import trio_raft
 from tests.simulation.simulated import Counter, simulated
+from tests.support.extent import seeds
 from trio_raft.testing import ClusterSettings, Latency, OwnStorage, run, running_cluster
 
 Node = trio_raft.Node[Counter]
@@ -71,7 +72,7 @@ async def test_program_that_keeps_writing() -> None:
         await cluster.kill("n2")
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(1, 3))
 def test_task_outside_the_block_keeps_writing(seed: int) -> None:
     """The final check cannot cancel it, and waits for a moment between two writes (X1)."""
 

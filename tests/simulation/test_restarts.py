@@ -8,7 +8,7 @@ import trio
 
 import trio_raft
 from tests.simulation.simulated import Counter, simulated, total
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from trio_raft.testing import Cluster, ClusterSettings, running_cluster
 
 TIMEOUTS = trio_raft.Timeouts()
@@ -38,7 +38,7 @@ async def start_and_restore(cluster: Cluster[Counter], seconds: float, *names: s
 @simulated
 async def test_restarted_member_does_not_unseat_a_leader() -> None:
     """A member that restarts helps no other to unseat a leader that it may have heard before (E12)."""
-    for seed in seeds(2, 16):
+    for seed in seeds(1, 16):
         async with running_cluster(Counter, ClusterSettings(seed=seed, heals=False)) as cluster:
             leader = await cluster.wait_leader()
             await leader.propose(1)
@@ -145,7 +145,7 @@ async def test_leader_whose_restore_hangs() -> None:
             assert new.node_id == other
             assert await new.propose(1) >= 21
             assert cluster.clock.now() - began < TIMEOUTS.replication_stall_timeout + 10
-            await cluster.clock.sleep(30)
+            await cluster.clock.sleep(extent(12, 30))
             assert cluster.leader() is new
 
 
@@ -183,7 +183,7 @@ async def test_stale_read_without_a_majority(end: str) -> None:
 @simulated
 async def test_first_write_while_the_others_start() -> None:
     """A call on the first member that restarts finds a leader, although the others start later (E12, X3)."""
-    for seed in seeds(2, 20):
+    for seed in seeds(1, 20):
         async with running_cluster(Counter, ClusterSettings(seed=seed, heals=False)) as cluster:
             await (await cluster.wait_leader()).propose(1)
             await cluster.kill(*cluster.ids)

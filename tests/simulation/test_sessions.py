@@ -41,6 +41,7 @@ class Forgetful(Leases):
         return [msgpack.packb(dict.fromkeys(self.ends, 0.0))]
 
 
+@pytest.mark.usefixtures("one_hash_seed")
 def test_check_machine_lets_leases_end() -> None:
     """``check_machine`` gives each command a later time, and tests ``expire``, too (C2)."""
     commands = [("a", 2.0), ("b", 1.0), ("a", 0.5), ("c", 60.0)]

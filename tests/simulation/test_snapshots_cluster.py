@@ -9,7 +9,7 @@ import pytest
 
 import trio_raft
 from tests.simulation.simulated import Counter, simulated, total
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from trio_raft._runtime.environment import Worker
 from trio_raft.testing import SIMULATION_LIMITS, Cluster, ClusterSettings, InvariantViolation, running_cluster
 from trio_raft.testing._world.member import DIRECTORY
@@ -96,7 +96,7 @@ async def test_member_that_was_left_behind_installs_a_snapshot() -> None:
         assert installed(cluster, follower) == 1
 
 
-@pytest.mark.parametrize(("missed", "installs"), [(2, 0), (8, 1), (9, 1), (30, 1)])
+@pytest.mark.parametrize(("missed", "installs"), extent([(2, 0), (8, 1)], [(2, 0), (8, 1), (9, 1), (30, 1)]))
 @simulated
 async def test_how_much_a_member_has_to_miss(missed: int, installs: int) -> None:
     """A member that missed the threshold plus the trailing entries needs a snapshot; one that missed less does not."""

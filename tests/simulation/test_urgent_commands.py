@@ -1,9 +1,12 @@
 """What urgent commands pass, what that costs the others, and what stays as it was (X15)."""
 
+from itertools import product
+
 import attrs
 import pytest
 import trio
 
+from tests.support.extent import extent
 from trio_raft import Limits, Rejected, Snapshots, StateMachine
 from trio_raft._server.requests import leader_service
 from trio_raft.testing import ClusterSettings, Latency, run, running_cluster
@@ -54,7 +57,9 @@ def at_slow_follower(scene):
     in_cluster(outer)
 
 
-@pytest.mark.parametrize("size", [0, 10, leader_service.LONGEST_ERROR - 6, 200_000])
+@pytest.mark.parametrize(
+    "size", extent([leader_service.LONGEST_ERROR - 6, 200_000], [0, 10, leader_service.LONGEST_ERROR - 6, 200_000])
+)
 def test_a_result_of_any_size_passes_a_slow_follower(size):
     async def scene(client, began):
         assert await client.propose(Echo(size), urgent=True) == bytes(number % 251 for number in range(size))
@@ -108,8 +113,9 @@ def test_an_urgent_session_of_a_member_returns_when_its_own_machine_has_the_comm
     in_cluster(scene)
 
 
-@pytest.mark.parametrize("through_follower", [False, True])
-@pytest.mark.parametrize("delay", [0.001, 0.05])
+@pytest.mark.parametrize(
+    ("through_follower", "delay"), extent([(False, 0.05), (True, 0.001)], [*product([False, True], [0.001, 0.05])])
+)
 def test_bulk_writes_fill_a_slow_link_and_an_urgent_one_waits_a_second_at_most(delay, through_follower):
     size, rate = 4096, 40_000
 
