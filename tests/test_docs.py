@@ -36,6 +36,7 @@ class Counter(trio_raft.StateMachine[int, int]):
         return self.total
 
 
+@pytest.mark.slow
 async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster) -> None:
     """Commands on the leader, on a follower, of a client, a store and the gateway pass through the routes."""
     route = re.findall(
@@ -75,6 +76,7 @@ async def test_routes_are_followed(raft_cluster: trio_raft.testing.StartCluster)
     assert [step for step in route if step not in called] == []
 
 
+@pytest.mark.slow
 def test_architecture_names_exist() -> None:
     """Every file and every name on the page exists; in "`file`: `name`" the file defines the name."""
     assert list(unknown_names(ARCHITECTURE.read_text(encoding="utf-8"))) == []

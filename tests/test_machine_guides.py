@@ -135,6 +135,7 @@ async def test_traps_of_commands(raft_cluster):
             await node.propose(guide.Withdraw(Decimal(-1)))
 
 
+@pytest.mark.slow
 async def test_the_upgrade_of_the_points(raft_cluster):
     shown = opening("deploying-versions")
     assert (DOCS.parent / "examples" / "points_v2.py").read_text(encoding="utf-8").endswith(f'"""\n\n{shown}')
@@ -143,6 +144,7 @@ async def test_the_upgrade_of_the_points(raft_cluster):
     await guide.test_the_upgrade(raft_cluster)
 
 
+@pytest.mark.slow
 async def test_points_skip_a_version_and_are_not_spent_before_the_switch(raft_cluster):
     guide = Guide("deploying-versions")
     await guide.run("Traps")
