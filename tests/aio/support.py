@@ -7,12 +7,16 @@ import time
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import trio_raft
+from tests.support.patience import TIMEOUTS
 from tests.support.ports import held_ports
 from trio_raft import aio
 from trio_raft._bridge.thread import Bridge
 
 PATIENCE = 30
 """Seconds after which a test is taken for hung."""
+
+STEADY = trio_raft.Timeouts(**TIMEOUTS)
+"""For several members whose leader must stay."""
 
 
 class Board(trio_raft.StateMachine[str, int]):
@@ -84,16 +88,26 @@ def config_of(directory, port, name="n1", **settings):
 
 @asynccontextmanager
 async def cluster(directory, size=1, **settings):
-    """Nodes that know their leader, which is the first."""
+    """Nodes that know their leader, which is the first.  The others have joined it, so that no election is awaited."""
+    if size > 1:
+        settings.setdefault("timeouts", STEADY)
     with held_ports(size) as ports:
-        members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
+        first, *others = (f"127.0.0.1:{port}" for port in ports)
         async with AsyncExitStack() as stack:
-            configs = [config_of(directory, None, name, members=members, **settings) for name in members]
-            nodes = [await stack.enter_async_context(aio.open_node(config, Board())) for config in configs]
+
+            async def start(name, **place):
+                config = config_of(directory, None, name, **place, **settings)
+                return await stack.enter_async_context(aio.open_node(config, Board()))
+
+            nodes = [await start("n1", members={"n1": first})]
+            await nodes[0].wait_leader()
+            for number, address in enumerate(others, 2):
+                nodes.append(await start(f"n{number}", address=address, join=[first]))
+                await nodes[0].add_member(f"n{number}", address)
             for node in nodes:
                 await node.wait_leader()
                 await node.barrier()
-            yield sorted(nodes, key=lambda node: node.role != "leader")
+            yield nodes
 
 
 def client_of(node):

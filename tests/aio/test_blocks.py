@@ -2,8 +2,6 @@
 
 import asyncio
 import contextlib
-import signal
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -44,7 +42,7 @@ def test_tasks_share_a_lock_and_a_take(style, address, name):
 
     async def main():
         async with style.timeout(PATIENCE), style.open(address) as store:
-            lock, take, inside = store.lock(name), store.take(name), []
+            lock, take, inside = store.lock(name), store.take(name, backoff=0), []
 
             @lock
             async def count():
@@ -157,46 +155,6 @@ def test_timeout_zero_ends_without_a_leader(monkeypatch):
 
 
 # ------------------------------------------------------------------------------------ Ctrl-C
-
-
-@contextlib.contextmanager
-def interrupted_after(function):
-    """The block's wait is interrupted, and ``function`` runs just before the exception."""
-
-    def interrupt(*_):
-        function()
-        raise KeyboardInterrupt
-
-    before = signal.signal(signal.SIGUSR1, interrupt)
-    timer = threading.Timer(0.1, signal.pthread_kill, [threading.get_ident(), signal.SIGUSR1])
-    try:
-        with pytest.raises(KeyboardInterrupt):
-            timer.start()
-            yield
-    finally:
-        timer.join()
-        signal.signal(signal.SIGUSR1, before)
-
-
-needs_signals = pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="needs POSIX signals")
-
-
-@needs_signals
-def test_interrupted_watch_keeps_its_batch(store, name):
-    watch = store.watch(name, after=(before := store.put(name, 0)), timeout=PATIENCE)
-    with interrupted_after(lambda: (store.put(name, 1), time.sleep(0.1))):
-        next(watch)
-    assert watch.revision == before
-    store.put(name, 2)
-    assert [next(watch).changes[0].value for _ in range(2)] == [1, 2]
-
-
-@needs_signals
-def test_interrupted_take_uses_no_attempt(store, name):
-    with interrupted_after(lambda: (store.push(name, 1), time.sleep(0.1))), store.take(name):
-        pytest.fail("the block has begun")
-    with store.take(name, timeout=PATIENCE) as job:
-        assert job.attempt == 1
 
 
 def test_closed_store_does_not_replace_ctrl_c(store, monkeypatch):

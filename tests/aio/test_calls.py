@@ -11,7 +11,16 @@ import pytest
 import trio
 
 import trio_raft
-from tests.aio.support import Board, assert_no_thread_is_left, client_of, cluster, commands_of, config_of, on_asyncio
+from tests.aio.support import (
+    STEADY,
+    Board,
+    assert_no_thread_is_left,
+    client_of,
+    cluster,
+    commands_of,
+    config_of,
+    on_asyncio,
+)
 from tests.support.ports import held_ports
 from trio_raft import aio
 
@@ -83,12 +92,13 @@ async def test_each_task_gets_its_own_outcome(tmp_path):
 async def test_members(tmp_path):
     with held_ports(2) as ports:
         second, third = (f"127.0.0.1:{port}" for port in ports)
-        async with cluster(tmp_path) as [node]:
+        async with cluster(tmp_path, timeouts=STEADY) as [node]:
             first = node.leader_address
 
             async def serve(name, address):
+                config = config_of(tmp_path, None, name, address=address, join=[first], timeouts=STEADY)
                 with pytest.raises(trio_raft.Removed):
-                    async with aio.open_node(config_of(tmp_path, None, name, address=address, join=[first]), Board()):
+                    async with aio.open_node(config, Board()):
                         await asyncio.Event().wait()
 
             servers = asyncio.gather(serve("n2", second), serve("n3", third))
@@ -163,10 +173,9 @@ async def test_crash_cancels_the_block(tmp_path):
 @pytest.mark.slow
 @on_asyncio
 async def test_blocked_loop_costs_no_leadership(tmp_path):
-    timeouts = trio_raft.Timeouts()
     async with cluster(tmp_path, 3) as nodes, nodes[0].leadership() as leadership:
         term = nodes[0].term
-        time.sleep(3 * max(timeouts.heartbeat_timeout, timeouts.election_timeout))  # noqa: ASYNC251
+        time.sleep(3 * max(STEADY.heartbeat_timeout, STEADY.election_timeout))  # noqa: ASYNC251
         leadership.check()
         assert await nodes[1].propose("a") == 1
         assert [node.term for node in nodes] == [term] * 3

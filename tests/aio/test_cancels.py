@@ -23,6 +23,7 @@ from tests.aio.support import (
 from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft import aio
+from trio_raft._bridge import thread as bridge_thread
 from trio_raft._bridge.blocking import call
 from trio_raft._bridge.from_asyncio import in_own_thread
 
@@ -226,22 +227,32 @@ async def test_later_timeout_does_not_swallow_the_cancel_of_a_block():
                 pytest.fail("the block goes on")
 
 
+@pytest.fixture
+def awaited_calls(monkeypatch):
+    """The thread ends only after its calls."""
+    monkeypatch.setattr(bridge_thread, "LAST_SECONDS", PATIENCE)
+
+
 @each_way
+@pytest.mark.usefixtures("awaited_calls")
 @on_asyncio
 async def test_cancel_while_the_thread_ends(cancel):
     steps, begun = [], threading.Event()
 
-    async def end_slowly():
+    async def end_slowly(task):
         begun.set()
-        await trio.sleep(0.2)
+        while not task.cancelling():  # noqa: ASYNC110
+            await trio.sleep(0.005)
 
     async def work():
         async with in_own_thread(nullcontext) as (portal, _):
-            slow.append(asyncio.create_task(portal.call(end_slowly)))
+            slow.append(asyncio.create_task(portal.call(end_slowly, asyncio.current_task())))
             await asyncio.to_thread(begun.wait)
+            is_ending.set()
         steps.append("not cancelled")
 
-    slow = []
+    slow, is_ending = [], asyncio.Event()
+    hold_time_until(is_ending.is_set)
     await cancel(work, 0.1)
     await asyncio.gather(*slow, return_exceptions=True)
     assert steps == []
@@ -440,6 +451,7 @@ async def test_error_of_a_block_does_not_swallow_a_cancel():
         assert task.cancelled()
 
 
+@pytest.mark.usefixtures("awaited_calls")
 @on_asyncio
 async def test_call_ends_with_its_own_error():
     """A command that waits to be sent again when the client closes must not look as if it was never sent."""

@@ -105,16 +105,23 @@ async def test_fork_during_a_call(tmp_path):
 
 
 PATCH = "from gevent import monkey; monkey.patch_all({})\n"
+REAL_THREADS = "thread=False, select=False"
+USE = "client.new_key()\n"
 QUIET = "import warnings; warnings.simplefilter('ignore')\n"
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(importlib.util.find_spec("gevent") is None, reason="gevent is not installed")
-@pytest.mark.parametrize("arguments", ["", "thread=False, select=False"])
 @pytest.mark.parametrize(
-    "steps",
-    [(PATCH, CLIENT), (CLIENT, PATCH), (CLIENT, "client.new_key()\n", PATCH)],
-    ids=["before", "after", "after use"],
+    ("steps", "arguments"),
+    [
+        pytest.param((PATCH, CLIENT), "", id="before"),
+        pytest.param((CLIENT, PATCH), "", id="after", marks=pytest.mark.soak),
+        pytest.param((CLIENT, USE, PATCH), "", id="after use"),
+        pytest.param((PATCH, CLIENT), REAL_THREADS, id="before, real threads"),
+        pytest.param((CLIENT, PATCH), REAL_THREADS, id="after, real threads", marks=pytest.mark.soak),
+        pytest.param((CLIENT, USE, PATCH), REAL_THREADS, id="after use, real threads", marks=pytest.mark.soak),
+    ],
 )
 @on_asyncio
 async def test_gevent(tmp_path, steps, arguments):

@@ -56,7 +56,7 @@ def outcomes_in(outage, address):
     with ExitStack() as stack:
         stores = [stack.enter_context(connect_store(address, timeouts=TIMEOUTS, fail_fast=bool(n))) for n in range(2)]
         for store in stores:
-            store.put("key", 1)
+            enter(store.mirror())  # It waits for the connection, whereas a call might fail by these short timeouts.
         stack.enter_context(outage())
         for store in stores:
             enter(store.mirror(wait=PATIENCE))  # Now the client knows of the outage.
@@ -71,6 +71,7 @@ def outcomes_in(outage, address):
             return dict([*pool.map(run, slow), *(run(case) for case in cases if case not in slow)])
 
 
+@pytest.mark.slow
 def test_each_call_raises_the_same_in_an_outage(tmp_path):
     @contextmanager
     def real_outage():

@@ -12,8 +12,12 @@ import pytest
 import trio
 
 from tests.store.styles import PATIENCE, ROLES, place_for
+from tests.support.warm_starts import warmly
 from trio_raft import sync
+from trio_raft._bridge import blocking
 from trio_raft.store import Change, Conflict
+
+pytestmark = pytest.mark.usefixtures("awaited_releases")
 
 
 @pytest.fixture(scope="module")
@@ -71,15 +75,26 @@ def ctrl_c_just_after(write):
         time.sleep(0.05)
         raise KeyboardInterrupt
 
+    def press_when_blocked():
+        earlier = None
+        while not has_ended.wait(0.05):
+            frame = sys._current_frames()[main]
+            if frame is earlier and frame.f_code is blocking.call.__code__:
+                signal.pthread_kill(main, signal.SIGINT)
+                return
+            earlier = frame
+
     previous = signal.signal(signal.SIGINT, interrupt)
-    timer = threading.Timer(0.1, signal.pthread_kill, [threading.get_ident(), signal.SIGINT])
+    main = threading.get_ident()
+    has_ended = threading.Event()
+    pressing = threading.Thread(target=press_when_blocked)
+    pressing.start()
     try:
         with pytest.raises(KeyboardInterrupt):
-            timer.start()
             yield
     finally:
-        timer.cancel()
-        timer.join()
+        has_ended.set()
+        pressing.join()
         signal.signal(signal.SIGINT, previous)
 
 
@@ -130,6 +145,10 @@ with trio_raft.sync.connect_store(sys.argv[1]) as store, store.lock("forked") as
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
-def test_a_forked_child_has_its_own_client_and_leaves_the_lock_alone(address):
-    subprocess.run([sys.executable, "-c", FORKING, address], check=True, timeout=PATIENCE)
+def test_a_forked_child_has_its_own_client_and_leaves_the_lock_alone(address, tmp_path):
+    script = tmp_path / "forking.py"
+    script.write_text(FORKING)
+    with warmly():
+        subprocess.run([sys.executable, script, address], check=True, timeout=PATIENCE)

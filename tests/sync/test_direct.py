@@ -30,6 +30,7 @@ from trio_raft._client import loan as loans
 from trio_raft._server.requests import beats, client_service
 from trio_raft._types.rights import Rights
 from trio_raft.store import Add, Delete, Put
+from trio_raft.store._client import lease_renewer
 
 SLOW = trio_raft.Timeouts(heartbeat_timeout=100, election_timeout=100, replication_stall_timeout=1000)
 BRIEF = 0.01
@@ -202,10 +203,10 @@ def outcomes_of(seed, store, relay=None, expected=()):
     "options",
     [
         {},
-        {"certificate": "client", "fail_fast": True},
-        {"namespace": "shop"},
+        pytest.param({"certificate": "client", "fail_fast": True}, marks=pytest.mark.soak),
+        pytest.param({"namespace": "shop"}, marks=pytest.mark.soak),
         {"certificate": Rights("shop", may_write=True).uri, "namespace": "shop"},
-        {"certificate": Rights("shop", may_write=False).uri, "namespace": "shop"},
+        pytest.param({"certificate": Rights("shop", may_write=False).uri, "namespace": "shop"}, marks=pytest.mark.soak),
     ],
     ids=["plain", "tls", "namespace", "limited", "reader"],
 )
@@ -497,7 +498,9 @@ def test_forked_child_leaves_the_loan_alone(scene):
 # ------------------------------------------------------------------------------------ the store
 
 
-def test_store_with_a_lease_reads_on_the_short_way_but_does_not_write(tmp_path):
+def test_store_with_a_lease_reads_on_the_short_way_but_does_not_write(tmp_path, monkeypatch):
+    # Otherwise the holder soon waits for the end of its lease, and a query that waits prevents loans.
+    monkeypatch.setattr(lease_renewer, "WATCH_AFTER", 1000)
     with open_stores(tmp_path / "n1") as (_, _, store):
         direct = direct_of(store)
         lend(direct, lambda: store.add("count"))

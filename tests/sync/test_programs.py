@@ -3,12 +3,14 @@
 import importlib.util
 import subprocess
 import sys
+from contextlib import nullcontext
 
 import pytest
 
 from tests.aio.support import PATIENCE
 from tests.processes.programs import ROOT, environment
 from tests.support.ports import held_ports
+from tests.support.warm_starts import warmly
 
 START = """
 import os, pathlib, signal, sys, threading, time, trio, trio_raft.sync, warnings
@@ -29,11 +31,15 @@ node.wait_leader()
 
 @pytest.fixture
 def run(tmp_path):
-    def run(*parts):
-        command = [sys.executable, "-c", "".join(parts), str(tmp_path), str(port)]
-        return subprocess.run(
-            command, capture_output=True, text=True, timeout=PATIENCE * 2, cwd=ROOT, env=environment(), check=False
-        )
+    def run(*parts, starting=warmly):
+        """``starting=nullcontext`` gives the program a new interpreter, with its own imports and its whole exit."""
+        script = tmp_path / "program.py"
+        script.write_text("".join(parts))
+        command = [sys.executable, str(script), str(tmp_path), str(port)]
+        with starting():
+            return subprocess.run(
+                command, capture_output=True, text=True, timeout=PATIENCE * 2, cwd=ROOT, env=environment(), check=False
+            )
 
     with held_ports() as [port]:
         yield run
@@ -47,7 +53,7 @@ threading.Thread(target=node.run_while_leading, args=[job], daemon=True).start()
 node.query("job")
 print(session.propose("a"))
 """
-    done = run(START, OPEN, program)
+    done = run(START, OPEN, program, starting=nullcontext)
     assert (done.returncode, done.stdout, done.stderr) == (0, "2\nclosed\n", "")
 
 
@@ -144,8 +150,11 @@ PATCH = "from gevent import monkey; monkey.patch_all()\n"
 
 
 @pytest.mark.skipif(importlib.util.find_spec("gevent") is None, reason="gevent is not installed")
-@pytest.mark.parametrize("steps", [(PATCH, START, OPEN), (START, OPEN, PATCH)], ids=["before", "after"])
+@pytest.mark.parametrize(
+    "steps", [(PATCH, START, OPEN), pytest.param((START, OPEN, PATCH), marks=pytest.mark.soak)], ids=["before", "after"]
+)
 def test_error_names_gevent(run, steps):
     # gevent cannot join a real thread that has started a green one, so the program must not wait at its exit.
     report = "import os, sys; sys.excepthook = lambda _, error, __: (print(repr(error), flush=True), os._exit(1))\n"
-    assert 'RuntimeError("trio_raft needs a real thread' in run(report, *steps, "node.propose('a')").stdout
+    done = run(report, *steps, "node.propose('a')", starting=nullcontext)
+    assert 'RuntimeError("trio_raft needs a real thread' in done.stdout
