@@ -1,7 +1,9 @@
 """Runs the store's machine as a node does, and opens stores on a simulated cluster."""
 
+import zlib
 from contextlib import asynccontextmanager
 
+from tests.support.extent import extent
 from trio_raft import Committed, Limits, SavedState, Snapshots
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store._format import commands_v1 as v1
@@ -19,6 +21,11 @@ MEDIUM = ClusterSettings(
     ),
 )
 """For one value of the largest size.  The files of ``LARGE`` take the simulator a third of a second for each node."""
+
+
+def in_turn(test, cases):
+    """In the gate, only one of the cases.  The test's name decides which, so that a file has them all."""
+    return extent([cases[zlib.crc32(test.__name__.encode()) % len(cases)]], cases)
 
 
 class Driver:

@@ -3,13 +3,17 @@ on a ``MemoryStore``.
 
 A test is a coroutine function that calls the store as on Trio.  For all else that waits, it uses its ``style``.  The
 adapters name no call of the store, so a new call needs only its test.
+
+The gate runs most tests in a sample of these variants, which has each style and each role.
 """
 
 import asyncio
 import contextvars
 import functools
 import inspect
+import itertools
 import time
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 
@@ -199,14 +203,26 @@ class _Blocking:
 TRIO, ASYNCIO, PLAIN = OnTrio(), OnAsyncio(), InPlainPython()
 
 
-def in_styles(*styles):
+def sample(name, styles, roles):
+    """Pairs with each style and each role.  The name decides which, so that tests differ."""
+    shift = zlib.crc32(name.encode())
+    steps = range(max(len(styles), len(roles)))
+    return {(styles[step % len(styles)], roles[(step + shift) % len(roles)]) for step in steps}
+
+
+def in_styles(*styles, is_sampled=True):
     """Run a test in these styles and all roles.  It may ask for ``style``, and needs the fixture ``variant``."""
 
     def decorate(test):
         wanted = inspect.signature(test).parameters
+        roles = [*ROLES, "memory"]
+        cases = []
+        for style, role in itertools.product(styles, roles):
+            is_in_gate = not is_sampled or (style, role) in sample(test.__name__, styles, roles)
+            marks = [] if is_in_gate else [pytest.mark.soak]
+            cases.append(pytest.param(style, role, id=f"{style.name}-{role}", marks=marks))
 
-        @pytest.mark.parametrize("role", [*ROLES, "memory"])
-        @pytest.mark.parametrize("style", styles, ids=lambda style: style.name)
+        @pytest.mark.parametrize(("style", "role"), cases)
         @functools.wraps(test)
         def run_test(**fixtures):
             async def bounded():
@@ -225,3 +241,5 @@ def in_styles(*styles):
 
 
 in_every_style = in_styles(TRIO, ASYNCIO, PLAIN)
+in_every_variant = in_styles(TRIO, ASYNCIO, PLAIN, is_sampled=False)
+"""For a test whose course depends on both the style and the role, as that of a cancel does."""

@@ -61,7 +61,7 @@ async def jobs(store, queue="mail"):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("role", "seconds"), [("client", 100), ("member", 15), *extent([], [("client", 15), ("member", 100)])]
+    ("role", "seconds"), [("client", 15), ("member", 15), *extent([], [("client", 100), ("member", 100)])]
 )
 async def test_all_three_resume_after_an_outage_and_log_two_lines(raft_cluster, caplog, role, seconds):
     report, lead, send = Runs(), Runs(1e6), Runs()
@@ -89,7 +89,7 @@ async def test_all_three_resume_after_an_outage_and_log_two_lines(raft_cluster, 
             await trio.sleep(8)
             assert (flags.is_current, flags) == (True, {"dark": True})
             assert (len(report.starts) - reports, len(lead.starts), send.ends) == (1, 2, ["done"])
-            await trio.sleep(30)
+            await trio.sleep(extent(12, 30))
     for name in ("mirror", "singleton 'report'", "singleton 'lead'", "worker"):
         began, ended = [line for line in lines(caplog, name) if "has missed a run" not in line]
         assert ("is interrupted" in began, "command" in began, len(began) < 600) == (True, False, True)
@@ -160,7 +160,15 @@ async def test_an_error_beside_a_cancel_is_logged_and_does_not_end_the_store(raf
     assert "ValueError: no paper" in caplog.text
 
 
-@pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit, BaseException, pytest.fail.Exception])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        KeyboardInterrupt,
+        pytest.param(SystemExit, marks=pytest.mark.soak),
+        BaseException,
+        pytest.param(pytest.fail.Exception, marks=pytest.mark.soak),
+    ],
+)
 async def test_a_base_exception_in_a_function_ends_the_store_in_order(raft_cluster, kind):
     async def send(job):
         await trio.sleep(job.value)
@@ -412,7 +420,12 @@ async def test_a_worker_runs_so_many_jobs_at_once(raft_cluster):
 
 
 @pytest.mark.parametrize(
-    "error", [ValueError("no such user"), InvalidArgument("no such user"), trio.ClosedResourceError("no such user")]
+    "error",
+    [
+        ValueError("no such user"),
+        pytest.param(InvalidArgument("no such user"), marks=pytest.mark.soak),
+        trio.ClosedResourceError("no such user"),
+    ],
 )
 async def test_a_job_that_raises_is_logged_retried_and_fails(raft_cluster, caplog, error):
     send = Runs(error=error)

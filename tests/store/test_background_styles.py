@@ -11,15 +11,24 @@ import warnings
 import pytest
 
 import trio_raft
-from tests.store.styles import PATIENCE, place_for
+from tests.store.driving import in_turn
+from tests.store.styles import PATIENCE, ROLES, place_for
 from tests.support.extent import extent
 from trio_raft import aio, sync
+from trio_raft.store._client import renewal
 from trio_raft.sync import Put
+
+pytestmark = pytest.mark.usefixtures("prompt_founders")
 
 REQUEST = contextvars.ContextVar("request")
 
 
-@pytest.fixture(params=["member", "client"])
+def pytest_generate_tests(metafunc):
+    if "place" in metafunc.fixturenames:
+        metafunc.parametrize("place", in_turn(metafunc.function, ROLES), indirect=True)
+
+
+@pytest.fixture
 def place(request, tmp_path):
     with place_for(request.param, tmp_path) as place:
         yield place
@@ -287,7 +296,8 @@ def test_a_thread_that_lost_its_lock_ends_before_the_next_run(store):
         wait_until(lambda: len(locks) == 2)
 
 
-def test_closing_the_store_does_not_wait_for_a_thread(place):
+def test_closing_the_store_does_not_wait_for_a_thread(place, monkeypatch):
+    monkeypatch.setattr(renewal, "CLOSE_SECONDS", 0.01)
     started, may_end = threading.Event(), threading.Event()
     store = opening(sync, place)
     block = store.singleton("a", lambda _: (started.set(), may_end.wait()))

@@ -126,6 +126,7 @@ async def test_the_caller_refuses_at_once(raft_cluster):
             assert trio.current_time() == began, (number, call)
 
 
+@pytest.mark.slow
 async def test_what_is_at_a_limit_works(raft_cluster):
     class Name(str, enum.Enum):  # noqa: UP042
         KEY = "key"

@@ -12,7 +12,7 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.store.driving import LARGE, SETTINGS, Driver, client_store, commit_v2, one_store, put
+from tests.store.driving import LARGE, MEDIUM, SETTINGS, Driver, client_store, commit_v2, one_store, put
 from tests.store.test_outages import NO_LEADER_SECONDS, both_roles, fails_within, store_of_three
 from tests.support.extent import seeds
 from trio_raft import NoLeader, OutcomeUnknown
@@ -160,7 +160,7 @@ async def test_no_write_overtakes_a_cancelled_one(raft_cluster, role, size):
         await within(0.05, store.put, key, "first")
         await store.put(key, bytes(size))
 
-    async with store_of_three(raft_cluster, role, LARGE) as (cluster, store, (leader, _)):
+    async with store_of_three(raft_cluster, role, MEDIUM) as (cluster, store, (leader, _)):
         await warm_up(store)
         for member in cluster.ids:
             cluster.partition([member])
@@ -175,7 +175,7 @@ async def test_no_write_overtakes_a_cancelled_one(raft_cluster, role, size):
 
 
 @both_roles
-@pytest.mark.parametrize("outcome_timeout", [3, 3600])
+@pytest.mark.parametrize("outcome_timeout", [3, pytest.param(3600, marks=pytest.mark.soak)])
 async def test_a_write_behind_a_cancelled_one_ends_in_time(raft_cluster, role, outcome_timeout):
     async with store_of_three(raft_cluster, role, outcome_timeout=outcome_timeout) as (cluster, store, _):
         await warm_up(store)
@@ -205,7 +205,7 @@ async def test_each_caller_gets_the_error_of_its_batch(raft_cluster, role):
 @both_roles
 async def test_a_small_write_does_not_overtake_a_large_cancelled_one(raft_cluster, role):
     """A member decodes a large command in its turn."""
-    async with store_of_three(raft_cluster, role, LARGE) as (_, store, _):
+    async with store_of_three(raft_cluster, role, MEDIUM) as (_, store, _):
         await trio.sleep(2)
         for _ in range(3):
             async with trio.open_nursery() as nursery:
@@ -224,7 +224,7 @@ async def test_a_release_does_not_overtake_a_cancelled_write(raft_cluster):
         async with other.lock("lock"):
             await other.put("key", "second holder")
 
-    async with raft_cluster(StoreMachine, attrs.evolve(LARGE, link=Latency(0.02)), size=1) as cluster:
+    async with raft_cluster(StoreMachine, attrs.evolve(MEDIUM, link=Latency(0.02)), size=1) as cluster:
         async with client_store(cluster) as store, client_store(cluster) as other, trio.open_nursery() as nursery:
             await warm_up(store)
             async with store.lock("lock"):
@@ -287,7 +287,7 @@ async def test_writes_with_cancels_and_failovers_are_applied_once_and_in_order(r
                 await store.put(key, number)
                 acknowledged.add((key, number))
 
-    async with raft_cluster(StoreMachine, attrs.evolve(LARGE, seed=seed)) as cluster, client_store(cluster) as store:
+    async with raft_cluster(StoreMachine, attrs.evolve(MEDIUM, seed=seed)) as cluster, client_store(cluster) as store:
         await warm_up(store)
         first = (await store.list()).revision
         async with trio.open_nursery() as nursery:

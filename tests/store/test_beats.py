@@ -21,6 +21,8 @@ from trio_raft.store import Put, StoreMachine, Timeouts, use_store
 from trio_raft.store._background.mirror_task import CURRENT_SECONDS
 from trio_raft.testing._world.environment import VirtualClock
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def counts(monkeypatch):
@@ -187,7 +189,6 @@ async def test_a_call_that_takes_long_is_followed_by_one_probe(raft_cluster, mon
         assert counts["frames"] == 2
 
 
-@pytest.mark.slow
 async def test_a_short_lease_and_a_mirror_last_through_a_silent_leader(raft_cluster):
     lead = Runs(1e6)
     async with mirrored(raft_cluster, 3) as (cluster, writer, store, flags), store.singleton("a", lead, ttl=5):
@@ -199,7 +200,6 @@ async def test_a_short_lease_and_a_mirror_last_through_a_silent_leader(raft_clus
         cluster.resume()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("member_lies", [False, True])
 async def test_a_mirror_at_a_member_that_is_cut_off_stops_being_current(raft_cluster, monkeypatch, member_lies):
     """The second case shows that this check finds a member that claims to be current (Q7)."""
@@ -216,8 +216,7 @@ async def test_a_mirror_at_a_member_that_is_cut_off_stops_being_current(raft_clu
             cluster.heal()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("leads", [False, True])
+@pytest.mark.parametrize("leads", [False, pytest.param(True, marks=pytest.mark.soak)])
 async def test_idle_clients_leave_a_member_whose_disk_hangs(raft_cluster, monkeypatch, leads):
     """It still hears the leader and sends beats, but applies nothing.  In a crowd, idle clients stay at followers."""
     for module in crowd, link, members:

@@ -1,4 +1,4 @@
-"""What the store does, with real files, sockets and threads.  Each test runs in nine variants: see ``styles.py``.
+"""What the store does, with real files, sockets and threads.  Each test has nine variants: see ``styles.py``.
 
 House rule: the tests share each variant's ``store``, so a test begins its keys, locks and queues with its own ``name``.
 A test that counts leases, or closes its store, uses ``open_own``.  One that needs time to pass calls ``elapse``.
@@ -16,7 +16,7 @@ import time
 import pytest
 import trio
 
-from tests.store.styles import ASYNCIO, PATIENCE, PLAIN, TRIO, in_every_style, in_styles, place_for
+from tests.store.styles import ASYNCIO, PATIENCE, PLAIN, TRIO, in_every_style, in_every_variant, in_styles, place_for
 from trio_raft.store import (
     Add,
     Batch,
@@ -36,6 +36,8 @@ from trio_raft.store import (
 from trio_raft.store._client import lease_renewer
 from trio_raft.store._format import commands_v1 as v1
 from trio_raft.testing import MemoryStore
+
+pytestmark = pytest.mark.usefixtures("awaited_releases", "prompt_founders")
 
 MOMENTS = (0, 0.0002, 0.0005, 0.001, 0.002, 0.004, 0.02)
 """Timeouts in seconds that end a call at its different steps."""
@@ -114,7 +116,7 @@ async def enter(block):
 # ---------------------------------------------------------------------------------------- keys
 
 
-@in_every_style
+@in_every_variant
 async def test_put_get_and_delete(store, name):
     value = {"a": [None, True, 1, 0.5, "é", b"\0"]}
     assert await store.get(name) is None
@@ -424,6 +426,7 @@ def lose_leases(monkeypatch, variant):
     return lose
 
 
+@pytest.mark.slow
 @in_styles(TRIO, ASYNCIO)
 async def test_a_lost_lease_cancels_its_block(store, style, name, lose_leases):
     with pytest.raises(LeaseLost):
@@ -433,6 +436,7 @@ async def test_a_lost_lease_cancels_its_block(store, style, name, lose_leases):
     assert (lock.lost.is_set(), style.is_cancelled()) == (True, False)
 
 
+@pytest.mark.slow
 @in_styles(PLAIN)
 async def test_a_block_that_cannot_be_cancelled_learns_of_a_lost_lease(store, name, lose_leases):
     with pytest.raises(LeaseLost):
@@ -609,7 +613,7 @@ async def test_a_lock_keeps_the_value_of_its_call(store, name):
         assert (await store.holders(name))[0].value == ["then"]
 
 
-@in_every_style
+@in_every_variant
 async def test_a_write_that_timed_out_keeps_its_value(store, style, name):
     for moment in MOMENTS:
         value = ["then"]
@@ -624,7 +628,7 @@ async def test_a_write_that_timed_out_keeps_its_value(store, style, name):
 # ---------------------------------------------------------------------------------------- cancels and closing
 
 
-@in_every_style
+@in_every_variant
 async def test_timeouts_of_a_watch_skip_nothing(store, style, name):
     async def write():
         for _ in range(20):
@@ -661,7 +665,7 @@ async def test_a_cancel_that_comes_with_a_batch_is_not_lost_and_skips_nothing(st
     assert (await anext(watch)).changes == [Change("put", name, 1)]
 
 
-@in_every_style
+@in_every_variant
 async def test_every_end_of_a_block_frees_what_it_held(store, style, name):
     async def fail():
         raise KeyError
@@ -685,7 +689,8 @@ async def test_every_end_of_a_block_frees_what_it_held(store, style, name):
         assert (await store.get(name), await store.holders(name), await store.queue_length(name)) == (None, (), 1)
 
 
-@in_every_style
+@pytest.mark.slow
+@in_every_variant
 async def test_a_timeout_at_any_moment_leaves_no_lock_and_costs_no_attempt(store, style, name):
     for moment in MOMENTS:
         queue, jobs = f"{name}/{moment}", []

@@ -52,7 +52,7 @@ async def test_a_handover_gives_the_whole_lease(raft_cluster, kind, ttl, waited)
         assert await seconds_until_lost(cluster, block_of(store, kind, ttl)) > 0.9 * ttl - 0.6
 
 
-@pytest.mark.parametrize("kind", ["lock", "take", "lease"])
+@pytest.mark.parametrize("kind", ["lock", "take", pytest.param("lease", marks=pytest.mark.soak)])
 @pytest.mark.parametrize("late", ["request", "reply"])
 async def test_a_late_grant_gives_the_whole_lease(raft_cluster, kind, late):
     """The holder counts from the moment at which it sent its request, so it renews before it begins."""
@@ -125,7 +125,7 @@ async def write_all(store, scope, keys, value):
                 nursery.start_soon(store.put, key, value)
 
 
-@pytest.mark.parametrize("later", ["release", "acknowledgement", "write"])
+@pytest.mark.parametrize("later", ["release", pytest.param("acknowledgement", marks=pytest.mark.soak), "write"])
 async def test_a_cancelled_write_that_a_failover_delays_is_refused(raft_cluster, later):
     """It reaches the leader only after the client has gone on through another member (X9)."""
     async with store_of_three(raft_cluster, "client") as (cluster, store, (leader, _)), client_store(cluster) as other:
@@ -153,7 +153,7 @@ async def test_a_lock_is_renewed_while_its_release_waits(raft_cluster):
             cluster.network.set_bandwidth("app", member, 80_000)
         async with trio.open_nursery() as nursery, store.lock("document", ttl=5):
             nursery.start_soon(write_next, other)
-            for _ in range(200):
+            for _ in range(extent(120, 200)):
                 nursery.start_soon(store.put, "document", bytes(10_000))
             await trio.sleep(0.1)
         assert (await other.get("document")).value == "second holder"

@@ -28,6 +28,7 @@ def connected(cluster):
     return {name for node in cluster.nodes.values() for name in node.statistics().usage[0].namespaces}
 
 
+@pytest.mark.slow
 async def test_block_ends_connections_until_it_is_lifted(raft_cluster, caplog):
     """On every member, also after restarts.  Then a mirror and a worker go on by themselves (A8)."""
     async with raft_cluster(StoreMachine, SETTINGS) as cluster, AsyncExitStack() as stack:
@@ -69,6 +70,7 @@ async def test_block_ends_connections_until_it_is_lifted(raft_cluster, caplog):
         assert (mirror.get("key"), worked.is_set()) == (2, True)
 
 
+@pytest.mark.slow
 async def test_calls_are_refused_before_the_connection_ends(raft_cluster, monkeypatch):
     monkeypatch.setattr(roster, "LOOK_SECONDS", 1000)
     async with raft_cluster(StoreMachine, SETTINGS) as cluster, AsyncExitStack() as stack:
@@ -100,7 +102,10 @@ async def test_worker_names_ended_leases_as_a_cause(raft_cluster, caplog):
     async def work(job):
         await trio.sleep(10)
 
-    async with raft_cluster(StoreMachine, SETTINGS) as cluster, use_store(cluster.nodes["n1"], namespace="web") as web:
+    async with (
+        raft_cluster(StoreMachine, SETTINGS, size=1) as cluster,
+        use_store(cluster.nodes["n1"], namespace="web") as web,
+    ):
         await caught_up(cluster)
         await web.push("jobs", 1)
         async with web.worker("jobs", work, ttl=6):
@@ -110,6 +115,7 @@ async def test_worker_names_ended_leases_as_a_cause(raft_cluster, caplog):
     assert "an operator has ended its namespace's leases" in caplog.text
 
 
+@pytest.mark.slow
 async def test_member_that_misses_the_lift_keeps_nobody_out(raft_cluster):
     """Although it is the only one whose address the program has."""
     async with raft_cluster(StoreMachine, SETTINGS) as cluster, AsyncExitStack() as stack:

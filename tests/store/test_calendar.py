@@ -11,6 +11,7 @@ from tests.store.driving import SETTINGS, Driver
 from tests.store.test_background import Runs, lines
 from tests.store.test_restores import open_site  # noqa: F401
 from tests.support import outcomes
+from tests.support.extent import extent
 from trio_raft import Snapshots, Timeouts
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store._client.last_runs import LastRuns
@@ -71,7 +72,16 @@ def set_dates(cluster, date):
 # ---------------------------------------------------------------------------------------- in a cluster
 
 
-@pytest.mark.parametrize("date", [8 * HOUR, YEAR, -5 * HOUR, -YEAR])
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "date",
+    [
+        8 * HOUR,
+        pytest.param(YEAR, marks=pytest.mark.soak),
+        pytest.param(-5 * HOUR, marks=pytest.mark.soak),
+        pytest.param(-YEAR, marks=pytest.mark.soak),
+    ],
+)
 async def test_cron_is_right_two_minutes_after_a_wrong_clock_was_corrected(raft_cluster, date):
     """And stays so after a restart (X17)."""
     dues = Dues()
@@ -87,6 +97,7 @@ async def test_cron_is_right_two_minutes_after_a_wrong_clock_was_corrected(raft_
         await dues.expect_punctual_runs()
 
 
+@pytest.mark.slow
 async def test_a_joint_restart_while_log_time_is_behind_starts_no_early_run(raft_cluster):
     dues = Dues()
     async with raft_cluster(StoreMachine, SLOW, size=1) as cluster:
@@ -103,6 +114,7 @@ async def test_a_joint_restart_while_log_time_is_behind_starts_no_early_run(raft
     assert all(-0.6 < delay < 15 for delay in dues.delays), dues.delays
 
 
+@pytest.mark.slow
 async def test_a_long_outage_while_log_time_is_ahead_starts_no_early_run(raft_cluster):
     dues = Dues()
     async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
@@ -114,6 +126,7 @@ async def test_a_long_outage_while_log_time_is_ahead_starts_no_early_run(raft_cl
     assert min(dues.delays) > -8 * HOUR - 0.6
 
 
+@pytest.mark.slow
 async def test_a_long_pause_while_log_time_is_ahead_starts_no_early_run(raft_cluster):
     dues = Dues()
     async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
@@ -127,6 +140,7 @@ async def test_a_long_pause_while_log_time_is_ahead_starts_no_early_run(raft_clu
     assert min(dues.delays[1:]) > 5 - 0.6
 
 
+@pytest.mark.slow
 async def test_a_short_start_with_an_old_date_changes_nothing_while_log_time_is_behind(raft_cluster):
     dues = Dues()
     async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
@@ -151,7 +165,8 @@ async def test_a_first_schedule_makes_up_no_instant_from_before_it(raft_cluster)
     assert dues.instants == []
 
 
-@pytest.mark.parametrize("date", [YEAR, -YEAR])
+@pytest.mark.slow
+@pytest.mark.parametrize("date", [pytest.param(YEAR, marks=pytest.mark.soak), -YEAR])
 async def test_clocks_that_are_wrong_for_a_moment_change_nothing(raft_cluster, date):
     dues = Dues()
     async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
@@ -163,18 +178,20 @@ async def test_clocks_that_are_wrong_for_a_moment_change_nothing(raft_cluster, d
     assert [-0.6 < delay < 1.5 for delay in dues.delays] == [True] * 3
 
 
+@pytest.mark.slow
 async def test_one_wrong_clock_among_three_changes_nothing(raft_cluster):
     dues = Dues()
     async with cluster_and_store(raft_cluster, 3) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
         cluster.set_date((await cluster.wait_leader()).node_id, 8 * HOUR)
-        await dues.expect_punctual_runs()
+        await dues.expect_punctual_runs(extent(1, 2))
 
 
+@pytest.mark.slow
 async def test_instants_that_have_run_are_skipped_with_a_warning(raft_cluster, caplog):
     dues, periodic = Dues(), Runs()
     async with cluster_and_store(raft_cluster) as (cluster, store), AsyncExitStack() as blocks:
-        await blocks.enter_async_context(store.singleton("job", dues, cron="* * * * *"))
-        await blocks.enter_async_context(store.singleton("other", periodic, every=30))
+        await blocks.enter_async_context(store.singleton("job", dues, cron="* * * * *", ttl=60))
+        await blocks.enter_async_context(store.singleton("other", periodic, every=30, ttl=60))
         await trio.sleep(300)
         set_dates(cluster, -240)
         await trio.sleep(360)
@@ -211,7 +228,7 @@ async def test_waiting_for_log_time_to_meet_the_clocks_writes_nothing(raft_clust
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", [{"cron": "0 * * * *"}, {"every": "1h"}])
-@pytest.mark.parametrize("backup_has_schedule", [True, False])
+@pytest.mark.parametrize("backup_has_schedule", [True, pytest.param(False, marks=pytest.mark.soak)])
 async def test_a_restore_repeats_no_run_whichever_process_gets_the_lock(
     autojump_clock,
     open_site,  # noqa: F811

@@ -83,6 +83,7 @@ async def test_refused_connections_cause_no_early_warning(autojump_clock, caplog
     assert warnings(caplog) == []
 
 
+@pytest.mark.slow
 async def test_a_lost_quorum_comes_first_and_like_a_restart_causes_no_early_warning(raft_cluster, caplog):
     async with raft_cluster(StoreMachine, SETTINGS, size=3) as cluster, client_store(cluster) as store:
         await store.put("key", 1)

@@ -17,6 +17,8 @@ from trio_raft._transport import credentials
 from trio_raft._types.rights import Rights
 from trio_raft.store import connect_store, open_store
 
+pytestmark = pytest.mark.slow
+
 SHOP = Rights("shop", may_write=True).uri
 DAY = 86400
 

@@ -58,7 +58,7 @@ def daemon(zone, start, stop):
     return ticks
 
 
-@pytest.mark.parametrize("zone", [BERLIN, NEW_YORK, LORD_HOWE, *AT_MIDNIGHT, BY_TWO_HOURS])
+@pytest.mark.parametrize("zone", [*extent([], [BERLIN, NEW_YORK]), LORD_HOWE, *AT_MIDNIGHT, BY_TWO_HOURS])
 def test_instants_are_those_of_a_daemon_that_wakes_each_minute(zone):
     for day in changes(zone):
         ticks = daemon(zone, day - 2 * DAY, day + 3 * DAY)

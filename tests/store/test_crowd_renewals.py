@@ -9,11 +9,14 @@ import pytest
 import trio
 
 from tests.store.driving import SETTINGS, client_store
+from tests.support.extent import extent
 from trio_raft._client import crowd, members
 from trio_raft.store import StoreMachine
 from trio_raft.store._client.calls import Calls
 
-CLIENTS, TTL = 10, 5
+pytestmark = pytest.mark.slow
+
+CLIENTS, TTL = extent(4, 10), 5
 
 
 @pytest.mark.parametrize("is_crowd", [False, True])

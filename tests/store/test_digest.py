@@ -16,7 +16,7 @@ def digest(driver):
     return hashed(driver.machine.state_digest())
 
 
-@pytest.mark.parametrize("portion", [1000, 1])
+@pytest.mark.parametrize("portion", [pytest.param(1000, marks=pytest.mark.soak), 1])
 @pytest.mark.parametrize("seed", seeds(1, 3))
 def test_restored_store_has_the_same_digest(seed, portion, monkeypatch):
     """Also later, with a history that overflows, hidden keys, waiters and queues.  Each change shows (V1)."""

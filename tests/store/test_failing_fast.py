@@ -13,6 +13,8 @@ from trio_raft import ConfigurationError, NoLeader, OutcomeUnknown
 from trio_raft._bridge.blocking import within
 from trio_raft.store import InvalidArgument, Put, StoreMachine, use_store
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def stores(raft_cluster, size=1, *, fail_fast=True):
@@ -105,8 +107,7 @@ async def test_calls_that_wait_end_and_say_whether_they_may_have_written(raft_cl
         assert (await other.get("sum")).value == callers
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("fault", ["kill", "transfer"])
+@pytest.mark.parametrize("fault", ["kill", pytest.param("transfer", marks=pytest.mark.soak)])
 async def test_a_new_leader_fails_no_call(raft_cluster, fault):
     async with stores(raft_cluster, 3) as (cluster, store, _):
         await store.add("sum")

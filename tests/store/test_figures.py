@@ -7,6 +7,7 @@ import trio
 
 from tests.monitoring.support import samples_of, web_of
 from tests.store.driving import MEDIUM, SETTINGS, Driver, client_store, commit, commit_v2, put
+from tests.support.extent import extent
 from tests.support.status import problem, until_status
 from trio_raft import Figure, StateMachine
 from trio_raft.store import Push, StoreFull, StoreMachine
@@ -14,6 +15,8 @@ from trio_raft.store._format import commands_v1 as v1
 from trio_raft.store._format import commands_v2 as v2
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.store._machine.leases import MOST_LEASES
+
+pytestmark = pytest.mark.slow
 
 
 async def values(node):
@@ -24,9 +27,8 @@ def figure(driver, name):
     return next((each for each in driver.machine.status_figures(driver.time) if each.name == f"store_{name}"), None)
 
 
-@pytest.mark.slow
 async def test_store_fills_and_gets_room(raft_cluster, caplog):
-    async with raft_cluster(StoreMachine, SETTINGS) as cluster, client_store(cluster) as store:
+    async with raft_cluster(StoreMachine, SETTINGS, size=extent(1, 3)) as cluster, client_store(cluster) as store:
         web, leader = await web_of(cluster), await cluster.wait_leader()
         await store.set_quota(20_000)
         for number in range(24):
@@ -86,7 +88,6 @@ def test_leases_have_a_limit():
     assert not figure(driver, "leases").is_full
 
 
-@pytest.mark.slow
 async def test_counts_and_the_oldest_job(raft_cluster):
     async def hold(store):
         async with store.lock("lock"):

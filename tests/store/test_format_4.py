@@ -23,6 +23,8 @@ from trio_raft.store._format.results import unpack_job_answer, unpack_work_resul
 from trio_raft.store._machine.failure_quota import SHORT_ERROR_BYTES, SMALLEST_RESERVE
 from trio_raft.testing import ClusterSettings, MemoryStore
 
+pytestmark = pytest.mark.slow
+
 ERROR = b"ConnectionError: " + b"x" * 900
 
 
@@ -146,7 +148,7 @@ async def test_a_limited_client_may_switch_only_if_it_may_write(raft_cluster):
 # ---------------------------------------------------------------------------------------- spare attempts
 
 
-@pytest.mark.parametrize("values", [["bad"], ["bad", "sound"], ["sound", "bad"]])
+@pytest.mark.parametrize("values", [pytest.param(["bad"], marks=pytest.mark.soak), ["bad", "sound"], ["sound", "bad"]])
 async def test_a_job_that_raised_in_an_outage_is_not_called_again(raft_cluster, caplog, values):
     """(X13)"""
     calls = []

@@ -9,6 +9,8 @@ from tests.store.driving import SETTINGS, client_store, one_store, two_stores
 from trio_raft.store import Add, Conflict, Holder, LeaseLost, Put, StoreMachine, use_store
 from trio_raft.store._format import commands_v1 as v1
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("limit", [1, 3])
 async def test_locks_are_fair(raft_cluster, limit):

@@ -10,6 +10,7 @@ import trio
 from tests.store.driving import SETTINGS, Driver, client_store, commit_v2, one_store, put, two_stores
 from tests.store.test_background import Runs, lines
 from tests.support import outcomes
+from tests.support.extent import seeds
 from tests.support.scenario import limits_with
 from trio_raft import NotYet, Rejected
 from trio_raft.store import Conflict, LeaseLost, StoreMachine, use_store
@@ -20,6 +21,8 @@ from trio_raft.store._format.results import unpack_group_result
 from trio_raft.store._machine import lock_groups
 from trio_raft.sync import connect_store
 from trio_raft.testing import MemoryStore
+
+pytestmark = pytest.mark.slow
 
 FOR_EVER = 1e6
 
@@ -39,7 +42,7 @@ async def waiting(store):
 # ---------------------------------------------------------------------------------------- through a store
 
 
-@pytest.mark.parametrize("options", [{}, {"every": "1d"}, {"cron": "0 3 * * *"}])
+@pytest.mark.parametrize("options", [{}, pytest.param({"every": "1d"}, marks=pytest.mark.soak), {"cron": "0 3 * * *"}])
 async def test_an_idle_process_has_one_lease_and_one_entry_for_each_renewal(raft_cluster, options):
     """Whether it holds its locks or waits for them (X16)."""
     function = Runs(0 if options else FOR_EVER)
@@ -279,7 +282,7 @@ def test_news_is_repeated_until_it_is_seen_and_comes_in_pages():
         driver.machine.query(v4.StoreGroupNewsV4("g", result.seen))
 
 
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", seeds(2, 15))
 def test_any_commands_leave_a_state_that_a_snapshot_keeps(seed):
     """Also commands that name a group or a shared lease where a caller of this library never would."""
     draw, driver, restored = random.Random(seed), Driver(), Driver()

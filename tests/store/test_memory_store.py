@@ -86,6 +86,7 @@ def test_advance_waits_for_slow_functions_and_their_retries(raft_store):
     assert raft_store.queue_length("mail/failed") == 1
 
 
+@pytest.mark.slow
 def test_a_day_with_two_processes(raft_store, run):
     async def main(connect, _):
         seen = []
@@ -263,7 +264,7 @@ async def test_a_deadline_of_trio_uses_an_attempt(raft_store, autojump_clock):
 # ---------------------------------------------------------------------------------------- outages
 
 
-@pytest.mark.parametrize("seconds", extent([2, 10, 100], [0, 2, 5, 9, 10, 11, 100]))
+@pytest.mark.parametrize("seconds", extent([2, 100], [0, 2, 5, 9, 10, 11, 100]))
 def test_everything_resumes_after_an_outage(raft_store, run, seconds):
     async def main(connect, _):
         done, runs = [], []

@@ -76,7 +76,11 @@ def test_only_a_deep_copy_has_values_of_its_own():
 
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
-@pytest.mark.parametrize("fork", ["os.fork()", "ctypes.PyDLL(None).fork()"], ids=["with hooks", "as in uWSGI"])
+@pytest.mark.parametrize(
+    "fork",
+    [pytest.param("os.fork()", marks=pytest.mark.soak), "ctypes.PyDLL(None).fork()"],
+    ids=["with hooks", "as in uWSGI"],
+)
 def test_every_read_in_a_child_raises(tmp_path, fork):
     with place_for("client", tmp_path) as address:
         subprocess.run([sys.executable, "-c", PROGRAM, address, fork], check=True, timeout=PATIENCE)

@@ -83,6 +83,7 @@ def test_time_and_outages(run, raft_store):
     run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("impatient")
 def test_ending_leases(run, raft_store):
     async def main(connect, sleep_forever):

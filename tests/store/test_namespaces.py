@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from tests.store.driving import LARGE
+from tests.store.driving import MEDIUM, in_turn
 from trio_raft.store import (
     Add,
     ConfigurationError,
@@ -21,13 +21,18 @@ from trio_raft.store._client.schedules import list_schedules
 from trio_raft.store.raw import AFTER_ALL_KEYS, Compare, Erase, RawStore, Read, Transaction, Write
 
 
-@pytest.fixture(params=["client", "member"])
+def pytest_generate_tests(metafunc):
+    if "shared" in metafunc.fixturenames:
+        metafunc.parametrize("shared", in_turn(metafunc.function, ["client", "member"]), indirect=True)
+
+
+@pytest.fixture
 def shared(raft_cluster, request):
     """Stores of ``my-shop``, of a namespace whose name begins alike, and of an operator."""
 
     @asynccontextmanager
     async def opened():
-        async with raft_cluster(StoreMachine, LARGE, size=1) as cluster, cluster.open_client("app") as client:
+        async with raft_cluster(StoreMachine, MEDIUM, size=1) as cluster, cluster.open_client("app") as client:
             source = client if request.param == "client" else await cluster.wait_leader()
             async with (
                 use_store(source, namespace="my-shop") as shop,
@@ -164,6 +169,7 @@ async def test_job_of_another_namespace_is_absent(shared):
         assert await shop.get_job(job_id) is None
 
 
+@pytest.mark.slow
 async def test_each_namespace_runs_its_own_schedule(shared):
     runs = []
 
@@ -204,7 +210,7 @@ async def test_raw_calls(shared):
     "name", ["", " ", "a/b", "/shop", "shop/", "shop\n", "ü", "-a", "x" * 64, "trio_raft", b"shop", 0]
 )
 async def test_malformed_namespace_is_refused(raft_cluster, name):
-    async with raft_cluster(StoreMachine, LARGE, size=1) as cluster, cluster.open_client("app") as client:
+    async with raft_cluster(StoreMachine, MEDIUM, size=1) as cluster, cluster.open_client("app") as client:
         with pytest.raises(ConfigurationError, match="namespace"):
             async with use_store(client, namespace=name):
                 pass

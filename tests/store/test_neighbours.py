@@ -7,10 +7,12 @@ import pytest
 
 from tests.store.neighbours import run_seed
 from tests.store.promises import BrokenPromise
-from tests.support.extent import seeds
+from tests.support.extent import extent
 from trio_raft._client.crowd import FEW
 from trio_raft._server.core.late_commands import LateCommands
 from trio_raft._server.core.pace import Pace
+
+pytestmark = pytest.mark.slow
 
 SMALL = {"sizes": (3,), "crowds": (0,), "ttls": (5.0,), "megabits": (50,), "handovers": (False,)}
 SLOW_DISK = SMALL | {"troubles": ("slow disk",), "disk_seconds": (1.9,), "writers": ("none",)}
@@ -23,14 +25,16 @@ SCENES = {
 }
 
 
-@pytest.mark.parametrize("seed", seeds(1, 4))
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(4))
 def test_seed_loses_no_lease(seed):
-    """With one slow follower and bulk writers (X15)."""
+    """With one slow follower and bulk writers."""
     assert run_seed(seed)
 
 
-@pytest.mark.parametrize("scene", SCENES)
+@pytest.mark.parametrize("scene", extent(["slow disk and a handover", "backlog", "import"], SCENES))
 def test_no_lease_is_lost_in_each_scene(scene):
+    """With one slow follower, or with bulk writers (X15)."""
     assert run_seed(0, **SCENES[scene])
 
 
@@ -44,7 +48,11 @@ def admit_everything(patch):
 
 @pytest.mark.parametrize(
     ("plant", "scene"),
-    [(wait_for_own_disk, "slow disk"), (wait_for_own_disk, "backlog"), (admit_everything, "import")],
+    [
+        (wait_for_own_disk, "slow disk"),
+        pytest.param(wait_for_own_disk, "backlog", marks=pytest.mark.soak),
+        (admit_everything, "import"),
+    ],
 )
 def test_deliberate_fault_is_caught(plant, scene, monkeypatch):
     plant(monkeypatch)

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from tests.store.driving import SETTINGS, Driver, client_store, one_store
+from tests.support.extent import extent, seeds
 from trio_raft import RaftError
 from trio_raft.store import Conflict, InvalidArgument, LeaseLost, StoreFull, StoreMachine
 from trio_raft.store._format import commands_v2 as v2
@@ -98,14 +99,18 @@ async def held_lock(raft_cluster, seed, size=3):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2))
-@pytest.mark.parametrize(("outage", "size"), [*((each, 3) for each in OUTAGES), (pause_all, 1), (cut_power, 1)])
+@pytest.mark.parametrize("seed", seeds(1, 2))
+@pytest.mark.parametrize(
+    ("outage", "size"),
+    [*((each, 3) for each in extent([kill_majority, flap], OUTAGES)), *extent([], [(pause_all, 1)]), (cut_power, 1)],
+)
 async def test_a_holder_keeps_its_lock_through_an_outage_and_loses_it_when_dead(raft_cluster, outage, size, seed):
     """The holder ignores every error, as tooz does (C6)."""
     draw = random.Random(f"{seed}/{outage.__name__}")
     async with held_lock(raft_cluster, seed, size) as (cluster, life, won):
         await trio.sleep(draw.uniform(0, TTL))
-        await outage(cluster, draw.choice([1.5 * TTL, 8 * TTL]), draw)
+        seconds = draw.choice([1.5 * TTL, 8 * TTL])
+        await outage(cluster, extent(8 * TTL if size == 1 else 1.5 * TTL, seconds), draw)
         await cluster.wait_leader()
         await trio.sleep(2.5 * TTL)
         assert not won
@@ -114,7 +119,7 @@ async def test_a_holder_keeps_its_lock_through_an_outage_and_loses_it_when_dead(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("outage", OUTAGES)
+@pytest.mark.parametrize("outage", extent([pause_all], OUTAGES))
 async def test_a_holder_that_died_in_an_outage_has_one_more_ttl(raft_cluster, outage):
     async with held_lock(raft_cluster, 0) as (cluster, life, won):
         life.cancel()

@@ -13,6 +13,7 @@ from trio_raft.store import Change, HistoryGone, connect_store, open_store
 from trio_raft.store._machine.snapshot_timing import with_store_thresholds
 
 
+@pytest.mark.slow
 async def test_a_store_of_one_grows_to_three(tmp_path):
     async with open_store(tmp_path / "n1") as store:
         revision = await store.put("k", "kept")

@@ -8,7 +8,7 @@ import attrs
 import pytest
 import trio
 
-from tests.store.driving import LARGE, SETTINGS
+from tests.store.driving import LARGE, MEDIUM, SETTINGS, in_turn
 from tests.support.extent import extent
 from trio_raft import NoLeader, OutcomeUnknown, Timeouts, open_client
 from trio_raft._calls import session
@@ -22,7 +22,9 @@ from trio_raft.testing._world.environment import test_environment as make_enviro
 NO_LEADER_SECONDS = 14
 """As docs/machine-guarantees.md promises for the default timeouts."""
 
-both_roles = pytest.mark.parametrize("role", ["client", "member"])
+
+def both_roles(test):
+    return pytest.mark.parametrize("role", in_turn(test, ["client", "member"]))(test)
 
 
 @contextlib.asynccontextmanager
@@ -71,7 +73,7 @@ async def test_overlapping_calls_without_a_quorum_raise_no_leader(raft_cluster, 
 
 
 @both_roles
-@pytest.mark.parametrize("ttl", extent([5, 300], [5, 10, 30, 300]))
+@pytest.mark.parametrize("ttl", extent([300], [5, 10, 30, 300]))
 async def test_a_waiting_lock_ends_in_an_outage(raft_cluster, role, ttl):
     async with store_of_three(raft_cluster, role) as (cluster, store, majority), store.lock("lock", ttl=300):
         async with trio.open_nursery() as nursery:
@@ -147,18 +149,19 @@ async def test_a_release_goes_on_through_an_outage(raft_cluster, role):
 
 
 @pytest.mark.slow
-async def test_ten_thousand_leases_are_released_at_once(raft_cluster):
+async def test_many_leases_are_released_at_once(raft_cluster):
     async def hold(store):
         async with store.lease(300):
             await trio.sleep_forever()
 
-    async with raft_cluster(StoreMachine, LARGE, size=1) as cluster, cluster.open_client() as client:
+    count = extent(1200, 10_000)  # More than a client may have under way.
+    async with raft_cluster(StoreMachine, extent(MEDIUM, LARGE), size=1) as cluster, cluster.open_client() as client:
         with trio.CancelScope() as scope:
             async with use_store(client) as store, trio.open_nursery() as nursery:
-                for _ in range(10_000):
+                for _ in range(count):
                     nursery.start_soon(hold, store)
                 await trio.sleep(5)
-                assert (await store.usage()).leases == 10_000
+                assert (await store.usage()).leases == count
                 scope.cancel()
         async with use_store(client) as store:
             assert (await store.usage()).leases == 0
@@ -197,11 +200,11 @@ async def test_a_lease_overtakes_the_writes_of_its_holder(raft_cluster, role):
         await store.put("k", bytes(50_000))
         written.append(number)
 
-    limits = attrs.evolve(LARGE.limits, max_command_bytes=64 << 10, pending_bytes=128 << 10)
-    async with store_of_three(raft_cluster, role, attrs.evolve(LARGE, limits=limits)) as (_, store, _):
+    limits = attrs.evolve(MEDIUM.limits, max_command_bytes=64 << 10, pending_bytes=128 << 10)
+    async with store_of_three(raft_cluster, role, attrs.evolve(MEDIUM, limits=limits)) as (_, store, _):
         await enter(store.lease())
         async with trio.open_nursery() as nursery:
-            for number in range(400 if role == "client" else 40):
+            for number in range(extent(150, 400) if role == "client" else 40):
                 nursery.start_soon(write, number)
             await trio.sleep(0.0001)
             async with store.lease():

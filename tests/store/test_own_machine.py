@@ -16,6 +16,7 @@ import trio
 
 import trio_raft
 from tests.store.driving import SETTINGS, client_store
+from tests.support.extent import extent
 from trio_raft import (
     ConfigurationError,
     IncompatibleVersion,
@@ -28,6 +29,8 @@ from trio_raft import (
 )
 from trio_raft.store import Config, LeaseLost, StoreMachine, connect_store, open_store, use_store
 from trio_raft.testing import InvariantViolation
+
+pytestmark = pytest.mark.slow
 
 T = TypeVar("T")
 
@@ -222,7 +225,6 @@ async def test_bounds_and_wrong_results(raft_cluster):
                 await store.query(1)
 
 
-@pytest.mark.slow
 async def test_arguments_are_taken_when_the_call_begins(raft_cluster):
     async with member_and_client(raft_cluster, echo_of(list[int]), size=3) as (cluster, member, client):
         cluster.partition(["n1"], ["n2"], ["n3"])
@@ -268,7 +270,6 @@ async def test_both_machines_expire_and_wake_only_their_own(raft_cluster):
 
 
 @pytest.mark.parametrize("in_thread", [False, True])
-@pytest.mark.slow
 async def test_a_machine_that_is_wrapped_by_hand_gets_its_wake_ups(raft_cluster, in_thread):
     class Wrapper(StateMachine[Deposit | Hold, Receipt]):
         runs_in_thread = in_thread
@@ -301,7 +302,6 @@ async def test_a_machine_that_is_wrapped_by_hand_gets_its_wake_ups(raft_cluster,
 # ---------------------------------------------------------------------------------------------- clusters
 
 
-@pytest.mark.slow
 async def test_exactly_once_through_faults_and_snapshots(raft_cluster):
     async with raft_cluster(with_bank, SETTINGS, size=3) as cluster, client_store(cluster) as store:
         await store.propose(Deposit(1))
@@ -315,7 +315,7 @@ async def test_exactly_once_through_faults_and_snapshots(raft_cluster):
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(work)
-            for _ in range(3):
+            for _ in range(extent(2, 3)):
                 victim = (await cluster.wait_leader()).node_id
                 await cluster.crash(victim)
                 await trio.sleep(5)
@@ -326,7 +326,6 @@ async def test_exactly_once_through_faults_and_snapshots(raft_cluster):
         assert all(node.statistics().snapshots.index for node in cluster.nodes.values())
 
 
-@pytest.mark.slow
 async def test_the_simulator_finds_a_wrong_snapshot_of_the_own_machine(raft_cluster):
     class Forgetful(Bank):
         def restore(self, state):
@@ -338,7 +337,6 @@ async def test_the_simulator_finds_a_wrong_snapshot_of_the_own_machine(raft_clus
             await member.node.snapshot()
 
 
-@pytest.mark.slow
 async def test_members_compare_both_states(raft_cluster):
     async with member_and_client(raft_cluster, Bank, size=3) as (cluster, member, _):
         await member.propose(Deposit(1))
@@ -349,7 +347,6 @@ async def test_members_compare_both_states(raft_cluster):
         member.node.machine.own.total -= 1
 
 
-@pytest.mark.slow
 async def test_a_running_store_gains_a_machine_one_member_at_a_time(raft_cluster):
     class Ticking(Bank):
         def __init__(self):
@@ -381,7 +378,6 @@ async def test_a_running_store_gains_a_machine_one_member_at_a_time(raft_cluster
             assert await plain.add("count") == 121
 
 
-@pytest.mark.slow
 async def test_a_store_with_a_compacted_log_gains_a_machine_without_snapshots(raft_cluster):
     snapshots = trio_raft.Snapshots(threshold_entries=50, trailing_entries=10, pinned_entries=10)
     settings = attrs.evolve(SETTINGS, snapshots=snapshots)
@@ -406,7 +402,6 @@ async def test_a_store_with_a_compacted_log_gains_a_machine_without_snapshots(ra
         assert all(0 < node.statistics().snapshots.index < 140 for node in cluster.nodes.values())
 
 
-@pytest.mark.slow
 async def test_a_new_class_of_commands_waits_for_all_members(raft_cluster):
     earlier, later = echo_of(Deposit), echo_of(Deposit | Hold)
     async with raft_cluster(lambda: StoreMachine(earlier()), SETTINGS, size=3) as cluster:
@@ -442,7 +437,6 @@ async def read(place, machine):
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
-@pytest.mark.slow
 async def test_a_directory_gains_a_machine_and_then_needs_it(tmp_path, snapshot):
     await fill(tmp_path, None, snapshot=snapshot)
     assert await read(tmp_path, Bank()) == ("kept", 0)
@@ -453,7 +447,6 @@ async def test_a_directory_gains_a_machine_and_then_needs_it(tmp_path, snapshot)
     assert await read(tmp_path, Bank()) == ("kept", 5)
 
 
-@pytest.mark.slow
 async def test_a_machine_without_restore_starts_only_from_a_snapshot_without_its_state(tmp_path):
     await fill(tmp_path, None, snapshot=True)
     await fill(tmp_path, BankWithoutSnapshots(), snapshot=False)
@@ -473,7 +466,6 @@ async def test_the_stored_bytes(tmp_path):
     assert any(command in path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
 
 
-@pytest.mark.slow
 async def test_the_own_machine_has_its_own_state_version(tmp_path):
     versions = []
 
@@ -495,7 +487,6 @@ async def test_the_own_machine_has_its_own_state_version(tmp_path):
 
 
 @pytest.mark.parametrize("state", [None, b"", b"[5, [], []]"])
-@pytest.mark.slow
 async def test_the_directory_of_the_machine_alone_is_refused(tmp_path, held_address, state):
     class Alone(Bank):
         def snapshot(self):

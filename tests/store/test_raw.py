@@ -6,7 +6,7 @@ import msgpack
 import pytest
 import trio
 
-from tests.store.driving import LARGE, SETTINGS, Driver, commit, one_store, put
+from tests.store.driving import LARGE, MEDIUM, SETTINGS, Driver, commit, one_store, put
 from trio_raft import NoLeader
 from trio_raft.store import (
     HistoryGone,
@@ -121,7 +121,11 @@ async def test_large_values_are_bounded_in_a_read_and_in_the_history(raft_cluste
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", [Read("a"), Read("a", limit=-1), Read("big")], ids=["small", "refused", "large"])
+@pytest.mark.parametrize(
+    "first",
+    [pytest.param(Read("a"), marks=pytest.mark.soak), Read("a", limit=-1), Read("big")],
+    ids=["small", "refused", "large"],
+)
 async def test_reads_that_begin_together_each_get_their_own_outcome(raft_cluster, first):
     async def outcome_of(read):
         try:
@@ -132,7 +136,7 @@ async def test_reads_that_begin_together_each_get_their_own_outcome(raft_cluster
     async def note(place):
         together[place] = await outcome_of(reads[place])
 
-    async with one_store(raft_cluster, LARGE) as store:
+    async with one_store(raft_cluster, MEDIUM) as store:
         raw, together = RawStore(store), {}
         await store.commit([Put("a", 1), Put("b", 2), Put("big", bytes(1 << 20))])
         reads = [first] * 3 + [Read("b"), Read("big"), Read("absent"), Read(5), Read("a", "c", values=False)] * 3

@@ -103,7 +103,7 @@ async def test_requeue_gives_a_failed_or_delayed_job_all_its_attempts_now(raft_c
 @pytest.mark.parametrize(
     ("repair", "held_for"),
     extent(
-        [("end_lock", 150), ("requeue_job", 0), ("delete_job", 30)],
+        [("end_lock", 30), ("requeue_job", 0), ("delete_job", 30)],
         [*product(["end_lock", "requeue_job", "delete_job"], [0, 30, 150])],
     ),
 )

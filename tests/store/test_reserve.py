@@ -13,7 +13,7 @@ from tests.store.limited import SETTINGS, limited_client
 from tests.store.recount import check_usage
 from tests.store.test_worker_commands import outcome_of, parsed, work
 from tests.support import outcomes
-from tests.support.extent import seeds
+from tests.support.extent import extent, seeds
 from tests.support.status import problem, until_status
 from trio_raft import PermissionDenied
 from trio_raft.store import InvalidArgument, NamespaceUsage, StoreFull, StoreMachine, use_store
@@ -171,6 +171,7 @@ def test_a_worker_gets_its_jobs_beside_a_namespace_that_has_all_leases():
     assert [(result[0], len(parsed(result)[2])) for result in results] == [(0, 3), (1, 0)]
 
 
+@pytest.mark.slow
 def test_the_figures_name_the_largest_of_10_000_namespaces():
     driver = Driver()
     for first in range(0, 10_000, 1000):
@@ -243,7 +244,8 @@ def random_command(draw, latest_format):
     return draw.choice(commands)
 
 
-@pytest.mark.parametrize("seed", seeds(2, 200))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(1, 200))
 def test_the_tallies_agree_with_a_recount_and_a_restored_machine_does_the_same(seed, monkeypatch):
     """In each format, and mostly at the limits."""
     set_limits(monkeypatch, 11)
@@ -282,6 +284,7 @@ async def fill_quota(store, prefix=""):
             await store.put(f"{prefix}{number}", bytes(2000))
 
 
+@pytest.mark.slow
 async def test_a_store_without_namespaces_keeps_its_format_and_its_quota(raft_cluster):
     """The prefix may be a secret, so the status lacks it."""
     async with raft_cluster(StoreMachine, SETTINGS) as cluster, client_store(cluster) as store:
@@ -335,14 +338,14 @@ async def test_a_member_tries_again_while_another_refuses_the_switch(raft_cluste
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_limited", [True, False])
+@pytest.mark.parametrize("is_limited", [True, pytest.param(False, marks=pytest.mark.soak)])
 async def test_the_status_names_a_stopped_program_that_has_all_numbered_leases(raft_cluster, is_limited):
     """It has no key, so only its own writes can have told the store its name."""
 
     def client_for(name):
         return limited_client(cluster, name) if is_limited else cluster.open_client()
 
-    async with raft_cluster(StoreMachine, SETTINGS) as cluster:
+    async with raft_cluster(StoreMachine, SETTINGS, size=extent(1, 3)) as cluster:
         async with client_for("web") as client, use_store(client, namespace="web") as web:
             with pytest.raises(StoreFull):
                 for _ in range(MOST + 1):

@@ -122,7 +122,7 @@ def logged(caplog, words):
     return [record.levelname for record in caplog.records if words in record.getMessage()]
 
 
-@pytest.mark.parametrize("how", ["restore", "recover"])
+@pytest.mark.parametrize("how", ["restore", pytest.param("recover", marks=pytest.mark.soak)])
 async def test_application_resumes(autojump_clock, open_site, caplog, how):
     """On one member, and on those that join it (O5)."""
     reports, mails = [], []
@@ -173,7 +173,7 @@ async def test_application_resumes(autojump_clock, open_site, caplog, how):
     assert not logged(caplog, "restart this program")
 
 
-@pytest.mark.parametrize("rule", [{"every": 60}, {"cron": "* * * * *"}])
+@pytest.mark.parametrize("rule", [pytest.param({"every": 60}, marks=pytest.mark.soak), {"cron": "* * * * *"}])
 async def test_a_singleton_remembers_a_run_that_the_backup_lacks(autojump_clock, open_site, rule):
     async def report(lock):
         dues.append(lock.due)
@@ -477,7 +477,7 @@ async def test_no_integer_revision_comes_again(autojump_clock, open_site, how):
                     await raw.changes("k", since=lost[0] + 1)
 
 
-@pytest.mark.parametrize("how", ["restore", "recover"])
+@pytest.mark.parametrize("how", ["restore", pytest.param("recover", marks=pytest.mark.soak)])
 @pytest.mark.parametrize("has_jumped", [False, True])
 async def test_integer_revisions_fit_lua_unless_they_jumped(autojump_clock, open_site, monkeypatch, how, has_jumped):
     """Also if a key expires before the first write, and through elections.  Native revisions keep their order."""
@@ -512,7 +512,7 @@ async def test_integer_revisions_fit_lua_unless_they_jumped(autojump_clock, open
     assert (revisions[-1][1] > 10**14) == has_jumped
 
 
-async def test_limited_client_writes_again_if_its_session_began_beyond_the_recovered_log(open_site):
+async def test_limited_client_writes_again_if_its_session_began_beyond_the_recovered_log(autojump_clock, open_site):
     async with open_site() as site:
         site.network.has_certificates = True
         site.network.certificates |= {"other": "client", "app": Rights("shop", may_write=True).uri}

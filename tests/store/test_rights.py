@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from tests.store import limited
+from tests.store.driving import in_turn
 from tests.store.limited import (
     COMMANDS,
     QUERIES,
@@ -33,6 +34,8 @@ from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format import namespaces, operations, own
 from trio_raft.store._format.namespaces import OF_WHOLE_STORE, RULES
 from trio_raft.store._format.operations import AFTER_ALL_KEYS, Compare, Erase, Read, Transaction, pack_operation
+
+pytestmark = pytest.mark.slow
 
 HARMLESS = {
     # Data, times, limits and choices, which mean the same in every class that has them
@@ -125,7 +128,12 @@ def ask(client, call):
     return client.propose(call) if type(call) in COMMANDS else client.query(call)
 
 
-@pytest.fixture(params=["leader", "follower"])
+def pytest_generate_tests(metafunc):
+    if "shared" in metafunc.fixturenames:
+        metafunc.parametrize("shared", in_turn(metafunc.function, ["leader", "follower"]), indirect=True)
+
+
+@pytest.fixture
 def shared(raft_cluster, request):
     """A cluster in which ``vault`` has something of every kind, the member to use, and the ids of the vault's jobs."""
 

@@ -103,7 +103,7 @@ def waiting(driver):
     return {name for name in NAMES if outcome_of(driver.machine.query, v3.StoreDueV3(name)) is NotYet}
 
 
-@pytest.mark.parametrize("seed", seeds(4, 100))
+@pytest.mark.parametrize("seed", seeds(1, 100))
 def test_random_commands_keep_the_table_sound(seed, monkeypatch):
     """The twin is restored from a snapshot now and then."""
     monkeypatch.setattr(schedules, "MOST_SCHEDULES", MOST)

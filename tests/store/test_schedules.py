@@ -23,6 +23,8 @@ from trio_raft.sync import connect_store
 from trio_raft.testing import ClusterSettings, Latency, MemoryStore
 from trio_raft.testing._store import server
 
+pytestmark = pytest.mark.slow
+
 NOON = datetime(2027, 1, 4, 12, tzinfo=UTC)
 
 
@@ -115,8 +117,7 @@ def test_deleting_the_key_starts_a_run_and_a_new_period(memory):
     assert hours(runs) == [0, 6, 30]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("period", [1, 3])
+@pytest.mark.parametrize("period", [pytest.param(1, marks=pytest.mark.soak), 3])
 async def test_delays_do_not_add_up(raft_cluster, period):
     sample, settings = Runs(0.2), ClusterSettings(max_clients=10, link=Latency(0.01), disk=Latency(0.005))
     async with raft_cluster(StoreMachine, settings) as cluster, client_store(cluster) as store:
@@ -168,7 +169,6 @@ def test_a_suspended_machine_catches_up(memory):
 # ---------------------------------------------------------------------------------------- a claim without a call
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rule", [{"every": 60}, {"cron": "* * * * *"}])
 async def test_a_claim_whose_answer_is_lost_in_an_outage_is_given_back(raft_cluster, rule):
     report, is_cut = Runs(), trio.Event()
@@ -313,8 +313,14 @@ def test_a_run_by_hand_after_a_failure_is_for_the_same_instant(memory):
     assert hours(runs) == [11, 11, 26]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe"])
+@pytest.mark.parametrize(
+    "zone",
+    [
+        "Europe/Berlin",
+        pytest.param("America/New_York", marks=pytest.mark.soak),
+        pytest.param("Australia/Lord_Howe", marks=pytest.mark.soak),
+    ],
+)
 def test_a_year_of_nights_has_one_run_each(memory, zone):
     live(memory, "365d", runs := [], cron="30 2 * * *", zone=zone)
     times = [lock.due for lock in runs]
@@ -324,10 +330,13 @@ def test_a_year_of_nights_has_one_run_each(memory, zone):
     assert (len(times), unusual, times[0].tzinfo) == (365, gaps.get(zone, []), ZoneInfo(zone))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zone", "days"),
-    [("Europe/Berlin", (82, 299)), ("America/New_York", (68, 306)), ("Australia/Lord_Howe", (89, 271))],
+    [
+        pytest.param("Europe/Berlin", (82, 299), marks=pytest.mark.soak),
+        pytest.param("America/New_York", (68, 306), marks=pytest.mark.soak),
+        ("Australia/Lord_Howe", (89, 271)),
+    ],
 )
 @pytest.mark.parametrize("quarter", extent([None], range(4)))
 def test_quarters_of_an_hour_go_through_the_changes_of_the_clock(memory, zone, days, quarter):

@@ -47,7 +47,7 @@ def test_seed_keeps_the_promises(seed):
     assert counts["runs of cron"] + counts["runs of every"]
 
 
-@pytest.mark.parametrize("seed", [2, 3])
+@pytest.mark.parametrize("seed", [pytest.param(2, marks=pytest.mark.soak), 3])
 def test_seed_repeats_its_run(seed):
     assert run_seed(seed) == run_seed(seed)
 

@@ -10,6 +10,8 @@ from trio_raft.store import Push, Put, StoreMachine, use_store
 from trio_raft.store.raw import RawStore, Read
 from trio_raft.testing import ClusterSettings, Latency
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = ClusterSettings(snapshots=Snapshots(), heals=False)
 
 

@@ -11,8 +11,11 @@ import trio_raft.store
 from tests.store.driving import one_store, two_stores
 from tests.store.styles import PATIENCE
 from tests.store.test_background import Runs
+from tests.support.extent import extent
 from trio_raft.testing._store import settling
 from trio_raft.testing._store.from_trio import TrioPortal
+
+pytestmark = pytest.mark.slow
 
 
 class CleansUp:
@@ -100,7 +103,7 @@ async def test_stopping_a_worker_takes_as_many_steps_among_many(raft_cluster):
         return steps.count / workers
 
     async with one_store(raft_cluster) as store:
-        assert await steps_for_each(80) < 1.2 * await steps_for_each(10)
+        assert await steps_for_each(extent(40, 80)) < 1.2 * await steps_for_each(10)
 
 
 # ---------------------------------------------------------------------------------------- the fixture

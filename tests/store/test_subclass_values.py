@@ -13,6 +13,7 @@ import attrs
 import pydantic
 import pytest
 
+from tests.support.extent import extent
 from trio_raft.store import InvalidArgument, Push, Put
 from trio_raft.store._client.values import pack
 from trio_raft.testing import MemoryStore
@@ -138,7 +139,9 @@ def test_what_would_lose_data_is_refused_with_its_place(value, problem):
             pack(record, "k")
 
 
-def test_the_limits_apply_to_subclasses():
+def test_the_limits_apply_to_subclasses(monkeypatch):
+    # The cycle is followed until it has so many bytes.
+    monkeypatch.setattr("trio_raft.store._client.values.VALUE_BYTES", extent(16 << 10, 1 << 20))
     cycle = defaultdict(list)
     cycle["a"] = cycle["b"] = cycle
     huge = Safe("x" * (2 << 20))

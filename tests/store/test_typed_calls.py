@@ -11,10 +11,13 @@ import trio
 from tests.store.driving import one_store
 from tests.store.styles import PATIENCE, in_every_style
 from tests.store.test_behaviour import address, name, store, variant, variants  # noqa: F401
+from tests.support.warm_starts import warmly
 from trio_raft import ConfigurationError, Snapshots, Timeouts, sync
 from trio_raft.store import Add, Conflict, InvalidArgument, Push, Put
 
 # ruff: noqa: F811
+
+pytestmark = pytest.mark.usefixtures("awaited_releases")
 
 
 @dataclass
@@ -96,7 +99,7 @@ def test_the_shell_shows_and_writes_json(address, name):
         command = [sys.executable, "-m", "trio_raft", *arguments, "--address", address, "--timeout", str(PATIENCE)]
         return subprocess.run(command, capture_output=True, text=True, check=True, timeout=120).stdout
 
-    with sync.connect_store(address) as store:
+    with warmly(), sync.connect_store(address) as store:
         store.put(name, Mail("ann"))
         assert shell("get", name) == '{"to": "ann", "due": "2030-01-02"}\n'
         shell("put", name, '{"to": "bob", "due": "2031-02-03"}', "--type", "json")

@@ -15,6 +15,7 @@ from tests.store.promises import BrokenPromise, check_promises
 from tests.store.restores import restores
 from tests.store.simulated import FAULTS, run_faults, run_restores, simulate
 from tests.store.workload import ENDED
+from tests.support.extent import SOAK
 from trio_raft._client.link import Link
 from trio_raft._client.members import Members
 from trio_raft._server.core.standing import Standing
@@ -51,13 +52,14 @@ def test_promises_hold_under_faults() -> None:
 
 def test_seed_keeps_the_promises_and_repeats_its_run() -> None:
     """Members and clients fail at random.  The random ids of leases decide nothing."""
-    notes, problems, faults = first = run(simulate, 6, seed=6)
+    has_scenes = SOAK  # The gate has each of them as a part.
+    notes, problems, faults = first = run(simulate, 6, has_scenes, seed=6)
     counts = check_promises(notes, problems)
     assert counts["applied without an answer"]
     assert counts["lease lost"]
     assert any(name.startswith("fault: client") for name in faults)
     assert any(name.removeprefix("fault: ") in FAULTS for name in faults)
-    assert run(simulate, 6, seed=6) == first
+    assert run(simulate, 6, has_scenes, seed=6) == first
 
 
 @pytest.mark.soak

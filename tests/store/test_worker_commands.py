@@ -205,7 +205,7 @@ class RandomRun:
 
 @pytest.mark.parametrize("format_4_from", [None, 100])
 @pytest.mark.parametrize("most_leases", [leases.MOST_LEASES, 12])
-@pytest.mark.parametrize("seed", seeds(2, 100))
+@pytest.mark.parametrize("seed", seeds(1, 100))
 def test_restored_machine_does_the_same_and_no_job_is_lost(seed, most_leases, format_4_from, monkeypatch):
     """No job has two holders or changes its queue, no waiter is passed over, and a refusal changes nothing (X11)."""
     monkeypatch.setattr(leases, "MOST_LEASES", most_leases)

@@ -9,9 +9,11 @@ import trio
 from tests.store.driving import SETTINGS, client_store, one_store, two_stores
 from tests.store.test_background import Runs, lines
 from tests.store.test_memory_store import impatient  # noqa: F401
-from tests.store.test_workers import either_format  # noqa: F401
+from tests.store.test_workers import either_format, pytest_generate_tests  # noqa: F401
 from trio_raft import Timeouts
 from trio_raft.store import Push, StoreMachine
+
+pytestmark = pytest.mark.slow
 
 
 class Deaf:
@@ -47,7 +49,9 @@ async def cut_off(cluster, seconds):
 
 
 @pytest.mark.usefixtures("either_format")
-@pytest.mark.parametrize(("time_limit", "freed_at"), [(None, 30), (100, 30), (20, 21)])
+@pytest.mark.parametrize(
+    ("time_limit", "freed_at"), [(None, 30), pytest.param(100, 30, marks=pytest.mark.soak), (20, 21)]
+)
 async def test_a_call_that_lost_its_lease_keeps_its_place(raft_cluster, time_limit, freed_at):
     async with two_stores(raft_cluster) as (cluster, store, other):
         await other.commit([Push("exports", ["long", 30]), Push("exports", ["next", 0])])
@@ -240,10 +244,14 @@ async def kill_with_jobs(cluster, web, count):
             cluster.partition(["old"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("killed", "mail_seconds", "has_video", "longest_pause"),
-    [(1, 1e6, False, 60), (1, 1e6, True, 120), (12, 0.1, True, 62), (12, 50, False, 120)],
+    [
+        pytest.param(1, 1e6, False, 60, marks=pytest.mark.soak),
+        (1, 1e6, True, 120),
+        (12, 0.1, True, 62),
+        pytest.param(12, 50, False, 120, marks=pytest.mark.soak),
+    ],
 )
 async def test_the_jobs_of_a_death_hold_up_others_for_two_minutes_in_all(
     raft_cluster, killed, mail_seconds, has_video, longest_pause

@@ -15,7 +15,7 @@ import attrs
 import pytest
 import trio
 
-from tests.store.driving import SETTINGS, client_store, one_store, two_stores
+from tests.store.driving import SETTINGS, client_store, in_turn, one_store, two_stores
 from tests.store.test_background import Runs, jobs, lines
 from tests.support.extent import extent
 from trio_raft import aio, sync
@@ -25,6 +25,8 @@ from trio_raft.store._client.calls import Calls
 from trio_raft.store._errors import UpgradeNeeded
 from trio_raft.store._format import commands_v3 as v3
 from trio_raft.testing import MemoryStore
+
+pytestmark = pytest.mark.slow
 
 
 def on_work(monkeypatch, around):
@@ -39,7 +41,14 @@ def on_work(monkeypatch, around):
     monkeypatch.setattr(Calls, "propose", propose)
 
 
-@pytest.fixture(params=["party", "takers"])
+def pytest_generate_tests(metafunc):
+    """In the gate, only some tests run with takers, too."""
+    if "either_format" in metafunc.fixturenames:
+        formats = {"party", *in_turn(metafunc.function, ["party", "takers"])}
+        metafunc.parametrize("either_format", sorted(formats), indirect=True)
+
+
+@pytest.fixture
 def either_format(request, monkeypatch):
     """With takers, a member runs 0.4.0."""
 
@@ -198,7 +207,6 @@ async def test_the_keys_of_a_job_end_with_it(raft_cluster):
 
 
 @pytest.mark.parametrize("attempts", [1, 3])
-@pytest.mark.slow
 async def test_a_job_that_kills_its_process_fails_alone(raft_cluster, attempts):
     """One process serves two queues, so the next one has all the jobs again."""
 
@@ -279,7 +287,6 @@ def test_abandoned_threads_are_bounded(raft_store, monkeypatch, caplog):
     assert (done[2], raft_store.queue_length("mail/failed")) == (2, 2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("repair", "calls"), [("delete_job", [1, 2]), ("requeue_job", [1, 1, 2])])
 def test_an_operator_frees_the_place_of_a_thread_that_hangs(raft_store, monkeypatch, repair, calls):
     def function(job):
