@@ -1,11 +1,12 @@
 """The lock service in a simulation: the complete web application on three servers, and clients that ask any of them.
 
-Fifty times, a server is killed, paused or cut off from the others, or its clock is wrong. Nothing uses sockets or waits
-in real time. A seed decides what happens::
+Again and again, a server is killed, paused or cut off from the others, or its clock is wrong. Nothing uses sockets or
+waits in real time. A seed decides what happens::
 
     pytest examples/test_lock_service.py --raft-seed 1
 """
 
+import os
 import re
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,6 +18,8 @@ import trio
 
 import trio_raft.testing
 from lock_service import Locks, web_application
+
+FAULTS = 50 if os.environ.get("SOAK") == "1" else 12
 
 
 class Printer:
@@ -79,9 +82,12 @@ async def test_locks_and_jobs_exclude_each_other(
         servers = [f"http://{node_id}" for node_id in cluster.ids]
         for owner in ("ann", "bob", "eve"):
             nursery.start_soon(use_printer, owner, printer, http, servers, random, cluster.clock.wall_time)
-        for _ in range(50):
+        for number in range(FAULTS):
             victim = random.choice(cluster.ids)
             fault = random.choice(["kill", "pause", "partition", "wrong clock"])
+            if number % 3 == 1:  # Or by chance, the leader's job might hardly move.
+                victim = (await cluster.wait_leader()).node_id
+                fault = "kill"
             if fault == "kill":
                 await cluster.kill(victim)
             elif fault == "pause":
@@ -101,5 +107,5 @@ async def test_locks_and_jobs_exclude_each_other(
     reader = Printer()
     for token, node_id in jobs_in(capsys.readouterr().out):
         assert reader.accepts(token, node_id), f"{node_id} went on with an old job"
-    assert printer.turns > 50
+    assert printer.turns > FAULTS
     assert reader.turns > 3

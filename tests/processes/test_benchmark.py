@@ -74,7 +74,9 @@ def few_keys_and_turns(monkeypatch):
 
     async def fill_and_warm_up(client, plan, real=store.fill_and_warm_up):
         # The client then chooses among so many keys.
-        await client.child.ask(do="fill", count=FEW_KEYS, ttl=None, command_bytes=1, within=TIMEOUT_SECONDS)
+        await client.child.ask(
+            do="fill", count=FEW_KEYS, ttl=None, command_bytes=plan.command_bytes, within=TIMEOUT_SECONDS
+        )
         await real(client, plan)
 
     if SOAK:

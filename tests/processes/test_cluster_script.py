@@ -28,6 +28,7 @@ from tests.processes.programs import (
     start_program,
     wait_until_no_process_names,
 )
+from tests.support.extent import extent
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
@@ -40,6 +41,7 @@ LAST_DRAWN = 3000
 # ------------------------------------------------------------------------------------------- scripts
 
 
+@pytest.mark.soak
 async def test_writes_on_any_node() -> None:
     """Writes go to random nodes while leaders are killed and paused: each is applied once, and none is unknown (C3)."""
     # A node refuses a write when an election takes longer than two election timeouts.
@@ -74,8 +76,9 @@ async def test_script_kill_and_pause() -> None:
 
 async def test_script_transfer() -> None:
     """A leader that hands over loses no write, and every write has an outcome (T1).  Also tests ``--thread``."""
+    options = ("--thread", *extent(["--clients=any"], []))  # The soak has its own test of these clients.
     script = "write 100; transfer; write 100; transfer follower; write 100; verify"
-    ended = await run_program(CLUSTER, STEADY, "--thread", "--json", "--script", script)
+    ended = await run_program(CLUSTER, STEADY, *options, "--json", "--script", script)
     found = ended.last_json
     assert ended.status == 0, ended
     assert (found["acknowledged"], found["unknown"], found["lost"], found["identical"]) == (300, 0, 0, True)

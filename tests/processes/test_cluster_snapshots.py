@@ -56,6 +56,7 @@ async def test_script_snapshot_after_every_entry() -> None:
     assert min(found["first_index"].values()) > 100
 
 
+@pytest.mark.soak
 async def test_script_restart_from_own_snapshot() -> None:
     """A killed node restarts from its own snapshot, applies the later entries once, and is sent no snapshot (S8)."""
     script = "write 50; snapshot; write 5; kill leader; restart; write 5; verify"

@@ -1,6 +1,7 @@
 """The commands for a running cluster and their socket, with real nodes and the commands in this process."""
 
 import errno
+import functools
 import json
 import os
 import shutil
@@ -18,6 +19,7 @@ import trio
 
 import trio_raft
 from tests.support.ports import held_ports
+from trio_raft import __main__ as command_line
 from trio_raft.__main__ import main
 from trio_raft._cli.cluster import backup
 from trio_raft._cli.cluster import commands as cluster_commands
@@ -28,6 +30,9 @@ from trio_raft.events import CommandsUnavailable, DigestFailed, LogWayChosen
 PATIENCE = 30
 ESCAPE = "\x1b[2J\n"
 NOBODY = 12345
+
+shared_parser = functools.cache(command_line._parser)
+"""Building it takes longer than most commands."""
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
 
@@ -141,6 +146,7 @@ def bench(tmp_path, capsys, monkeypatch):
     # Only the main thread may set signals.
     monkeypatch.setattr(cluster_commands, "signal", None)
     monkeypatch.setattr(cluster_commands, "ignore_sigpipe", lambda: None)
+    monkeypatch.setattr(command_line, "_parser", shared_parser)
     with held_ports(4) as ports:
         yield Bench(tmp_path, ports, capsys)
 

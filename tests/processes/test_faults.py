@@ -101,7 +101,9 @@ def why_no_strace() -> str:
     """Why strace cannot be used; empty if it can."""
     if shutil.which("strace") is None:
         return "strace is not installed"
-    done = subprocess.run(["strace", "-f", "-o", "/dev/null", "true"], check=False, capture_output=True)
+    done = subprocess.run(
+        ["strace", "-f", "--seccomp-bpf", "-o", "/dev/null", "true"], check=False, capture_output=True
+    )
     return "" if done.returncode == 0 else f"strace may not trace here: {done.stderr.decode().strip()}"
 
 
@@ -112,7 +114,7 @@ async def durable_writes_of(directory: Path, writes: int) -> tuple[int, int]:
     directory.mkdir()
     trace = directory / "trace"
     async with run_child_nodes(directory, size=1) as children:
-        strace = ["strace", "-f", "-y", "-e", "trace=pwritev2,fdatasync", "-o", str(trace)]
+        strace = ["strace", "-f", "--seccomp-bpf", "-y", "-e", "trace=pwritev2,fdatasync", "-o", str(trace)]
         process = await children.start("n1", "--writes", str(writes), wrapper=strace)
         await children.until(lambda: children.said("n1", "wrote"))
         [wrote] = children.said("n1", "wrote")

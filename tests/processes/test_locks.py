@@ -120,6 +120,7 @@ async def test_locks_and_jobs_exclude_each_other(tmp_path: Path, request: pytest
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.soak
 async def test_locks_on_hosts_that_are_cut_off(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """The same holds on three hosts, which are also cut off from each other, though not from the clients (C2, Q5)."""
     options, addresses = request.config.option, ("10.0.0.1", "10.0.0.2", "10.0.0.3")
@@ -140,7 +141,7 @@ async def test_locks_on_hosts_that_are_cut_off(tmp_path: Path, request: pytest.F
 
         async with trio.open_nursery() as nursery, httpx2.AsyncClient(mounts=sockets, trust_env=False) as http:
             servers = LockServers(nursery, run)
-            faults = [*islice(cycle((cut_off, servers.kill, servers.pause)), extent(1, options.lock_faults))]
+            faults = [*islice(cycle((cut_off, servers.kill, servers.pause)), options.lock_faults)]
             urls = [f"http://{node_id}" for node_id in NODES]
             await check_exclusion(servers, http, urls, faults, random.Random(options.schedule_seed))
             nursery.cancel_scope.cancel()

@@ -32,6 +32,7 @@ pytestmark = [pytest.mark.usefixtures("warm_starts"), pytest.mark.xdist_group("c
 SCREENSHOTS = os.environ.get("PAGE_SCREENSHOTS")
 ALL_VIEWS = [(WIDE, "light"), (NARROW, "dark")]
 VIEWS = ALL_VIEWS if SCREENSHOTS else extent(ALL_VIEWS[1:], ALL_VIEWS)
+WIDTHS = [width for width, _ in VIEWS]
 IDS = ("n1", "n2", "n3")
 
 WRITER = """
@@ -262,7 +263,7 @@ def test_markup_stays_text(tab):
     tab.check(tab.URL)
 
 
-@pytest.mark.parametrize("width", [WIDE, NARROW])
+@pytest.mark.parametrize("width", WIDTHS)
 def test_figures_fit_and_stay_text(tab, width):
     def figure(name, value, limit=None, **fields):
         return {"name": name, "value": value, "limit": limit, "meaning": "<b>", "is_full": False, **fields}
@@ -280,7 +281,7 @@ def test_figures_fit_and_stay_text(tab, width):
     photograph(tab, "figures")
 
 
-@pytest.mark.parametrize("width", [WIDE, NARROW])
+@pytest.mark.parametrize("width", WIDTHS)
 def test_parts_of_namespaces_fit_and_stay_text(tab, width):
     markup = '<img src="x" class="injected">'
     shares = [[markup, 900], ["", 50], *([f"{number:w>63}", 1] for number in range(18))]

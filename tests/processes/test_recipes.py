@@ -54,7 +54,7 @@ def send(job, send=send):
 """
 
 
-@pytest.mark.parametrize("option", ["", "--preload"])
+@pytest.mark.parametrize("option", [pytest.param("", marks=pytest.mark.soak), "--preload"])
 def test_gunicorn(terminals, option):
     """A job that runs during a reload, or during a stop, is finished."""
     [command], store = save(terminals, "Flask under gunicorn"), terminals.store

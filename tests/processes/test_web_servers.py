@@ -69,7 +69,7 @@ async def web_server(command, log, seconds=TIMEOUT_SECONDS, **variables):
 @pytest.mark.parametrize(
     ("command", "workers"),
     [
-        (f"{UVICORN} --factory tests.processes.web_apps:on_asyncio", 1),
+        pytest.param(f"{UVICORN} --factory tests.processes.web_apps:on_asyncio", 1, marks=pytest.mark.soak),
         (f"{GUNICORN} tests.processes.web_apps:blocking()", WORKERS),
     ],
     ids=["uvicorn", "gunicorn"],

@@ -15,7 +15,9 @@ and not under ``make soak``.
 
 import atexit
 import ctypes
+import functools
 import gc
+import gettext
 import importlib
 import inspect
 import io
@@ -31,7 +33,6 @@ import threading
 import types
 import warnings
 from contextlib import contextmanager, nullcontext, suppress
-from functools import partial
 from pathlib import Path
 
 from tests.support.extent import SOAK
@@ -270,6 +271,7 @@ def _prepare(packages):
     codecs.commands.prepare_decoding()
     codecs.questions.prepare_decoding()
     Vocabulary.of(declared_command_type(StoreMachine))
+    gettext.find = functools.cache(gettext.find)  # argparse looks for a translation of each of its texts.
     gc.freeze()
 
 
@@ -312,7 +314,7 @@ def _fork_keepers_child(process, *arguments):
     call["preexec_fn"]()
     code, *words = call["args"][call["args"].index("-c") + 1 :]
     sys.argv = ["-c", *words]
-    _exit_after(partial(_run_as_main, code))
+    _exit_after(functools.partial(_run_as_main, code))
 
 
 def _run_as_main(code, **names):
