@@ -99,7 +99,6 @@ def one_member(monkeypatch):
 
     if not SOAK:
         monkeypatch.setattr(System, "start", start)
-        monkeypatch.setattr(store_steady, "MEMBERS", ("n1",))
 
 
 @pytest.fixture
@@ -302,6 +301,9 @@ async def test_measurements_of_the_store(one_member, shared_clusters, table):
     assert all(row["ours"] > 0 for row in rows)
     assert [row["beside"] for row in rows if row["figure"]] == ["10 waiters"]
 
+
+@pytest.mark.usefixtures("warm_starts")
+async def test_store_steady(table):
     [row] = await table("store-steady", "--minutes=0.01")
     assert all(row[size] > 10 for size in store_steady.SIZES)
     assert row["history_full"] == "no"

@@ -52,12 +52,14 @@ class Operator(Shell):
         assert status == 0, (out, errors)
         return json.loads(out)
 
-    def wait_status(self, name, wanted):
+    def wait_status(self, name, wanted, condition=bool):
         ends = time.monotonic() + PATIENCE
-        while (found := self.call("status", "-d", name, "--json"))[0] != wanted:
-            assert time.monotonic() < ends, found
+        while True:
+            status, out, errors = self.call("status", "-d", name, "--json")
+            if status == wanted and condition(json.loads(out)):
+                return json.loads(out)
+            assert time.monotonic() < ends, (status, out, errors)
             time.sleep(COMMAND_POLL_SECONDS)
-        return json.loads(found[1])
 
     @contextmanager
     def writing(self):
@@ -102,7 +104,8 @@ def test_replace_a_dead_member_under_writes(shell):
     servers = shell.cluster("n1", "n2", "n3")
     with shell.writing() as keys:
         servers["n3"].kill()
-        status = shell.wait_status("n1", 3)
+        # A busy machine can degrade the cluster in other ways first.
+        status = shell.wait_status("n1", 3, lambda status: roles(status)["n3"] == "unreachable")
         assert (status["tolerates"], roles(status)["n3"]) == (0, "unreachable")
         assert b"not a quorum. First repair, replace or remove n3" in shell.run(
             "member", "remove", "n2", "-d", "n1", status=1
