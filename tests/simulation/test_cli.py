@@ -428,7 +428,7 @@ def test_mutants_with_a_closed_pipe() -> None:
 @pytest.mark.processes
 def test_replay_with_a_closed_pipe() -> None:
     """If the reader closes the pipe, ``replay`` ends without a traceback."""
-    command = [sys.executable, "-m", "trio_raft.testing", "replay", "7", "--seconds", "5", "--size", "3"]
+    command = [sys.executable, "-m", "trio_raft.testing", "replay", "7", *SMALL]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         assert "plan seed 7" in process.stdout.readline()

@@ -39,7 +39,7 @@ def test_seed(seed: int) -> None:
 
 def test_seed_repeats_itself_in_every_process() -> None:
     """One seed gives the same trace in processes with different hash seeds."""
-    seeds = range(100, extent(101, 102))
+    seeds = extent(range(104, 105), range(100, 102))
     first, second = (hashes_of_a_process(seeds, hash_seed=hash_seed) for hash_seed in ("1", "2"))
     assert first == second
     assert first == {
@@ -174,7 +174,7 @@ def test_former_leader_is_elected_again() -> None:
 def test_follower_is_overtaken_by_a_snapshot() -> None:
     """While a follower installs a snapshot, another leader sends it the same entries (N2, S7)."""
     overrides = Overrides(seconds=6.0, size=3, faults=("overtaken",), snapshots=True)
-    for seed in range(1, 20):
+    for seed in range(extent(5, 1), 20):
         report = run_seed(seed, overrides=overrides, trace=True)
         assert report.violation == ""
         if any("installs a snapshot up to" in line for line in report.trace):
