@@ -55,6 +55,7 @@ async def test_change_to_tls(demo: Any, tmp_path: Path) -> None:
         assert any(" over TLS, and knows it by its certificate" in event for event in events), events
 
 
+@pytest.mark.soak
 async def test_change_of_the_authority(demo: Any, tmp_path: Path) -> None:
     """The members change from one authority to another, one step after the other (A1)."""
     old, new, both = tmp_path / "certificates", tmp_path / "new", tmp_path / "both.pem"

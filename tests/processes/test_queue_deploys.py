@@ -1,4 +1,4 @@
-"""Three ``trio-raft serve`` and several workers, all real processes, through deploys, an outage and a failover.
+"""Three ``trio-raft serve`` and eight workers, all real processes, through deploys, an outage and a failover.
 
 A longer test: ``SOAK=1 pytest tests/processes/test_queue_deploys.py -s --queue-jobs 10000 --downstream-seconds 30``.
 """
@@ -16,16 +16,15 @@ import trio
 
 from tests.processes.programs import OWN_SESSION, POLL_SECONDS, ROOT, TIMEOUT_SECONDS, environment
 from tests.processes.queue_worker import QUEUE
-from tests.support.extent import extent
 from tests.support.ports import held_ports
 from trio_raft.store import Push, connect_store
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 SERVERS = ("n1", "n2", "n3")
-WORKERS = tuple(f"{('trio', 'asyncio', 'plain')[number % 3]}-{number}" for number in range(extent(6, 8)))
+WORKERS = tuple(f"{('trio', 'asyncio', 'plain')[number % 3]}-{number}" for number in range(8))
 SIGNALS = (signal.SIGTERM, signal.SIGKILL)
-FIRST_PAUSE_SECONDS, LATER_PAUSE_SECONDS = extent(0.1, 0.5), 3
+FIRST_PAUSE_SECONDS, LATER_PAUSE_SECONDS = 0.5, 3
 """Between restarts.  Without the longer one, starting Python would take most of a busy machine."""
 
 
@@ -137,10 +136,11 @@ async def disturb(processes, store, jobs, outage_seconds):
     await processes.restart(processes.leader(), signal.SIGKILL)
 
 
+@pytest.mark.soak
 async def test_every_job_finishes_once(tmp_path, request):
     """With the default attempts and backoff, no job fails, and the writes with ``finish`` happen once."""
     faulthandler.cancel_dump_traceback_later()  # It may outlast ``faulthandler_timeout``, and each wait has a timeout.
-    jobs = extent(60, request.config.option.queue_jobs)
+    jobs = request.config.option.queue_jobs
     outage_seconds = request.config.option.downstream_seconds
     with held_ports(3) as ports:
         processes = Processes(tmp_path, ports)

@@ -10,7 +10,6 @@ import pytest
 from tests.processes.terminals import open_terminals, until
 from tests.processes.test_supervised_workers import kill_the_leader, progress
 from tests.processes.worker_fixtures import READY
-from tests.support.extent import extent
 from trio_raft.store import Push
 
 pytestmark = [
@@ -18,10 +17,10 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="it finds the processes in /proc"),
 ]
 
-JOBS = extent(72, 2000)
-BAD_OF_EACH_KIND = extent(1, 10)
+JOBS = 2000
+BAD_OF_EACH_KIND = 10
 KINDS = ("converts", "spins", "kills")
-JOB_SECONDS = extent(0.4, 0.02)
+JOB_SECONDS = 0.02
 FLAGS = "--queue mail --processes 2 --grace 1s --time-limit 2s --ttl 5s --backoff 100ms --attempts 2"
 
 
@@ -53,12 +52,13 @@ class Fleet:
             self.workers[place].wait_for(READY)
 
 
-@pytest.mark.parametrize("concurrency", extent([4], [1, 4]))
+@pytest.mark.soak
+@pytest.mark.parametrize("concurrency", [1, 4])
 def test_exactly_the_bad_jobs_fail_and_no_process_is_left(tmp_path, concurrency):
     faulthandler.cancel_dump_traceback_later()  # It may outlast ``faulthandler_timeout``, and each wait has a timeout.
     spacing = JOBS // (len(KINDS) * BAD_OF_EACH_KIND)
     bad = {spacing // 2 + turn * spacing: kind for turn, kind in enumerate(KINDS * BAD_OF_EACH_KIND)}
-    with open_terminals(tmp_path, members=extent(1, 3)) as terminals:
+    with open_terminals(tmp_path, members=3) as terminals:
         store = terminals.store
         fleet = Fleet(terminals, concurrency, ["asyncio", "threads", "trio", "asyncio"])
 
