@@ -13,6 +13,8 @@ import pytest
 from tests.etcd.programs import lift_time_limit, need_modules, plain_environment
 from tests.etcd.servers import our_cluster, real_etcd
 
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
 # Only these use etcd. The other modules test other drivers, and some would dial those drivers' default ports.
 SUITES = ("etcd3gw.tests.test_etcd3gw", "tooz.tests.test_coordination", "tooz.tests.test_partitioner")
 LEFT_OUT = "test_connection_error_bad_host"

@@ -8,6 +8,8 @@ import random
 from collections import Counter
 from contextlib import ExitStack, closing
 
+import pytest
+
 from tests.etcd.random_requests import KEYS, LEASES, LONG_TTL, Requests
 from tests.etcd.servers import our_cluster, real_etcd
 
@@ -57,6 +59,7 @@ transactions that may put and delete one key (``Pair.send``).  What only we refu
 # ---------------------------------------------------------------------------------------------- the comparison
 
 
+@pytest.mark.usefixtures("warm_starts")
 def test_random_requests_get_the_answers_of_etcd(tmp_path, pytestconfig):
     with real_etcd(tmp_path) as etcd, our_cluster(tmp_path) as cluster:
         servers, seen = (etcd, cluster.follower()), Counter()

@@ -331,6 +331,7 @@ async def test_only_what_is_no_browser_may_name_an_upstream_block(site, host, ve
 # ---------------------------------------------------------------------------------------------- bounds
 
 
+@pytest.mark.slow
 async def test_a_new_connection_does_not_wait_for_each_busy_stream(site):
     async def flood(send):
         nonlocal sent

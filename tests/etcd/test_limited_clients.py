@@ -4,7 +4,7 @@ import http.client
 import json
 import ssl
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -12,9 +12,10 @@ from tests.etcd.calling import body_of, keys_of
 from tests.etcd.programs import eventually, need_modules
 from tests.etcd.servers import our_cluster, run_tool, wait_for
 from tests.etcd.test_tooz_outage import tooz_user
+from tests.support.warm_starts import warmly
 from trio_raft.sync import connect_store
 
-pytestmark = pytest.mark.xdist_group("etcd_limited_clients")
+pytestmark = [pytest.mark.xdist_group("etcd_limited_clients"), pytest.mark.usefixtures("warm_starts")]
 
 OWN, FOREIGN = body_of({"key": b"shop/k"}), body_of({"key": b"shop2/k"})
 WRITER = "trio-raft://namespace/shop?access=write"
@@ -40,7 +41,9 @@ UNREADABLE = [
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with our_cluster(tmp_path_factory.mktemp("limited"), 1, tls=True) as cluster:
+    with ExitStack() as stack:
+        with warmly():
+            cluster = stack.enter_context(our_cluster(tmp_path_factory.mktemp("limited"), 1, tls=True))
         yield cluster
 
 

@@ -77,11 +77,16 @@ def replicated(tmp_path):
         yield store, first, second, orders
 
 
-def test_primary_stays_when_the_leader_of_the_store_dies(replicated):
-    """That member stays down for longer than the primary's lease would last without a renewal."""
+def test_primary_outlives_the_leader_of_the_store_and_then_its_replica_takes_over(replicated):
+    """Two stories, which share the cost of starting PostgreSQL."""
+    kill_the_leader_of_the_store(*replicated)
+    kill_the_primary_with_the_leader_of_the_store(*replicated)
+
+
+def kill_the_leader_of_the_store(store, first, second, orders):
+    """The primary stays.  That member stays down for longer than the primary's lease would last without a renewal."""
     from tests.etcd.patroni_nodes import TIMING
 
-    store, first, second, orders = replicated
     started = first.sql(STARTED)
 
     def is_undisturbed():
@@ -100,8 +105,8 @@ def test_primary_stays_when_the_leader_of_the_store_dies(replicated):
     orders.wait_for(second)
 
 
-def test_replica_takes_over_when_the_primary_dies_with_the_leader_of_the_store(replicated):
-    store, first, second, orders = replicated
+def kill_the_primary_with_the_leader_of_the_store(store, first, second, orders):
+    """The replica takes over, and the old primary rejoins."""
     store.leader().kill()
     first.kill()
     killed = time.monotonic()
@@ -122,6 +127,7 @@ def test_replica_takes_over_when_the_primary_dies_with_the_leader_of_the_store(r
     assert not first.is_primary()
 
 
+@pytest.mark.soak
 def test_failsafe_primary_stays_while_all_members_are_down_and_one_starts_empty(tmp_path):
     """If the empty member said that the keys are gone, Patroni would fail to take the lock, and demote."""
     need_modules("patroni", "etcd", "psycopg")
@@ -189,6 +195,7 @@ def test_patroni_notices_no_expiry_of_a_renewed_certificate_and_goes_on_after_a_
             eventually("a primary", node.is_primary)
 
 
+@pytest.mark.soak
 def test_patroni_moves_from_etcd_and_outlives_its_store(tmp_path):
     """Two stories, which share the cost of starting PostgreSQL."""
     need_modules("patroni", "etcd", "psycopg")

@@ -231,6 +231,7 @@ async def test_a_holder_is_answered_while_the_member_cannot_read_its_own_state(r
         assert answer["result"] == {"header": before["header"], "ID": lease, "TTL": "30"}
 
 
+@pytest.mark.slow
 async def test_the_first_grant_and_keepalive_at_a_follower_do_not_wait_for_its_disk(raft_cluster):
     async with raft_cluster(StoreMachine, SETTINGS, size=3) as cluster:
         await cluster.wait_leader()
@@ -298,6 +299,7 @@ async def test_a_closed_member_is_unavailable(raft_cluster):
         await etcd.cluster.restart("n1")
 
 
+@pytest.mark.slow
 async def test_a_member_announces_its_url_after_an_outage_and_when_it_is_missing(raft_cluster, caplog):
     async def urls():
         return {each["name"]: each.get("clientURLs") for each in (await etcd.ok("cluster/member/list"))["members"]}

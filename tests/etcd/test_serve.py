@@ -22,8 +22,9 @@ from tests.support.disk import SMALL_LOG
 from tests.support.manual import blocks
 from tests.support.ports import held_ports
 from tests.support.tls import Authority
+from tests.support.warm_starts import warmly
 
-pytestmark = pytest.mark.xdist_group("etcd_serve")
+pytestmark = [pytest.mark.xdist_group("etcd_serve"), pytest.mark.usefixtures("warm_starts")]
 
 PUT, KEY = {"key": "YQ==", "value": "Yg=="}, {"key": "YQ=="}
 WITHOUT_EXTRA = "import runpy, sys; sys.modules['httptools'] = None; runpy.run_module('trio_raft', None, '__main__')"
@@ -42,13 +43,17 @@ def urls_at(member):
 
 @pytest.fixture(scope="module")
 def plain(tmp_path_factory):
-    with our_cluster(tmp_path_factory.mktemp("plain"), 1) as cluster:
+    with ExitStack() as stack:
+        with warmly():
+            cluster = stack.enter_context(our_cluster(tmp_path_factory.mktemp("plain"), 1))
         yield cluster.members[0]
 
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory):
-    with our_cluster(tmp_path_factory.mktemp("secure"), 1, tls=True) as cluster:
+    with ExitStack() as stack:
+        with warmly():
+            cluster = stack.enter_context(our_cluster(tmp_path_factory.mktemp("secure"), 1, tls=True))
         yield cluster.members[0]
 
 

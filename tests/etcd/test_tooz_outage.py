@@ -99,6 +99,7 @@ def test_locks_and_membership_outlast_an_outage_but_not_their_holder(tmp_path):
             eventually("an empty group", lambda: rival.ask("members") == [])
 
 
+@pytest.mark.soak
 def test_lock_outlasts_each_member_behind_haproxy(tmp_path):
     """The holder's member hangs, and then each member is killed in turn.  Each stays down until the next renewal."""
     need_modules("tooz", "etcd3gw")

@@ -8,6 +8,7 @@ import trio
 
 from tests.etcd.calling import EVERYTHING, Caller, gateway, keys_of
 from tests.store.driving import LARGE, MEDIUM
+from tests.support.extent import seeds
 from trio_raft._etcd import events as kept_events
 from trio_raft._etcd import watches
 from trio_raft.store import Put
@@ -66,7 +67,7 @@ async def test_a_quiet_watch_reports_its_progress_on_request(raft_cluster, monke
         assert ([*message], message["header"]["revision"]) == (["header"], "2")
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(1, 3))
 async def test_a_report_of_progress_never_overtakes_an_event(raft_cluster, monkeypatch, seed):
     """A client resumes after the revision of a report, and would never see that event."""
     monkeypatch.setattr(watches, "PROGRESS_SECONDS", 0.01)
