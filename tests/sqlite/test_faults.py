@@ -27,7 +27,7 @@ CATCHING_SEEDS = {
     "always-rebuilt": (run_seed, 35),
     "failed-commit-noted": (run_seed, 21),
     "replaced-file-unnoticed": (run_seed, 28),
-    "replaced-file-read": (run_seed, 19),
+    "replaced-file-read": (run_seed, 20),
     "overwritten-file-unnoticed": (run_seed, 28),
 }
 """For each mutant: the run, and a seed that catches it."""
