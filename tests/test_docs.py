@@ -82,6 +82,7 @@ def test_architecture_names_exist() -> None:
     assert list(unknown_names(ARCHITECTURE.read_text(encoding="utf-8"))) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("page", "complaint"),
     [

@@ -91,6 +91,7 @@ async def test_seats_are_checked_compared_and_followed(raft_cluster, capsys):
     assert re.fullmatch(r"\d+ Book\(seat='A7', guest='ada'\)\n", capsys.readouterr().out)
 
 
+@pytest.mark.slow
 async def test_seats_in_a_thread(raft_cluster):
     guide = Guide("state-machines")
     await guide.run("Machines in a thread")
@@ -179,6 +180,7 @@ async def test_calls_of_nodes_sessions_and_clients(in_memory, autojump_clock, ca
     assert capsys.readouterr().out == "not applied\n"
 
 
+@pytest.mark.slow
 async def test_query_waits_and_key_adds_once(raft_cluster):
     guide = Guide("clients")
     await guide.run("Queries that wait")
@@ -226,6 +228,7 @@ async def test_invoices_carry_a_token(raft_cluster):
         billing.send.assert_awaited_once_with("first", token=leadership.token)
 
 
+@pytest.mark.slow
 async def test_holder_stops_in_time_and_is_fenced(raft_cluster):
     guide, use_printer = Guide("leases"), AsyncMock()
     await guide.run("Fencing tokens")

@@ -40,6 +40,7 @@ async def test_a_new_migration_runs_once_all_members_have_it(raft_cluster):
             assert await cluster.nodes[name].read(lambda machine: machine.state_version) == 3
 
 
+@pytest.mark.slow
 async def test_the_first_query_of_a_new_cluster_finds_the_tables(raft_cluster):
     async with raft_cluster(with_migrations(FIRST, SECOND)) as cluster:
         for name in cluster.nodes:
@@ -142,6 +143,7 @@ async def test_a_failing_migration_ends_the_deploy_at_its_first_member(one_node,
         await node.propose(Sql.run("insert into t values (1)"))
 
 
+@pytest.mark.slow
 async def test_the_trial_of_a_long_migration_is_cut_short(one_node, path, stored, monkeypatch):
     monkeypatch.setattr(switching, "TRIAL_STEPS", 1000)
     long = """

@@ -261,6 +261,7 @@ async def test_supersede_back_and_forth_at_one_index(autojump_clock: MockClock, 
     assert [len(batch) for batch in owner.store.batches] == [1, 2]
 
 
+@pytest.mark.slow
 async def test_durable_index_never_runs_ahead_of_the_disk(autojump_clock: MockClock) -> None:
     """Every entry up to ``durable_index`` is on disk as it is in memory, in any order of events (S5)."""
     for seed in range(60):
