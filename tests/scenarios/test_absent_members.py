@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "new_leader"),
     extent(
-        [("down", False), ("paused", True)],
+        [("paused", True)],
         [*product(["down", "paused", "cut off"], [False, True])],
     ),
 )

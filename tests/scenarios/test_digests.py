@@ -225,7 +225,7 @@ EQUAL = {
 
 @pytest.mark.parametrize(
     ("machine", "threshold"),
-    extent([("plain", 1000), ("stored in thread", 5)], [*product(EQUAL, [5, 1000])]),
+    extent([("stored in thread", 5)], [*product(EQUAL, [5, 1000])]),
 )
 async def test_equal_states_raise_no_alarm(raft_cluster, raft_seed, machine, threshold):
     """With expiries at marks, and marks that are replayed after restarts and installs (V1)."""

@@ -78,16 +78,16 @@ async def test_restart_without_a_majority_is_reported(autojump_clock: object) ->
         await cluster.start("n2", "n3")
 
 
+@pytest.mark.soak
 async def test_every_leader_crashes_in_turn(autojump_clock: object) -> None:
-    """No acknowledged write is lost when leaders crash one after the other (S1)."""
-    turns = extent(3, 10)
+    """No acknowledged write is lost when ten leaders crash one after the other (S1)."""
     async with running_scenario(5) as cluster:
-        for turn in range(turns):
+        for turn in range(10):
             leader = await cluster.elected()
             await cluster.write_many(leader, [b"%d.%d" % (turn, n) for n in range(10)])
             await cluster.restart(leader.node_id)
         await cluster.converged()
-        assert len(cluster.written) == 10 * turns
+        assert len(cluster.written) == 100
 
 
 async def test_minority_keeps_its_term(autojump_clock: object) -> None:

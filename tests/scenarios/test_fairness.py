@@ -132,7 +132,7 @@ async def test_urgent_commands_keep_their_order_while_their_session_opens(autoju
         assert cluster.machines[leader.node_id].commands == [*"0123456789"]
 
 
-@pytest.mark.parametrize("route", extent(ROUTES[1:3], ROUTES[1:]))
+@pytest.mark.parametrize("route", extent(ROUTES[1:2], ROUTES[1:]))
 async def test_urgent_command_passes_the_queue_of_other_members(autojump_clock, route):
     """The leader's own callers fill its queue.  A renewal from elsewhere gets room and its reply first (X8)."""
     async with running_scenario(machine=Notes, limits=limits_with(pending_bytes=1000)) as cluster:

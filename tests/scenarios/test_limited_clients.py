@@ -86,7 +86,7 @@ def logged(caplog):
 # ---------------------------------------------------------------------------------------------- sessions
 
 
-@pytest.mark.parametrize("kind", extent([Counts, StoredInThread], [Counts, InThread, Stored, StoredInThread]))
+@pytest.mark.parametrize("kind", extent([StoredInThread], [Counts, InThread, Stored, StoredInThread]))
 async def test_session_keeps_its_owner(raft_cluster, kind):
     """After a restart from the log, the installation of a snapshot, and a restart from that (A7, C1)."""
 

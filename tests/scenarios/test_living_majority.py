@@ -129,7 +129,7 @@ PREPARATIONS = [promotion, replacement, spare, readmission]
 
 @pytest.mark.parametrize(
     ("log_store", "prepare"),
-    extent([*zip(LOG_STORES, [promotion, readmission], strict=True)], [*product(LOG_STORES, PREPARATIONS)]),
+    extent([(LOG_STORES[1], readmission)], [*product(LOG_STORES, PREPARATIONS)]),
     indirect=["log_store"],
 )
 async def test_learner_with_the_newest_log(autojump_clock, log_store, prepare):

@@ -196,7 +196,7 @@ class SlowLeases(Leases):
     runs_in_thread = True
 
 
-@pytest.mark.parametrize("machine", [Leases, SlowLeases])
+@pytest.mark.parametrize("machine", extent([Leases], [Leases, SlowLeases]))
 async def test_leases_expire_without_commands(autojump_clock: object, machine: type[Leases]) -> None:
     """The leader appends an entry when a lease ends, and every server expires the lease at this entry (C2).
 

@@ -79,7 +79,7 @@ async def named(node):
 @pytest.mark.parametrize(
     ("disk", "traffic"),
     extent(
-        [(Latency(0.3), "light"), (Latency(1.9), "heavy")],
+        [(Latency(0.3), "light")],
         [*product([*map(Latency, (0.3, 0.8, 1.5, 1.9)), Sometimes(1.0)], ["light", "heavy"])],
     ),
     ids=lambda value: value if isinstance(value, str) else f"{type(value).__name__}-{value.typical}",
@@ -232,7 +232,7 @@ async def test_all_disks_are_slow(autojump_clock, disk, traffic):
         assert all(1 <= len(cluster.seen(name, DiskSlow)) <= 2 for name in cluster.ids)
 
 
-@pytest.mark.parametrize("trouble", extent(["slow", "down"], ["slow", "down", "stalled"]))
+@pytest.mark.parametrize("trouble", extent(["slow"], ["slow", "down", "stalled"]))
 async def test_leader_stays_without_a_fast_quorum(autojump_clock, trouble):
     """With one of two followers in trouble, the leader's disk is needed in any case (S9)."""
     async with running_scenario() as cluster:

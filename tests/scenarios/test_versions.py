@@ -216,7 +216,7 @@ async def test_a_member_refuses_a_snapshot_that_it_cannot_read_and_still_votes(r
         assert await deploy.totals() == [21] * 3
 
 
-@pytest.mark.parametrize("has_begun", [True, False])
+@pytest.mark.parametrize("has_begun", extent([False], [True, False]))
 async def test_the_machine_beside_a_store_switches_too(raft_cluster, has_begun):
     async def add():
         async with use_store(await deploy.cluster.wait_leader()) as store:

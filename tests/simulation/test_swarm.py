@@ -220,7 +220,7 @@ def test_plans_with_and_without_snapshots() -> None:
     assert NO_SNAPSHOTS not in [draw_plan(seed, Overrides(snapshots=True)).settings.snapshots for seed in range(100)]
 
 
-@pytest.mark.parametrize("profile", PROFILES)
+@pytest.mark.parametrize("profile", extent([each for each in PROFILES if each != "swarm"], PROFILES))
 def test_profile(profile: str) -> None:
     """Each profile passes."""
     assert run_seed(0, overrides=Overrides(profile=profile, seconds=SECONDS)).violation == ""

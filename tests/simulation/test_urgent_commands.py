@@ -114,7 +114,7 @@ def test_an_urgent_session_of_a_member_returns_when_its_own_machine_has_the_comm
 
 
 @pytest.mark.parametrize(
-    ("through_follower", "delay"), extent([(False, 0.05), (True, 0.001)], [*product([False, True], [0.001, 0.05])])
+    ("through_follower", "delay"), extent([(True, 0.001)], [*product([False, True], [0.001, 0.05])])
 )
 def test_bulk_writes_fill_a_slow_link_and_an_urgent_one_waits_a_second_at_most(delay, through_follower):
     size, rate = 4096, 40_000
