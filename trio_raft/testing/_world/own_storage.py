@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from types import MethodType
 from typing import Any, Generic, TypeVar, cast
 
 from trio_raft._values.annotations import signature_of
@@ -110,6 +111,16 @@ def needs_path(make_machine: Callable[..., object]) -> bool:
     for arguments in ((), ("path",)):
         with suppress(TypeError, ValueError):
             # A decorator may supply the arguments of the function that it wraps.
-            signature_of(make_machine, follow_wrapped=False).bind(*arguments)
+            signature_of(_constructor(make_machine), follow_wrapped=False).bind(*arguments)
             return bool(arguments)
     return False
+
+
+def _constructor(make_machine: Callable[..., object]) -> Callable[..., object]:
+    """Python 3.11.2 gives a class the signature of an inherited ``__new__``, even if a nearer base has ``__init__``."""
+    for base in make_machine.__mro__ if isinstance(make_machine, type) else ():
+        if "__new__" in vars(base):
+            break
+        if "__init__" in vars(base):
+            return MethodType(vars(base)["__init__"], make_machine)
+    return make_machine
