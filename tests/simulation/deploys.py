@@ -11,15 +11,13 @@ import zlib
 from collections import Counter
 from contextlib import suppress
 from functools import cache
-from unittest import mock
 
 import attrs
 import trio
 
 import trio_raft
-from tests.store.simulated import SHAPES, main
+from tests.store.simulated import main
 from trio_raft import IncompatibleVersion, RaftError, Timeouts
-from trio_raft._calls import command_codec
 from trio_raft._server.machine.host import host_of
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import SIMULATION_LIMITS, OwnStorage, run, running_cluster
@@ -284,8 +282,7 @@ class Deploys:
 
 def run_seed(seed, second=Second):
     """Raises SimulationFailed and AssertionError.  Returns how often each thing happened."""
-    with mock.patch.object(command_codec, "Shapes", SHAPES):
-        return run(Deploys(seed, second).run, seed=seed)
+    return run(Deploys(seed, second).run, seed=seed)
 
 
 if __name__ == "__main__":

@@ -3,18 +3,14 @@
 import pytest
 
 from tests.store.styles import PATIENCE
-from tests.support.extent import SOAK
+from tests.support.shortcuts import shorten_final_check
 from trio_raft._server.membership import bootstrap
 from trio_raft.store._client import renewal
-from trio_raft.testing import _final_check
 
 
 @pytest.fixture(autouse=True)
 def short_final_check(monkeypatch):
-    """Leave the idle seconds at the end of each simulated cluster to ``make soak``.  The other checks stay."""
-    if not SOAK:
-        monkeypatch.setattr(_final_check, "SETTLE_HEARTBEAT_TIMEOUTS", 0.0)
-        monkeypatch.setattr(_final_check, "STABLE_ELECTION_TIMEOUTS", 0.0)
+    shorten_final_check(monkeypatch)
 
 
 @pytest.fixture

@@ -32,7 +32,6 @@ from tests.store.raw_workload import RawUser, begin_raw
 from tests.store.restores import restores
 from tests.store.workload import OUTAGE, TTL, Note, finish_run
 from tests.support.codecs import share_store_codecs
-from trio_raft._calls import command_codec
 from trio_raft.store import StoreMachine, use_store
 from trio_raft.store._client import calls
 from trio_raft.testing import Cluster, ClusterSettings, Latency, run, running_cluster
@@ -55,9 +54,6 @@ FAULTS = (
     *("crash", "crash many", "kill", "pause", "isolate", "isolate leader", "one way", "reset", "half open"),
     *("transfer", "left behind", "snapshot crash"),
 )
-
-SHAPES = functools.cache(command_codec.Shapes)
-"""Each start of a node or client would compile the same codecs again, in a quarter of the run's time."""
 
 
 class OnTheBeat(RawUser):
