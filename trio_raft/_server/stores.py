@@ -5,7 +5,6 @@ House rule: the lock comes first.  Until then, a predecessor may still change al
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -83,7 +82,10 @@ async def open_stores(config: Config, stores: Stores, machine: MachineInfo, envi
     recovered, switches = await _open_log(config, stores, identity, found, environment)
     versions = _recovered_versions(machine, found.newest, switches)
     owner = Owner(config.cluster_id, config.node_id, recovered.incarnation)
-    notes = partial(Notes, stores.log, incarnation=recovered.incarnation, directory=stores.directory)
+
+    def notes(name: str) -> Notes:
+        return Notes(stores.log, name, recovered.incarnation, stores.directory)
+
     claim = Claim(owner, notes, recovered.last_index)
     return Opened(found, recovered, versions, claim, is_new=recovered.incarnation == identity.new_incarnation)
 
