@@ -9,6 +9,10 @@ import importlib.util
 import re
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.xdist_group("layering")  # Each worker would parse the package again.
+
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "trio_raft"
 

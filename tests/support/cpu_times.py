@@ -36,6 +36,8 @@ class CpuTimes:
         self._by_test[report.nodeid] += getattr(report, "cpu_seconds", 0)  # The report of a crash has none.
 
     def pytest_terminal_summary(self, terminalreporter):
+        if hasattr(terminalreporter.config, "workerinput"):
+            return
         if self._path is not None:
             self._path.write_text("".join(f"{seconds:.2f} {test}\n" for test, seconds in self._by_test.most_common()))
         by_file = Counter()

@@ -13,11 +13,11 @@ Only ``python SCRIPT``, ``python -m MODULE`` and the children of ``trio-raft wor
 and not under ``make soak``.
 """
 
+import argparse
 import atexit
 import ctypes
 import functools
 import gc
-import gettext
 import importlib
 import inspect
 import io
@@ -271,7 +271,7 @@ def _prepare(packages):
     codecs.commands.prepare_decoding()
     codecs.questions.prepare_decoding()
     Vocabulary.of(declared_command_type(StoreMachine))
-    gettext.find = functools.cache(gettext.find)  # argparse looks for a translation of each of its texts.
+    argparse._ = functools.cache(argparse._)  # It looks for a file with translations at each of its texts.
     gc.freeze()
 
 
