@@ -46,6 +46,7 @@ async def test_absence_is_no_stall(autojump_clock, how, new_leader):
         assert [event for name in cluster.ids for event in cluster.seen(name, ReplicationStalled)] == []
 
 
+@pytest.mark.soak
 async def test_stall_between_absences_is_reported(autojump_clock):
     """The times add up in which a follower answers but stores nothing (R15)."""
     async with running_scenario(3) as cluster:

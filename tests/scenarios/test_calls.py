@@ -185,6 +185,7 @@ async def propose_own(cluster: Scenario, node: Node, command: bytes, outcomes: l
         outcomes.append("own result" if found == command else f"the result of {found!r}")
 
 
+@pytest.mark.soak
 async def test_every_proposal_ends(autojump_clock: object) -> None:
     """Every proposal ends in bounded time while servers crash, disks hang and links fail (X1)."""
     for seed in seeds(1, 2):
@@ -192,7 +193,7 @@ async def test_every_proposal_ends(autojump_clock: object) -> None:
             await cluster.elected()
             ended: list[float] = []
             async with trio.open_nursery() as proposals:
-                with trio.move_on_after(extent(8, 15)):
+                with trio.move_on_after(15):
                     while True:
                         await trio.sleep(cluster.random.uniform(0, 0.1))
                         for node in cluster.running():

@@ -115,6 +115,7 @@ async def test_member_that_went_back_and_is_down(autojump_clock):
         assert await leader.propose(Reset()) == 1
 
 
+@pytest.mark.soak
 async def test_upgraded_member_that_is_down(autojump_clock):
     """It restricts nothing, also under a leader that has not met it since its upgrade."""
     async with running_scenario(machine=Old) as cluster:
@@ -185,6 +186,7 @@ async def test_refusal_in_a_session_among_urgent_commands(autojump_clock):
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.soak
 async def test_refusal_in_a_session_among_other_writes(autojump_clock):
     """It waits until the log is applied, and that happens although others keep writing."""
     async with running_scenario(machine=New) as cluster:

@@ -166,6 +166,7 @@ async def test_client_leaves_a_member_with_a_full_disk(autojump_clock: object) -
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_large_messages_on_a_slow_link(autojump_clock: object) -> None:
     """A command and an answer may take longer than ``request_timeout`` to arrive, in which nothing else does (R15)."""
     async with running_stores(limits=LARGE) as cluster, client_of(cluster) as client:
@@ -339,6 +340,7 @@ async def test_calls_travel_together(autojump_clock: object, monkeypatch: pytest
                 assert leader._server.leadership.reads.current <= rounds + 1
 
 
+@pytest.mark.soak
 async def test_lone_caller_on_a_slow_link(autojump_clock: object) -> None:
     """Its calls leave without the sending task, which still sends what the connection does not take at once."""
     async with running_stores(limits=LARGE) as cluster, client_of(cluster, (await cluster.elected()).node_id) as client:
@@ -347,6 +349,7 @@ async def test_lone_caller_on_a_slow_link(autojump_clock: object) -> None:
                 assert await client.propose(bytes(1_000_000 if number > link.LONE_CALLS + 3 else 1)) == number
 
 
+@pytest.mark.soak
 async def test_client_moves_to_the_leader(autojump_clock: object) -> None:
     """A client follows the leadership while it writes, and stays where it is while it cannot reach the leader."""
     async with running_stores() as cluster:

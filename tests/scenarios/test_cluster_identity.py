@@ -43,7 +43,8 @@ def admit_automatically(cluster):
 
 
 @pytest.mark.parametrize(
-    ("count", "has_leader"), [(1, False), (2, True), *extent([], [(1, True), (2, False), (3, True)])]
+    ("count", "has_leader"),
+    [(1, False), pytest.param(2, True, marks=pytest.mark.soak), *extent([], [(1, True), (2, False), (3, True)])],
 )
 async def test_wiped_founders_rejoin(autojump_clock, count, has_leader):
     """Founders are warned when the cluster outgrows them, and rejoin it after all have lost their disks (O3)."""
@@ -114,6 +115,7 @@ async def test_leftover_does_not_stop_a_rebuilt_cluster(autojump_clock):
         await cluster.write(leader, b"goes on")
 
 
+@pytest.mark.soak
 async def test_second_cluster_that_has_grown(autojump_clock):
     """Members that the first cluster does not know give way with their founder, which can then return (O3)."""
     async with running_scenario(5, start=False) as cluster:
@@ -169,7 +171,7 @@ async def test_init_on_a_new_server(autojump_clock, living, is_cut_off):
 
 @pytest.mark.parametrize(
     "then",
-    extent(["same leader", "snapshot", "it is elected"], ["same leader", "next leader", "snapshot", "it is elected"]),
+    extent(["snapshot", "it is elected"], ["same leader", "next leader", "snapshot", "it is elected"]),
 )
 async def test_member_whose_log_diverged(autojump_clock, then):
     """After a restored directory has cost a write, the member that has it serves nothing, even if restarted (O4)."""

@@ -64,7 +64,7 @@ def total(answered, kind):
 
 @pytest.mark.parametrize(
     ("way", "size"),
-    extent([("client", 3), ("leader", 4), ("follower", 5)], [*product(["client", "leader", "follower"], [3, 4, 5])]),
+    extent([("client", 3), ("follower", 5)], [*product(["client", "leader", "follower"], [3, 4, 5])]),
 )
 async def test_only_a_majority_is_asked(autojump_clock, answered, size, way):
     async with reading(size, way) as (_, _, read):
@@ -146,6 +146,7 @@ async def test_reads_go_on_while_the_voters_change(autojump_clock):
         assert max(durations) < 2 * PATIENCE * INTERVAL + 0.002
 
 
+@pytest.mark.soak
 async def test_a_read_after_overlapping_ones_takes_one_round_trip(autojump_clock):
     """On a slow link, heartbeats may carry a later round than any read needs."""
     draws = random.Random(1)
@@ -160,7 +161,7 @@ async def test_a_read_after_overlapping_ones_takes_one_round_trip(autojump_clock
             return trio.current_time() - began
 
         await trio.sleep(1)
-        for _ in range(extent(50, 150)):
+        for _ in range(150):
             async with trio.open_nursery() as nursery:
                 for _ in range(3):
                     nursery.start_soon(read, draws.uniform(0, 0.05))

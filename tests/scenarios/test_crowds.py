@@ -80,6 +80,7 @@ async def test_crowd_follows_the_leadership_in_turns(autojump_clock, dials, is_k
             assert dials[0][0] >= lost_at + crowd.ELECTION
 
 
+@pytest.mark.soak
 async def test_idle_clients_do_not_join_a_crowd_at_the_leader(autojump_clock, monkeypatch):
     """They come one by one, so a follower never has a crowd unless its first clients stay."""
     for module in crowd, link, members:
@@ -90,7 +91,7 @@ async def test_idle_clients_do_not_join_a_crowd_at_the_leader(autojump_clock, mo
         for _ in range(CLIENTS):
             await stack.enter_async_context(cluster.open_client(members=[follower]))
             await trio.sleep(1)
-        await trio.sleep(extent(30, 200))
+        await trio.sleep(200)
         assert (leader.statistics().clients, cluster.nodes[follower].statistics().clients) == (4, CLIENTS - 4)
 
 

@@ -47,7 +47,7 @@ async def write(cluster, node, count, size=1):
     ("size", "operation", "number"),
     [
         (1, "create", errno.EMFILE),
-        (3, "sync_directory", errno.ENFILE),
+        pytest.param(3, "sync_directory", errno.ENFILE, marks=pytest.mark.soak),
         *extent([], [(3, "create", errno.EMFILE), (1, "sync_directory", errno.ENFILE)]),
     ],
 )

@@ -211,7 +211,7 @@ async def test_stalled_follower_does_not_campaign(autojump_clock: object) -> Non
         await cluster.converged()
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("role", ["leader", pytest.param("follower", marks=pytest.mark.soak)])
 async def test_stalled_disk_bounds_every_call(autojump_clock: object, role: str) -> None:
     """Every call on a server with a hung disk ends in bounded time (X3)."""
     async with running_scenario() as cluster:

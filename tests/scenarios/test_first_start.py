@@ -130,6 +130,7 @@ async def test_directory_emptied_at_any_moment_of_first_start(autojump_clock: ob
                 assert refused
 
 
+@pytest.mark.soak
 async def test_directory_emptied_after_first_start(autojump_clock: object) -> None:
     """Until a leader has readmitted it, a server with an emptied directory neither votes nor acknowledges (O1)."""
     async with running_scenario() as cluster:

@@ -313,9 +313,10 @@ async def test_command_without_a_leader_goes_to_the_next(autojump_clock: object)
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_writes_on_all_members_during_transfers(autojump_clock: object) -> None:
     """Leaders change between many writes on all members, and each write has a result (C3, T1)."""
-    count, transfers = extent((100, 1), (300, 5))
+    count, transfers = (300, 5)
     async with running_scenario() as cluster:
         await cluster.elected()
 
@@ -601,9 +602,10 @@ async def test_session_on_a_follower(autojump_clock: object) -> None:
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_large_command_on_a_slow_link(autojump_clock: object) -> None:
     """A command may take longer than ``request_timeout`` to reach the leader, in which nothing else does (R15)."""
-    seconds = extent(8, 20)
+    seconds = 20
     async with running_scenario(limits=trio_raft.Limits()) as cluster:
         leader = await cluster.elected()
         follower = cluster.nodes[cluster.others(leader)[0]]

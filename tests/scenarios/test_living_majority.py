@@ -153,6 +153,7 @@ async def test_learner_that_stays_silent(autojump_clock):
         await cluster.elected(within=15)
 
 
+@pytest.mark.soak
 async def test_learner_serves_before_it_hands_over(autojump_clock):
     """A learner that leads commits the commands that waited for a leader (E7)."""
     async with running_scenario(4, start=False, link=SLOW_LINK) as cluster:
@@ -178,6 +179,7 @@ async def test_learner_whose_handover_fails(autojump_clock, monkeypatch):
         assert (leader.term, roles_of(cluster, "n4").count("leader")) == (term, 1)
 
 
+@pytest.mark.soak
 async def test_learner_waits_for_slow_voters(autojump_clock):
     """It leads until the voters have its entry, also if that takes longer than a transfer may (E7)."""
     async with running_scenario(4, start=False, link=SLOW_LINK) as cluster:
@@ -385,6 +387,7 @@ async def test_majority_whose_members_reach_each_other(autojump_clock, other_lin
         assert leader.term == term
 
 
+@pytest.mark.soak
 async def test_only_the_oldest_log_reaches_a_majority(autojump_clock):
     """The limit of Raft: that server cannot win, and no other can ask enough voters, until a link returns (E9)."""
     async with running_scenario(5) as cluster:
@@ -396,7 +399,7 @@ async def test_only_the_oldest_log_reaches_a_majority(autojump_clock):
         await cluster.kill(old.node_id)
         keep_only(cluster, [(hub, spoke) for spoke in spokes])
         await cluster.start(hub)
-        await trio.sleep(extent(6, 15))
+        await trio.sleep(15)
         assert [node for node in cluster.running() if node.role == "leader"] == []
         cluster.heal()
         keep_only(cluster, [*((hub, spoke) for spoke in spokes), spokes[:2]])

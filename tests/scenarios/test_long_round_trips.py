@@ -18,7 +18,7 @@ def set_round_trip(cluster, seconds, only=None):
             cluster.network.set_delay(source, target, seconds / 2)
 
 
-@pytest.mark.parametrize(("seconds", "advised"), [(0.55, 3), (1.5, 8)])
+@pytest.mark.parametrize(("seconds", "advised"), [pytest.param(0.55, 3, marks=pytest.mark.soak), (1.5, 8)])
 async def test_errors_log_and_status_name_the_time_and_the_settings(autojump_clock, seconds, advised):
     """With 1.5 s, no dial gets as far as the handshake."""
     async with running_scenario() as cluster:
@@ -61,6 +61,7 @@ async def test_one_distant_member_is_named(autojump_clock):
         set_round_trip(cluster, 0.001)
 
 
+@pytest.mark.soak
 async def test_a_leader_that_hears_distant_followers_reports_no_outage(autojump_clock):
     async with running_scenario() as cluster:
         leader = await cluster.elected()

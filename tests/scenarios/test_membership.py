@@ -62,6 +62,7 @@ async def test_add_a_voter(autojump_clock: object) -> None:
         await cluster.start(*followers, members=THREE)
 
 
+@pytest.mark.soak
 async def test_founder_with_join_loses_its_disk(autojump_clock: object) -> None:
     """A server that began a cluster alone, and now has the setting ``join``, leads it and later returns to it (O1)."""
     async with running_scenario(3, start=False) as cluster:
@@ -258,6 +259,7 @@ async def test_return_with_an_empty_disk(autojump_clock: object, restarts: bool)
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_return_when_the_settings_are_outdated(autojump_clock: object) -> None:
     """A member that lost its disk returns although its settings name only members that have left since (O1, W2)."""
     async with running_scenario(5, start=False) as cluster:
@@ -518,7 +520,7 @@ async def test_removed_while_cut_off(autojump_clock: object) -> None:
         assert (leader.role, leader.term) == ("leader", term)
 
 
-@pytest.mark.parametrize("voter", [True, False])
+@pytest.mark.parametrize("voter", [True, pytest.param(False, marks=pytest.mark.soak)])
 async def test_removed_while_down(autojump_clock: object, voter: bool) -> None:
     """A server that was down when it was removed stops soon after its next start, also a learner (M6)."""
     async with running_scenario(4, start=False) as cluster:
@@ -583,7 +585,10 @@ async def test_removed_with_all_other_voters(autojump_clock: object) -> None:
         await cluster.write(await cluster.elected(), b"alone")
 
 
-@pytest.mark.parametrize(("gone", "moves"), [("n3", False), ("n5", True), *extent([], [("n3", True), ("n5", False)])])
+@pytest.mark.parametrize(
+    ("gone", "moves"),
+    [("n3", False), pytest.param("n5", True, marks=pytest.mark.soak), *extent([], [("n3", True), ("n5", False)])],
+)
 async def test_removed_server_does_not_join_again(autojump_clock: object, gone: str, moves: bool) -> None:
     """With automatic admission, too, a removed server does not ask to be a member before it stops (M6, O1)."""
     async with running_scenario(5, start=False) as cluster:
@@ -826,6 +831,7 @@ async def writing(cluster: Scenario) -> AsyncIterator[Callable[[], int]]:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.soak
 async def test_grow_and_shrink_under_load(autojump_clock: object) -> None:
     """From three members to five and back, each by one joint change, while clients write (M5)."""
     async with running_scenario(5, start=False) as cluster:

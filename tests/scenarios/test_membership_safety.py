@@ -129,7 +129,7 @@ async def test_spares_fill_vacancies(autojump_clock):
         assert voters(node) == ["n1", "n2"]
 
 
-@pytest.mark.parametrize("how", extent(["replace", "automatic"], ["replace", "add", "change", "automatic"]))
+@pytest.mark.parametrize("how", extent(["replace"], ["replace", "add", "change", "automatic"]))
 async def test_address_of_a_lost_member(autojump_clock, how):
     """A new server may have the address of a member that is gone (M6)."""
     async with running_scenario(4, start=False) as cluster:

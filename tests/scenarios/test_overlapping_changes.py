@@ -63,6 +63,7 @@ async def test_replace_a_voter_that_is_returning(autojump_clock: object) -> None
         assert voters(leader) == list(leader.members) == sorted({*FOUR} - {old})
 
 
+@pytest.mark.soak
 async def test_replace_a_successor(autojump_clock: object) -> None:
     """A server fails before it has taken the place of a voter.  The server that replaces it takes that place (M5)."""
     async with running_scenario(5, start=False) as cluster:
@@ -105,6 +106,7 @@ async def test_two_successors_for_one_voter(autojump_clock: object) -> None:
             await leader.replace_member(old, "n5", "n5:1")
 
 
+@pytest.mark.soak
 async def test_return_during_a_stuck_replacement(autojump_clock: object) -> None:
     """A voter that lost its disk votes again, although the successor of another voter is down (O1)."""
     async with running_scenario(4, start=False) as cluster:
@@ -116,6 +118,7 @@ async def test_return_during_a_stuck_replacement(autojump_clock: object) -> None
         assert voters(leader) == sorted({*FOUR} - {old})
 
 
+@pytest.mark.soak
 async def test_replacement_during_a_stuck_return(autojump_clock: object) -> None:
     """A successor votes early while the cluster lacks a voter.  The call may still be repeated (M5)."""
     async with running_scenario(4, start=False) as cluster:
@@ -363,6 +366,7 @@ async def test_promotion_in_a_snapshot(autojump_clock: object) -> None:
         assert await leader.transfer_leadership("n4") == "n4"
 
 
+@pytest.mark.soak
 async def test_learner_through_failures(autojump_clock: object) -> None:
     """Writes go on when a learner crashes.  It follows the next leader, and passes writes on to it."""
     async with running_scenario(4, start=False) as cluster:

@@ -85,10 +85,11 @@ async def test_reads_of_a_deposed_leader(autojump_clock: object) -> None:
             assert await old.read(lambda machine: machine.commands[0], consistency="stale") == b"before"
 
 
+@pytest.mark.soak
 async def test_reads_return_all_acknowledged_writes(autojump_clock: object) -> None:
     """A read returns all writes acknowledged before it began, whatever links fail (Q1, Q3, Q4)."""
     reads = writes = 0
-    runs, seconds = extent((1, 5), (2, 12))
+    runs, seconds = (2, 12)
     for seed in range(runs):
         async with running_scenario(seed=seed) as cluster:
             await cluster.elected()
@@ -230,6 +231,7 @@ async def test_two_halves_share_one_server(autojump_clock: object) -> None:
             await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_half_open_follower(autojump_clock: object) -> None:
     """A half-open connection to one follower in five delays no write, and loses none (W3)."""
     async with running_scenario(5) as cluster:
@@ -238,7 +240,7 @@ async def test_half_open_follower(autojump_clock: object) -> None:
         isolated = [name for name in cluster.ids if name != lost]
         cluster.partition([lost], isolated)
         slowest = 0.0
-        for turn in range(extent(25, 100)):
+        for turn in range(100):
             began = trio.current_time()
             await cluster.write_many(leader, [b"%d.%d" % (turn, n) for n in range(3)])
             slowest = max(slowest, trio.current_time() - began)

@@ -7,7 +7,7 @@ from tests.scenarios.test_clients import client_of, running_stores
 from trio_raft import CommandKey, HandshakeRefused, OutcomeUnknown
 
 
-@pytest.mark.parametrize("in_flight", [False, True])
+@pytest.mark.parametrize("in_flight", [pytest.param(False, marks=pytest.mark.soak), True])
 async def test_client_stays_with_its_cluster(autojump_clock, in_flight):
     """Its session has the id of another client's, but none of its calls reaches the new cluster (C1)."""
 

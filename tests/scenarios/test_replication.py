@@ -83,7 +83,8 @@ async def test_leader_far_from_most_followers_keeps_leading(autojump_clock: obje
         assert (leader.role, leader.term) == ("leader", term)
 
 
-@pytest.mark.parametrize("size", extent([4], [3, 4, 5, 7]))
+@pytest.mark.soak
+@pytest.mark.parametrize("size", [3, 4, 5, 7])
 async def test_leader_with_random_round_trips_keeps_leading(size: int, autojump_clock: object) -> None:
     """A leader with random round trips up to 0.2 s keeps leading with the default timeouts (E9)."""
     random = Random(size)
@@ -92,7 +93,7 @@ async def test_leader_with_random_round_trips_keeps_leading(size: int, autojump_
             cluster.network.set_delay(source, target, random.uniform(0.0, 0.1))
         leader = await cluster.elected()
         await trio.sleep(5)
-        term, written, seconds = leader.term, 0, extent(15, 60)
+        term, written, seconds = leader.term, 0, 60
         with trio.move_on_after(seconds):
             while True:
                 await cluster.write_many(leader, [b"%d" % (written + number) for number in range(random.randrange(9))])
@@ -252,13 +253,14 @@ async def test_replay_yields_to_the_event_loop(autojump_clock: object) -> None:
         assert len(cluster.leaders_by_term()) == 1
 
 
+@pytest.mark.soak
 async def test_large_commands_delay_no_heartbeat(autojump_clock: object) -> None:
     """Batches of the largest commands delay neither heartbeats nor reads (K1)."""
     async with running_scenario(limits=trio_raft.Limits()) as cluster:
         leader = await cluster.elected()
         large = bytes(trio_raft.Limits().max_command_bytes)
         async with trio.open_nursery() as nursery:
-            for n in range(extent(2, 4)):
+            for n in range(4):
                 nursery.start_soon(leader.propose, b"%d" % n + large[1:])
             for _ in range(20):
                 began = trio.current_time()

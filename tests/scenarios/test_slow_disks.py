@@ -106,6 +106,7 @@ async def test_leader_with_a_slow_disk_hands_over(autojump_clock, disk, traffic)
         await cluster.converged()
 
 
+@pytest.mark.soak
 async def test_disk_that_is_throttled_most_of_the_time(autojump_clock):
     """A volume at its limit of IOPS serves many writes quickly, and then is slow for longer (S9)."""
     async with running_scenario() as cluster:
@@ -144,9 +145,10 @@ async def test_follower_with_noisy_disk_and_far_away_takes_over(autojump_clock):
         assert old.role == "follower"
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("holder", "slow_from"),
-    extent([("client", 2.2)], [*product(["client", "leader", "follower"], [0.0, 2.2])]),
+    [*product(["client", "leader", "follower"], [0.0, 2.2])],
 )
 async def test_lock_is_kept_through_the_handover(autojump_clock, holder, slow_from):
     """A renewal at the slow server waits for two of its writes at most.  A client follows the leadership."""
@@ -183,6 +185,7 @@ async def test_transfer_avoids_the_slow_server(autojump_clock):
         assert slow not in leaders(cluster)
 
 
+@pytest.mark.soak
 async def test_slow_server_that_leads_again_hands_over_again(autojump_clock):
     async with running_scenario() as cluster:
         slow = await cluster.elected()
@@ -195,13 +198,14 @@ async def test_slow_server_that_leads_again_hands_over_again(autojump_clock):
         assert [name == slow.node_id for name in leaders(cluster)] == [True, False, True, False]
 
 
+@pytest.mark.soak
 async def test_failed_handover_is_repeated_ever_more_rarely(autojump_clock, monkeypatch):
     """The leader leads on, and no write fails (S9, T1)."""
     monkeypatch.setattr(transfer, "_why_not_campaign", lambda *_: "it has not applied all committed entries yet")
     async with running_scenario() as cluster:
         leader = await cluster.elected()
         set_disks(cluster, 0.8, leader.node_id)
-        seconds, least_pauses = extent((60, [10, 20]), (110, [10, 20, 40]))
+        seconds, least_pauses = (110, [10, 20, 40])
         took = await write_for(cluster, seconds)
         times = [at for at, _, event in cluster.events if isinstance(event, TransferAbandoned)]
         pauses = [later - earlier for earlier, later in pairwise(times)]
@@ -303,12 +307,13 @@ async def test_a_new_member_that_is_always_a_little_behind_saves_its_commit_inde
         assert 0 < applied <= await cluster.nodes[new].read(lambda machine: len(machine.applied), consistency="stale")
 
 
+@pytest.mark.soak
 async def test_short_spells_change_nothing(autojump_clock):
     """Single slow writes, and a burst of 3 s, cause neither a handover nor a problem (K1)."""
     async with running_scenario() as cluster:
         leader = await cluster.elected()
         async with writing(cluster):
-            for seconds, lasts in [*[(1.9, 0.3)] * extent(1, 4), (0.3, 3), (1.9, 0.3)]:
+            for seconds, lasts in [*[(1.9, 0.3)] * 4, (0.3, 3), (1.9, 0.3)]:
                 set_disks(cluster, seconds, leader.node_id)
                 await trio.sleep(lasts)
                 set_disks(cluster, FAST, leader.node_id)
@@ -320,7 +325,7 @@ async def test_short_spells_change_nothing(autojump_clock):
 # ---------------------------------------------------------------------------------------------- the status
 
 
-@pytest.mark.parametrize(("is_idle", "clears_within"), [(False, 7), (True, 32)])
+@pytest.mark.parametrize(("is_idle", "clears_within"), [(False, 7), pytest.param(True, 32, marks=pytest.mark.soak)])
 async def test_slow_follower_is_named_until_it_recovers(autojump_clock, is_idle, clears_within):
     async with running_scenario() as cluster:
         leader = await cluster.elected()

@@ -118,6 +118,7 @@ async def test_conflicting_log_is_discarded(autojump_clock: object) -> None:
             assert cluster.commands(name) == [b"%d" % number for number in range(1, 61)]
 
 
+@pytest.mark.soak
 async def test_slow_transfer_delays_nothing(autojump_clock: object) -> None:
     """A slow snapshot transfer delays neither heartbeats nor replication to other followers (W4, K1)."""
     slow = attrs.evolve(SMALL, bytes_per_second=200)
@@ -146,7 +147,8 @@ async def test_slow_transfer_delays_nothing(autojump_clock: object) -> None:
         assert (leader.role, leader.term) == ("leader", term)
 
 
-@pytest.mark.parametrize("stall_timeout", extent([0.6], [0.6, 1.0, 10.0]))
+@pytest.mark.soak
+@pytest.mark.parametrize("stall_timeout", [0.6, 1.0, 10.0])
 async def test_slow_transfer_that_the_quorum_needs(autojump_clock: object, stall_timeout: float) -> None:
     """The pace of a transfer is no stall (R14).  Otherwise each new leader would begin again, and none would finish."""
     timeouts = trio_raft.Timeouts(
@@ -157,7 +159,7 @@ async def test_slow_transfer_that_the_quorum_needs(autojump_clock: object, stall
         lagging, other = cluster.others(leader)
         await cluster.kill(lagging)
         await trio.sleep(AWAY)
-        last = extent(80, 200)
+        last = 200
         await write(cluster, leader, 1, last)
         await cluster.start(lagging)
         await cluster.until(lambda: cluster.seen(lagging, SnapshotReceiving))
@@ -285,6 +287,7 @@ async def test_crash_during_an_install(autojump_clock: object) -> None:
             assert cluster.commands(lagging) == [b"%d" % number for number in range(1, 61)]
 
 
+@pytest.mark.soak
 async def test_unfinished_transfers_do_not_prevent_a_step_down(autojump_clock: object) -> None:
     """Snapshot transfers that never finish do not prevent the step-down after the stall timeout (R14, X1)."""
     async with running_scenario(snapshots=SMALL) as cluster:

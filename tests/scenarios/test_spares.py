@@ -81,6 +81,7 @@ async def test_spares_are_dialled_in_turns(autojump_clock, dials):
         assert most_at_once(for_spares) <= CLIENTS // 3
 
 
+@pytest.mark.soak
 async def test_fleet_that_fills_all_members_still_fits(autojump_clock, dials, count_spares):
     """Spares give way without a warning, and their clients try again ever more seldom."""
     async with crowd_at_leader(size=2) as (cluster, leader, clients), AsyncExitStack() as stack:
@@ -90,15 +91,16 @@ async def test_fleet_that_fills_all_members_still_fits(autojump_clock, dials, co
             client = await stack.enter_async_context(cluster.open_client(members=[follower]))
             with trio.fail_after(0.1):
                 await client.query("")
-        await trio.sleep(extent(30, 100))
+        await trio.sleep(100)
         dials.clear()
-        await trio.sleep(extent(30, 100))
+        await trio.sleep(100)
         assert counts(cluster) == [CLIENTS, CLIENTS]
         assert len(dials) <= 2 * 2 * CLIENTS
         assert cluster.seen(follower, PeerRefused) == []
         await all_served(clients)
 
 
+@pytest.mark.soak
 async def test_spares_of_a_restarted_member_delay_nobody(autojump_clock):
     async with crowd_at_leader() as (cluster, leader, clients):
         for name in cluster.others(leader):
@@ -127,7 +129,7 @@ async def test_spare_can_make_no_call(autojump_clock, monkeypatch):
         assert counts(cluster) == [0, CLIENTS]
 
 
-@pytest.mark.parametrize("cause", ["earlier version", "few files"])
+@pytest.mark.parametrize("cause", ["earlier version", pytest.param("few files", marks=pytest.mark.soak)])
 async def test_no_spare_where_it_would_do_harm(autojump_clock, dials, monkeypatch, cause):
     """An earlier version would count it as a client, and the program may need its descriptors."""
     if cause == "few files":

@@ -105,6 +105,7 @@ async def test_useless_standby_costs_at_most_a_heartbeat_interval(autojump_clock
         cluster.heal()
 
 
+@pytest.mark.soak
 async def test_slow_standby_still_elects(autojump_clock):
     """Each answer takes longer than a heartbeat interval, and no new connection succeeds."""
     async with running_stores(link=Latency(0.08)) as cluster:
@@ -118,6 +119,7 @@ async def test_slow_standby_still_elects(autojump_clock):
         cluster.heal()
 
 
+@pytest.mark.soak
 async def test_standbys_are_few_and_follow_the_membership(autojump_clock, control_dials):
     """Each follower has one to each other voter, however often it renews them."""
     async with running_stores(4) as cluster:
@@ -142,6 +144,7 @@ async def test_no_standbys_without_clients_or_room(autojump_clock, settings):
         assert cluster.network.open_connections == 2 * 2
 
 
+@pytest.mark.soak
 async def test_candidates_keep_no_standbys_without_room(autojump_clock):
     """Those that lose would take the places that the winner needs for its followers' calls."""
     async with running_stores(5, limits=limits_with(max_connections=4)) as cluster:

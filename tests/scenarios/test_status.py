@@ -22,7 +22,11 @@ SLOW = trio_raft.Timeouts(heartbeat_timeout=10, election_timeout=10, leader_leas
 
 @pytest.mark.parametrize(
     "settings",
-    [pytest.param({}, marks=pytest.mark.soak), {"link": Latency(0.03), "disk": Latency(0.01)}, {"timeouts": SLOW}],
+    [
+        pytest.param({}, marks=pytest.mark.soak),
+        {"link": Latency(0.03), "disk": Latency(0.01)},
+        pytest.param({"timeouts": SLOW}, marks=pytest.mark.soak),
+    ],
     ids=["near", "far", "patient"],
 )
 async def test_busy_cluster_is_healthy(raft_cluster, settings):
@@ -44,7 +48,7 @@ async def test_busy_cluster_is_healthy(raft_cluster, settings):
                 nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("size", "tolerated"), extent([(2, 0), (4, 1)], [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)]))
+@pytest.mark.parametrize(("size", "tolerated"), extent([(4, 1)], [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)]))
 async def test_tolerates(raft_cluster, size, tolerated):
     """As many voters may fail as it says, and no more.  A learner does not count."""
     async with raft_cluster(Total, size=size) as cluster:

@@ -112,7 +112,7 @@ async def test_transfer_picks_the_longest_log(autojump_clock: object) -> None:
         assert await old.transfer_leadership() == ahead
 
 
-@pytest.mark.parametrize("forwarding", [True, False])
+@pytest.mark.parametrize("forwarding", [True, pytest.param(False, marks=pytest.mark.soak)])
 async def test_transfer_with_writes(autojump_clock: object, forwarding: bool) -> None:
     """Transfers between many writes: each write has a result, or an error that is true (X1, T1)."""
     size, count, transfers = extent((3, 160, 1), (7, 300, 3))

@@ -115,7 +115,7 @@ def codes(status):
 @pytest.mark.parametrize(
     ("old", "new", "settings"),
     [
-        (Euros, Cents, SETTINGS),
+        pytest.param(Euros, Cents, SETTINGS, marks=pytest.mark.soak),
         (EurosInThread, CentsInThread, MANY_SNAPSHOTS),
         *extent([], [(Euros, Cents, MANY_SNAPSHOTS), (EurosInThread, CentsInThread, SETTINGS)]),
     ],
@@ -237,6 +237,7 @@ async def test_the_machine_beside_a_store_switches_too(raft_cluster, has_begun):
         assert "The store has format 2." in status_lines(attrs.asdict(status))
 
 
+@pytest.mark.soak
 async def test_a_member_refuses_a_snapshot_of_a_newer_machine_beside_the_store(raft_cluster):
     async with deployed(raft_cluster, Euros, MANY_SNAPSHOTS, StoreMachine) as deploy:
         await deploy.install(NewFormat, "n1", "n2")
@@ -252,6 +253,7 @@ async def test_a_member_refuses_a_snapshot_of_a_newer_machine_beside_the_store(r
         await deploy.install(NewFormat, "n3")
 
 
+@pytest.mark.soak
 async def test_changes_have_their_version_on_a_member_that_learnt_it_from_a_snapshot(raft_cluster):
     settings = ClusterSettings(heals=False, snapshots=Snapshots(threshold_entries=1000, trailing_entries=5))
     async with deployed(raft_cluster, Cents, settings) as deploy:
@@ -275,7 +277,7 @@ async def test_changes_have_their_version_on_a_member_that_learnt_it_from_a_snap
         assert (change.index, change.version) == (covered - 2, 2)
 
 
-@pytest.mark.parametrize("wrap", [lambda machine: machine, StoreMachine])
+@pytest.mark.parametrize("wrap", [lambda machine: machine, pytest.param(StoreMachine, marks=pytest.mark.soak)])
 async def test_a_restore_that_replaces_all_attributes_keeps_the_version_in_force(raft_cluster, wrap):
     class Resetting(Cents):
         def restore(self, state):
@@ -310,6 +312,7 @@ async def test_a_server_with_an_older_class_is_not_added(raft_cluster, replaces)
         assert cluster.machines[new].total == 100
 
 
+@pytest.mark.soak
 async def test_a_server_with_an_older_class_joins_before_the_switch_and_holds_it_until_it_leaves(raft_cluster):
     async with deployed(raft_cluster, Euros) as deploy:
         cluster = deploy.cluster
@@ -530,7 +533,7 @@ class WithSlots(Cents):
     state_version: ClassVar[int] = Format.SECOND
 
 
-@pytest.mark.parametrize("kind", [InSlot, AsProperty, AsEnum, WithSlots])
+@pytest.mark.parametrize("kind", [pytest.param(InSlot, marks=pytest.mark.soak), AsProperty, AsEnum, WithSlots])
 async def test_each_way_to_declare_a_version_switches(raft_cluster, kind):
     async with deployed(raft_cluster, kind, MANY_SNAPSHOTS) as deploy:
         assert [await deploy.add() for _ in range(10)] == [2] * 10

@@ -80,7 +80,7 @@ either = pytest.mark.parametrize("kind", ["node", "client"])
 @pytest.mark.parametrize(
     ("kind", "leads", "machine"),
     extent(
-        [("client", False, Board), ("node", True, SlowBoard)],
+        [("node", True, SlowBoard)],
         [*product(["node", "client"], [True, False], [Board, SlowBoard])],
     ),
 )
@@ -116,7 +116,7 @@ async def test_cancelled_queries_leave_nothing(autojump_clock, kind):
 @pytest.mark.parametrize(
     ("kind", "fault"),
     extent(
-        [("client", "silence"), ("node", "crash")],
+        [("client", "silence")],
         [*product(["node", "client"], ["crash", "silence", "transfer"])],
     ),
 )
@@ -142,6 +142,7 @@ async def test_goes_on_after_a_failover(autojump_clock, kind, fault):
         cluster.heal()
 
 
+@pytest.mark.soak
 async def test_client_leaves_a_member_that_is_cut_off(autojump_clock):
     """The member still answers probes, but hears of no command.  The client gets its answer elsewhere (Q6)."""
     async with boards() as (cluster, leader):

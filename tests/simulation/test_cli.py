@@ -52,6 +52,7 @@ def test_run(capfd: pytest.CaptureFixture[str]) -> None:
     assert text.endswith("passed: 0 of 2 seeds failed\n")
 
 
+@pytest.mark.soak
 def test_run_json(capfd: pytest.CaptureFixture[str]) -> None:
     """With ``--json`` the output is one JSON object."""
     assert main(["run", "--seeds", "3:5", *SMALL, "--processes", "2", "--json"]) == 0
@@ -61,6 +62,7 @@ def test_run_json(capfd: pytest.CaptureFixture[str]) -> None:
     assert result["counts"]["lives"] >= 2
 
 
+@pytest.mark.soak
 def test_run_minutes(capfd: pytest.CaptureFixture[str]) -> None:
     """With only ``--minutes``, seeds are run until the time is over."""
     assert main(["run", "--minutes", "0.001", *SHORT, "--processes", "1", "--json"]) == 0
@@ -73,6 +75,7 @@ def test_run_in_no_time(capfd: pytest.CaptureFixture[str]) -> None:
     assert capfd.readouterr().out.endswith("passed: 0 of 1 seeds failed\n")
 
 
+@pytest.mark.soak
 def test_run_of_a_cluster_at_rest(capfd: pytest.CaptureFixture[str]) -> None:
     """The profile ``idle`` measures the speed of an idle cluster, and misses no faults."""
     assert main(["run", "--seeds", "0:1", *SHORT, "--profile", "idle", "--processes", "1", "--json"]) == 0
@@ -83,6 +86,7 @@ def test_run_of_a_cluster_at_rest(capfd: pytest.CaptureFixture[str]) -> None:
     assert result["faults_never_injected"] == []
 
 
+@pytest.mark.soak
 def test_run_of_options_that_one_seed_cannot_meet(capfd: pytest.CaptureFixture[str]) -> None:
     """A seed whose cluster is too small for the options fails with the reason, and the other seeds run."""
     arguments = [
@@ -139,6 +143,7 @@ def test_mutants(capfd: pytest.CaptureFixture[str]) -> None:
     assert "1 of 1 mutants caught" in text
 
 
+@pytest.mark.soak
 def test_mutants_survivor(capfd: pytest.CaptureFixture[str]) -> None:
     """A mutant that no seed finds is a failure."""
     name, _ = CAUGHT
@@ -351,6 +356,7 @@ def test_options_that_contradict_each_other(overrides: Overrides, warning: str) 
     assert found.startswith(warning)
 
 
+@pytest.mark.soak
 def test_contradiction_is_told(capfd: pytest.CaptureFixture[str]) -> None:
     """Contradictory options cause a warning, in the text and in the JSON object."""
     short = ["--seeds", "0:1", "--seconds", "0.1", "--processes", "1"]
@@ -411,6 +417,7 @@ def test_ctrl_c() -> None:
     assert "INTERRUPTED" in output
 
 
+@pytest.mark.soak
 @pytest.mark.processes
 def test_mutants_with_a_closed_pipe() -> None:
     """If the reader closes the pipe, ``mutants`` ends without a traceback."""

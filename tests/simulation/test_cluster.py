@@ -47,7 +47,9 @@ async def test_cluster_needs_the_class_of_the_machine() -> None:
             pass
 
 
-@pytest.mark.parametrize("size", [1, 2, 4, 5, 7])
+@pytest.mark.parametrize(
+    "size", [1, 2, 4, pytest.param(5, marks=pytest.mark.soak), pytest.param(7, marks=pytest.mark.soak)]
+)
 @simulated
 async def test_cluster_of_any_size(size: int) -> None:
     """The number of members is a setting."""
@@ -225,6 +227,7 @@ async def test_clocks_drift() -> None:
         assert len(set(rates)) == 3
 
 
+@pytest.mark.soak
 @simulated
 async def test_wiped_disk_is_readmitted() -> None:
     """A member that returns with an empty disk is readmitted by the others, as a new member (O1, M6)."""
@@ -636,6 +639,7 @@ async def test_quiet_cluster_is_quick() -> None:
         assert 0 < steps.count < 60 * 100
 
 
+@pytest.mark.soak
 def test_seed_repeats_a_run() -> None:
     """The same seed gives the same trace; another seed gives another one."""
     assert digest(seed=1) == digest(seed=1)

@@ -13,7 +13,7 @@ from trio_raft.store import StoreMachine, use_store
 from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, OwnStorage
 
 
-@pytest.mark.parametrize("seed", [*extent([0, 4], range(30)), 346])
+@pytest.mark.parametrize("seed", [*extent([], range(30)), 346])
 def test_under_random_faults(seed):
     """Replicas stay equal, and each entry has one version (C7).  In the last seed, the switch brings an expiry."""
     run_seed(seed)
@@ -38,7 +38,11 @@ def classes(cluster):
     return [type(machine) for machine in cluster.machines.values()]
 
 
-@pytest.mark.parametrize("wrap", [lambda kind: kind, lambda kind: lambda: StoreMachine(kind())], ids=["alone", "store"])
+@pytest.mark.parametrize(
+    "wrap",
+    [lambda kind: kind, pytest.param(lambda kind: lambda: StoreMachine(kind()), marks=pytest.mark.soak)],
+    ids=["alone", "store"],
+)
 async def test_forward_partly_back_and_forward(raft_cluster, wrap):
     async with raft_cluster(wrap(Euros)) as cluster:
         await add(cluster, 7)
@@ -125,7 +129,11 @@ class Receipts(Totals):
         return Receipt(super().apply(entry).total + self.error, entry.index)
 
 
-@pytest.mark.parametrize("wrap", [lambda kind: kind, lambda kind: lambda: StoreMachine(kind())], ids=["alone", "store"])
+@pytest.mark.parametrize(
+    "wrap",
+    [lambda kind: kind, pytest.param(lambda kind: lambda: StoreMachine(kind()), marks=pytest.mark.soak)],
+    ids=["alone", "store"],
+)
 async def test_a_result_may_gain_a_field(raft_cluster, wrap):
     async with raft_cluster(wrap(Totals)) as cluster:
         await add(cluster)

@@ -76,7 +76,10 @@ def no_files_are_left(tmp_path_factory, monkeypatch):
     assert list(directory.iterdir()) == []
 
 
-@pytest.fixture(params=["path", "own connection", *extent([], ["own path"]), "own text", "no argument"])
+WAYS = ["path", "own connection", *extent([], ["own path"]), "own text", "no argument"]
+
+
+@pytest.fixture(params=WAYS)
 def on_storage(request, tmp_path):
     """Each way to give machines of a class their storage."""
     paths = (tmp_path / f"{number}.db" for number in itertools.count())
@@ -108,6 +111,7 @@ async def write(cluster, count=8):
         await client.propose(f"name {number}")
 
 
+@pytest.mark.parametrize("on_storage", extent(["no argument"], WAYS), indirect=True)
 async def test_paths_and_indexes_are_no_part_of_the_state(raft_cluster, on_storage):
     """Both pass a correct machine, although each has another path, and a snapshot may end at a no-op (S8)."""
     machine = on_storage(tickets())

@@ -55,7 +55,7 @@ async def seconds_until_another(cluster: AnyCluster, old: str) -> float:
     return cluster.clock.now() - began
 
 
-@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("size", [3, pytest.param(5, marks=pytest.mark.soak)])
 @simulated
 async def test_killed_leader(size: int) -> None:
     """A killed leader is replaced at once, without an election timeout (E9, E11)."""
@@ -65,6 +65,7 @@ async def test_killed_leader(size: int) -> None:
             assert await seconds_until_another(cluster, leader.node_id) < MOMENT
 
 
+@pytest.mark.soak
 @simulated
 async def test_killed_and_restarted_leader() -> None:
     """A leader that restarts at once has stopped leading, so the others do not wait for it (E11)."""
@@ -113,7 +114,7 @@ async def test_leader_that_steps_down() -> None:
             assert cluster.clock.now() - began < MOMENT
 
 
-@pytest.mark.parametrize("seconds", [0.0, 0.5, 60.0])
+@pytest.mark.parametrize("seconds", [0.0, pytest.param(0.5, marks=pytest.mark.soak), 60.0])
 @simulated
 async def test_killed_leader_while_names_are_unknown(seconds: float) -> None:
     """The name server fails, at once or silently, and then the leader: the others still find each other (A6)."""
@@ -126,7 +127,7 @@ async def test_killed_leader_while_names_are_unknown(seconds: float) -> None:
             assert cluster.network.injected.get("failed lookup", 0) > 0 or seconds
 
 
-@pytest.mark.parametrize("how", ["crash", "pause", "partition"])
+@pytest.mark.parametrize("how", [pytest.param("crash", marks=pytest.mark.soak), "pause", "partition"])
 @simulated
 async def test_silent_leader(how: str) -> None:
     """A machine without power, a process that stands still, a cut network: nothing says that the leader is gone, and
@@ -145,7 +146,7 @@ async def test_silent_leader(how: str) -> None:
             assert waited >= TIMEOUTS.heartbeat_timeout - 2 * TIMEOUTS.heartbeat_interval
 
 
-@pytest.mark.parametrize("lost", extent([1, 4], [1, 2, 4]))
+@pytest.mark.parametrize("lost", extent([1], [1, 2, 4]))
 @simulated
 async def test_spurious_losses(lost: int) -> None:
     """Connections of a healthy leader may break as often as they like, with one follower or all: he leads on, no term
@@ -179,7 +180,7 @@ async def test_paused_leader_whose_connections_break() -> None:
             assert waited >= TIMEOUTS.heartbeat_timeout - 2 * TIMEOUTS.heartbeat_interval
 
 
-@pytest.mark.parametrize("deaf", [False, True])
+@pytest.mark.parametrize("deaf", [pytest.param(False, marks=pytest.mark.soak), True])
 @simulated
 async def test_follower_with_broken_links(deaf: bool) -> None:
     """A follower that loses its leader, and is refused where nobody else is, unseats nobody: the others hear the leader
@@ -230,6 +231,7 @@ async def test_paused_follower_of_a_killed_leader() -> None:
             assert await seconds_until_another(cluster, leader.node_id) < MOMENT
 
 
+@pytest.mark.soak
 def test_lost_connections_strike() -> None:
     """A random run with only this fault loses connections, finds no leader gone, and holds one election (E8, E11)."""
     for seed in SEEDS:

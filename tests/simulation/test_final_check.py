@@ -214,6 +214,7 @@ class Unordered(Counter):
     __hash__ = None  # type: ignore[assignment]  # it changes
 
 
+@pytest.mark.soak
 @simulated
 async def test_captures_that_mean_the_same() -> None:
     """Two members may write the same state with different bytes."""

@@ -105,6 +105,7 @@ async def test_wrong(raft_cluster):
     assert "To repeat it: pytest test_module.py::test_wrong --raft-seed 12" in output
 
 
+@pytest.mark.soak
 def test_fixtures(tmp_path: Path) -> None:
     """The fixture works with and without a clock fixture, with each parametrized seed, and passes on settings; naming
     the plugin in a conftest.py as well does no harm.
@@ -157,6 +158,7 @@ async def test_print(raft_cluster):
     assert len(set(first)) == 2
 
 
+@pytest.mark.soak
 def test_without_pytest_trio(tmp_path: Path) -> None:
     """Without pytest-trio the fixture says what to install."""
     code, output = run_pytest(

@@ -92,6 +92,7 @@ class Joined(trio_raft.StateMachine[str, int]):
         return self.total
 
 
+@pytest.mark.soak
 @simulated
 async def test_member_with_an_older_disk_is_repaired_by_a_snapshot() -> None:
     """The same if the entries that it lacks are no longer in the leader's log (R6, N7)."""

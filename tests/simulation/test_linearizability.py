@@ -429,7 +429,7 @@ def large_history(model: AnyModel, *, seed: int) -> History:
 
 @pytest.mark.parametrize(
     "model",
-    [REGISTER, KEY_VALUE, LIST, ListWithoutHints()],
+    [REGISTER, KEY_VALUE, pytest.param(LIST, marks=pytest.mark.soak), ListWithoutHints()],
     ids=["register", "key-value", "list", "list without hints"],
 )
 def test_ten_thousand_operations_are_decided(model: AnyModel) -> None:
@@ -441,7 +441,9 @@ def test_ten_thousand_operations_are_decided(model: AnyModel) -> None:
     assert verdict.outcome == "linearizable"
 
 
-@pytest.mark.parametrize("model", [REGISTER, KEY_VALUE, LIST], ids=["register", "key-value", "list"])
+@pytest.mark.parametrize(
+    "model", [REGISTER, KEY_VALUE, pytest.param(LIST, marks=pytest.mark.soak)], ids=["register", "key-value", "list"]
+)
 def test_one_stale_read_in_ten_thousand_is_found(model: AnyModel) -> None:
     """One stale read among 10,000 operations is found, with its key."""
     operations = list(large_history(model, seed=2))
@@ -588,6 +590,7 @@ def test_hard_key_leaves_budget_to_the_others() -> None:
     assert (verdict.outcome, verdict.key) == ("unknown", "x")
 
 
+@pytest.mark.soak
 def test_easy_keys_leave_budget_to_the_others() -> None:
     """A hard key is decided with the steps and the time that easy keys do not use, wherever it is in the history."""
     hard = check_linearizable(hard_history(), REGISTER, seconds=math.inf)

@@ -130,6 +130,7 @@ async def test_several_slow_followers() -> None:
         assert await caught_up(cluster, leader, followers[0], within=50) < 45
 
 
+@pytest.mark.soak
 @simulated
 async def test_slow_link_that_breaks_again_and_again() -> None:
     """A link that loses its connections every two seconds still carries the log: messages become smaller (R15)."""
@@ -149,6 +150,7 @@ async def reset_again_and_again(cluster: Cluster[Sizes], leader: Leader, followe
         cluster.network.reset(leader.node_id, follower)
 
 
+@pytest.mark.soak
 @simulated
 async def test_backlog_at_high_latency() -> None:
     """High latency does not make messages smaller: a backlog needs a few round trips (R12)."""
@@ -162,6 +164,7 @@ async def test_backlog_at_high_latency() -> None:
         assert await caught_up(cluster, leader, follower, within=15) < 10
 
 
+@pytest.mark.soak
 @simulated
 async def test_stalled_replication_is_reported_once() -> None:
     """If a follower answers heartbeats but stores nothing, one event says so, and another when it goes on (R15)."""
@@ -182,6 +185,7 @@ async def test_stalled_replication_is_reported_once() -> None:
             assert resumed.silence == pytest.approx(40, abs=3)
 
 
+@pytest.mark.soak
 @simulated
 async def test_snapshot_that_is_sent_again_is_no_stall() -> None:
     """A follower that restarts late in a long transfer needs long to get as far as it was (R15)."""
@@ -269,6 +273,7 @@ async def test_short_pause_costs_no_snapshot() -> None:
         assert leader.statistics().first_index > 80
 
 
+@pytest.mark.soak
 @simulated
 async def test_dead_follower_keeps_no_log() -> None:
     """The log is not kept for a follower that is silent for long, or whose process has ended (N7)."""
@@ -299,7 +304,8 @@ async def test_stalled_follower_does_not_keep_the_log_for_ever() -> None:
         await caught_up(cluster, leader, follower, within=10)
 
 
-@pytest.mark.parametrize("seconds", extent([1.5], [1.5, 5.0]))
+@pytest.mark.soak
+@pytest.mark.parametrize("seconds", [1.5, 5.0])
 @simulated
 async def test_interrupted_snapshot_goes_on(seconds: float) -> None:
     """A transfer whose connection breaks every few seconds goes on with the same snapshot (N3, N5, N7)."""

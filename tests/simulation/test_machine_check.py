@@ -24,7 +24,6 @@ from tests.simulation.faulty_machines import (
     Words,
     make_shop,
 )
-from tests.support.extent import extent
 from trio_raft.testing import MachineCheckFailed, SimulationFailed, check_machine, run, running_cluster
 from trio_raft.testing._checks import value_comparison
 
@@ -38,9 +37,10 @@ def name(mistake: Mistake) -> str:
     return mistake.machine.__name__
 
 
+@pytest.mark.soak
 def test_the_order_of_a_set_is_named_whatever_the_hashes() -> None:
     """Only a few sets of words show their order in no other way than in the run that found it."""
-    for number in range(extent(20, 100)):
+    for number in range(100):
         with pytest.raises(MachineCheckFailed, match="the order of a set"):
             check_machine(SetInState, [f"{word}{number}" for word in "abcbdeafghijk"])
 
@@ -152,7 +152,8 @@ check_machine(Wrong, ["x", "y"])
 """
 
 
-@pytest.mark.parametrize("guard", extent([""], ["", "if __name__ == '__main__':\n    "]))
+@pytest.mark.soak
+@pytest.mark.parametrize("guard", ["", "if __name__ == '__main__':\n    "])
 def test_machine_in_the_program_itself(tmp_path: Path, guard: str) -> None:
     """A program may check the machines that it defines, with and without a guard against a second run."""
     before, _, calls = PROGRAM.partition('print("runs")\n')

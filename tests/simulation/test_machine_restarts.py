@@ -224,12 +224,16 @@ def lock_without_path():
 
 
 @pytest.mark.usefixtures("one_hash_seed")
-@pytest.mark.parametrize("machine", [Lock, ExpiresWithoutIndex, CommitsRarely, Names, lock_without_path])
+@pytest.mark.parametrize(
+    "machine",
+    [pytest.param(Lock, marks=pytest.mark.soak), ExpiresWithoutIndex, CommitsRarely, Names, lock_without_path],
+)
 def test_correct_machine_passes(machine):
     """A correct machine passes, however it stores its state (S8)."""
     check_machine(machine, [("expires at once", -1.0), *LOCKS])
 
 
+@pytest.mark.soak
 def test_box_office_passes():
     """A whole machine on SQLite passes, with rejections and expiry (S8)."""
     commands = [Buy("a", "ann"), Hold("a", "ann", 1.5), Hold("a", "bob"), Buy("a", "ann"), Hold("a", "bob")]

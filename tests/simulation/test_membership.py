@@ -6,7 +6,6 @@ import pytest
 import trio
 
 from tests.simulation.simulated import Counter, simulated
-from tests.support.extent import extent
 from trio_raft import Removed
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Hello, Incarnation, Message, Purpose, ServerId
@@ -78,6 +77,7 @@ async def test_leader_that_left_campaigns_until_its_removal_is_committed() -> No
         assert await cluster.client().propose(1) == 1
 
 
+@pytest.mark.soak
 @simulated
 async def test_servers_that_wait_do_not_wake_each_other() -> None:
     """Several servers that ask to join send a few requests a second, however many they are (O1)."""
@@ -114,6 +114,7 @@ async def test_next_leader_tells_the_removed() -> None:
         assert cluster.configuration.voters == (new,)
 
 
+@pytest.mark.soak
 @simulated
 async def test_add_again_at_once() -> None:
     """A removed server returns at once with an empty disk, and is added again, as a new member (M6)."""
@@ -128,6 +129,7 @@ async def test_add_again_at_once() -> None:
         assert gone in cluster.configuration.voters
 
 
+@pytest.mark.soak
 @simulated
 async def test_wiped_founder_among_new_members() -> None:
     """A member loses its disk when no other member is left that its settings name.  It returns nevertheless (O1)."""
@@ -144,7 +146,8 @@ async def test_wiped_founder_among_new_members() -> None:
 # ------------------------------------------------------------------------------------ random runs
 
 
-@pytest.mark.parametrize("seed", extent([0], [0, 3, 5, 10]))
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", [0, 3, 5, 10])
 def test_changes_under_faults(seed: int) -> None:
     """Members are added, removed and replaced, lose their disks and return, while machines and links fail
     (M1, M2, M3, M4, M5, M6, O1).
@@ -199,6 +202,7 @@ def test_membership_mutant_is_caught(name: str) -> None:
     assert any(MUTANTS[name].is_caught_by(report.check) for report in reports)
 
 
+@pytest.mark.soak
 @simulated
 async def test_candidate_that_missed_a_readmission() -> None:
     """It does not take the vote of the new data directory for that of the old one (M6)."""

@@ -82,6 +82,7 @@ async def test_final_check_looks_for_acknowledged_writes(raft_cluster):
         await lose_a_write()
 
 
+@pytest.mark.soak
 async def test_many_clients_and_calls_are_no_leak_of_tasks(raft_cluster):
     """The bound on tasks allows for connections, and for commands that wait for a leader."""
     async with raft_cluster(Total, SETTINGS, size=1) as cluster, AsyncExitStack() as stack:

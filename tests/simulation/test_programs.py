@@ -63,6 +63,7 @@ async def keep_writing(node: Node, pause: float = 0.0) -> None:
         await trio.sleep(pause)
 
 
+@pytest.mark.soak
 @simulated
 async def test_program_that_keeps_writing() -> None:
     """The final check passes although a write is under way at every moment of the program (X1)."""
@@ -150,6 +151,7 @@ async def test_web_requests_reach_the_member_in_the_url() -> None:
                 await http.get("http://n1/add")
 
 
+@pytest.mark.soak
 @simulated
 async def test_web_request_outlives_its_client() -> None:
     """A paused member carries out a request when it goes on, although the client waits no longer."""

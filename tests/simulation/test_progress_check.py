@@ -75,7 +75,10 @@ def test_deadlock_that_the_dead_would_end(monkeypatch):
         assert re.search(f"^  {line}", str(caught.value), re.MULTILINE), line
 
 
-@pytest.mark.parametrize(("size", "dead", "is_asked"), [(3, 0, False), (3, 1, True), (4, 2, False), (5, 2, True)])
+@pytest.mark.parametrize(
+    ("size", "dead", "is_asked"),
+    [(3, 0, False), (3, 1, True), (4, 2, False), pytest.param(5, 2, True, marks=pytest.mark.soak)],
+)
 def test_progress_is_asked_of_a_majority(size, dead, is_asked):
     """The check ends cuts, pauses and stalls, and starts nobody."""
 
@@ -139,6 +142,7 @@ async def test_check_takes_nothing_from_the_time_limit() -> None:
 # ------------------------------------------------------------------------------------ random runs
 
 
+@pytest.mark.soak
 def test_random_run_counts_its_dead_minority():
     report = run_seed(0, overrides=Overrides(size=5, seconds=3.0, faults=("dead minority",)), trace=True)
     assert report.violation == ""

@@ -152,7 +152,7 @@ async def test_leader_whose_restore_hangs() -> None:
 # ---------------------------------------------------------------------------------------------- without a majority
 
 
-@pytest.mark.parametrize("end", ["kill", "crash", "close"])
+@pytest.mark.parametrize("end", ["kill", "crash", pytest.param("close", marks=pytest.mark.soak)])
 @simulated
 async def test_stale_read_without_a_majority(end: str) -> None:
     """A restarted member shows what it knew to be committed, also without a majority (S11)."""

@@ -50,6 +50,7 @@ def test_check_machine_lets_leases_end() -> None:
         check_machine(Forgetful, commands)
 
 
+@pytest.mark.soak
 async def test_leases_with_wrong_dates(raft_cluster: StartCluster) -> None:
     """Leases end in time and alike on all members, while the date of one jumps and leaders change (C2)."""
     async with raft_cluster(Leases) as cluster:

@@ -52,7 +52,7 @@ async def terms_used(seed: int, seconds: float, *, callers: int, size: int) -> i
 
 @pytest.mark.parametrize(
     ("seconds", "callers", "size"),
-    extent([(0.6, 4, 2), (1.0, 1, 3)], [*product([0.3, 0.6, 1.0], [1, 4], [2, 3, 5])]),
+    extent([(1.0, 1, 3)], [*product([0.3, 0.6, 1.0], [1, 4], [2, 3, 5])]),
 )
 @simulated
 async def test_slow_apply(seconds: float, callers: int, size: int) -> None:

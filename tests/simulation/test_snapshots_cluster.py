@@ -76,6 +76,7 @@ async def follower_of(cluster: Cluster[Counter]) -> str:
     return next(node_id for node_id in cluster.ids if node_id != leader.node_id)
 
 
+@pytest.mark.soak
 @simulated
 async def test_member_that_was_left_behind_installs_a_snapshot() -> None:
     """A member whose missing entries were compacted gets a snapshot, and the rest from the log (N7, N8)."""
@@ -223,6 +224,7 @@ async def test_damaged_snapshot_is_refused_where_the_log_was_cut() -> None:
         assert isinstance(cluster.failures[follower], trio_raft.SnapshotCorrupt)
 
 
+@pytest.mark.soak
 @simulated
 async def test_slow_restore_delays_no_heartbeat() -> None:
     """A slow restore does not delay heartbeats, and causes no election (K1)."""

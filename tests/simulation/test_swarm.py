@@ -9,7 +9,7 @@ from itertools import count, islice
 import attrs
 import pytest
 
-from tests.support.extent import SOAK, extent
+from tests.support.extent import extent
 from trio_raft import Snapshots
 from trio_raft.testing._faults.fault_plan import FAULTS, OF_STORAGE
 from trio_raft.testing._faults.snapshots import SNAPSHOT_FAULTS
@@ -40,12 +40,10 @@ def test_seed(seed: int) -> None:
 def test_seed_repeats_itself_in_every_process() -> None:
     """One seed gives the same trace in processes with different hash seeds."""
     seeds = extent(range(104, 105), range(100, 102))
-    first, second = (hashes_of_a_process(seeds, hash_seed=hash_seed) for hash_seed in ("1", "2"))
-    assert first == second
-    assert first == {
-        str(seed): run_seed(seed, overrides=Overrides(seconds=SECONDS, size=3)).trace_hash for seed in seeds
-    }
-    assert len(dict.fromkeys(first.values())) == len(seeds)
+    here = {str(seed): run_seed(seed, overrides=Overrides(seconds=SECONDS, size=3)).trace_hash for seed in seeds}
+    for hash_seed in extent(["1"], ["1", "2"]):
+        assert hashes_of_a_process(seeds, hash_seed=hash_seed) == here
+    assert len(dict.fromkeys(here.values())) == len(seeds)
 
 
 def hashes_of_a_process(seeds: range, *, hash_seed: str) -> dict[str, str]:
@@ -95,7 +93,9 @@ NEEDS_CALM = "transfer cut"
 CROWDED = [fault for fault in FAULTS if fault != NEEDS_CALM]
 
 
-@pytest.mark.parametrize("faults", [CROWDED[first::6] for first in range(6)], ids=lambda faults: faults[0])
+@pytest.mark.parametrize(
+    "faults", [CROWDED[first::6] for first in extent([0, 3, 4, 5], range(6))], ids=lambda faults: faults[0]
+)
 def test_every_fault_is_survived(faults: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """A small cluster survives these kinds of faults.  Each run has those that no earlier one has injected."""
 
@@ -143,6 +143,7 @@ def test_fault_alone(fault: str) -> None:
     raise AssertionError(f"{fault} was never injected")
 
 
+@pytest.mark.soak
 def test_crashes_tear_writes_and_come_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Crashes hit long writes, and each recovery is tested by another crash (S3, S4)."""
     # With the usual share, a run with few crashes may repeat none of them.
@@ -160,6 +161,7 @@ def test_crashes_tear_writes_and_come_again(monkeypatch: pytest.MonkeyPatch) -> 
     raise AssertionError("no crash has torn a write")
 
 
+@pytest.mark.soak
 def test_former_leader_is_elected_again() -> None:
     """A leader that was replaced wins its office back, with all that it remembers (Q4, X3)."""
     for seed in range(1, 5):
@@ -171,10 +173,11 @@ def test_former_leader_is_elected_again() -> None:
     raise AssertionError("no former leader was elected again")
 
 
+@pytest.mark.soak
 def test_follower_is_overtaken_by_a_snapshot() -> None:
     """While a follower installs a snapshot, another leader sends it the same entries (N2, S7)."""
     overrides = Overrides(seconds=6.0, size=3, faults=("overtaken",), snapshots=True)
-    for seed in range(extent(5, 1), 20):
+    for seed in range(1, 20):
         report = run_seed(seed, overrides=overrides, trace=True)
         assert report.violation == ""
         if any("installs a snapshot up to" in line for line in report.trace):
@@ -183,6 +186,7 @@ def test_follower_is_overtaken_by_a_snapshot() -> None:
     raise AssertionError("no follower was overtaken")
 
 
+@pytest.mark.soak
 def test_directory_errors_reach_the_disk() -> None:
     """Errors of creating files and of syncing directories hit nodes during and after their start (S6)."""
     overrides = Overrides(size=3, faults=("directory error",), seconds=10.0)
@@ -191,19 +195,19 @@ def test_directory_errors_reach_the_disk() -> None:
         report = run_seed(seed, overrides=overrides)
         assert report.violation == ""
         missing -= {what for what, times in report.counts.items() if times}
-        if not missing and not SOAK:
-            break
     assert not missing
 
 
-@pytest.mark.parametrize("seed", range(1001, extent(1002, 1003)))
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(1001, 1003))
 def test_seed_with_snapshots(seed: int) -> None:
     """Random runs with many snapshots, short logs and faults of snapshots (N1, N2, N3, N7, N8, S6, S7, S8)."""
-    report = run_seed(seed, overrides=Overrides(seconds=extent(6.0, 20.0), size=3, snapshots=True))
+    report = run_seed(seed, overrides=Overrides(seconds=20.0, size=3, snapshots=True))
     assert report.violation == ""
     assert report.counts["snapshots taken"] > 0
 
 
+@pytest.mark.soak
 def test_seeds_without_snapshots() -> None:
     """With ``snapshots=False`` the log is never compacted."""
     report = run_seed(1000, overrides=Overrides(snapshots=False, seconds=SECONDS))
@@ -285,10 +289,11 @@ def test_error_of_the_kit_is_a_failed_run(monkeypatch: pytest.MonkeyPatch) -> No
     assert report.trace
 
 
+@pytest.mark.soak
 def test_most_runs_have_outside_clients() -> None:
     """Real clients write, query, wait and cancel; and queries wait on nodes (C1, Q1, Q6)."""
     assert 210 < sum(draw_plan(seed).outside is not None for seed in range(300)) < 270
-    report = run_seed(0, overrides=Overrides(seconds=extent(8.0, 20.0), size=3, faults=("client link",)))
+    report = run_seed(0, overrides=Overrides(seconds=20.0, size=3, faults=("client link",)))
     assert report.violation == ""
     for what in ("writes", "queries", "calls cancelled"):
         assert report.counts[f"outside {what}"]

@@ -57,9 +57,7 @@ def at_slow_follower(scene):
     in_cluster(outer)
 
 
-@pytest.mark.parametrize(
-    "size", extent([leader_service.LONGEST_ERROR - 6, 200_000], [0, 10, leader_service.LONGEST_ERROR - 6, 200_000])
-)
+@pytest.mark.parametrize("size", extent([200_000], [0, 10, leader_service.LONGEST_ERROR - 6, 200_000]))
 def test_a_result_of_any_size_passes_a_slow_follower(size):
     async def scene(client, began):
         assert await client.propose(Echo(size), urgent=True) == bytes(number % 251 for number in range(size))
@@ -68,6 +66,7 @@ def test_a_result_of_any_size_passes_a_slow_follower(size):
     at_slow_follower(scene)
 
 
+@pytest.mark.soak
 def test_a_rejection_passes_a_slow_follower():
     async def scene(client, began):
         with pytest.raises(Rejected, match="negative"):
@@ -113,9 +112,8 @@ def test_an_urgent_session_of_a_member_returns_when_its_own_machine_has_the_comm
     in_cluster(scene)
 
 
-@pytest.mark.parametrize(
-    ("through_follower", "delay"), extent([(True, 0.001)], [*product([False, True], [0.001, 0.05])])
-)
+@pytest.mark.soak
+@pytest.mark.parametrize(("through_follower", "delay"), [*product([False, True], [0.001, 0.05])])
 def test_bulk_writes_fill_a_slow_link_and_an_urgent_one_waits_a_second_at_most(delay, through_follower):
     size, rate = 4096, 40_000
 
