@@ -1,4 +1,6 @@
-"""One very short run of each benchmark.  The figures must be there, but their values depend on the machine.
+"""Very short runs of the benchmarks.  The figures must be there, but their values depend on the machine.
+
+The gate runs each program, and ``make soak`` each measurement.  The tables are tested in ``tests/tools/``.
 
 Most of the cost is the start of processes.  So the commands run in the process of the tests, and share their clusters.
 """
@@ -52,6 +54,17 @@ FEW_KEYS = 128
 FOR_GO = "--seconds=0.3"
 """The callers of the Go programs make no call if their time is over before they begin."""
 
+SMALL_STORE_START = f"""
+import sys
+sys.path.insert(0, {str(BENCHMARKS)!r})
+import store_start
+from trio_raft.store._machine import snapshot_timing
+snapshot_timing.REPLAY_SECONDS = 0.1
+store_start.DISTINCT_KEYS = {FEW_KEYS}
+store_start.__file__ = __file__  # The member runs this program, too.
+store_start.main()
+"""
+
 
 @pytest.fixture(autouse=True)
 def small_and_patient(monkeypatch):
@@ -83,22 +96,7 @@ def few_keys_and_turns(monkeypatch):
         return
     monkeypatch.setattr(store, "fill_and_warm_up", fill_and_warm_up)
     monkeypatch.setattr(store, "KEYS", FEW_KEYS)
-    monkeypatch.setattr(sqlite, "ROWS", FEW_KEYS)
-    monkeypatch.setattr(clients, "PAIRS", 1)
-    monkeypatch.setattr(store_size, "PAIRS", 1)
-    monkeypatch.setattr(store_size, "SLICE_SECONDS", 0.05)
     monkeypatch.setattr(throughput, "ROUNDS", 2)
-
-
-@pytest.fixture
-def one_member(monkeypatch):
-    """In the gate, for a measurement that needs no follower.  It also waits for no election."""
-
-    def start(system, directory, _size, real=System.start):
-        return real(system, directory, 1)
-
-    if not SOAK:
-        monkeypatch.setattr(System, "start", start)
 
 
 @pytest.fixture
@@ -164,15 +162,15 @@ def test_every_measurement_has_a_run():
     }
 
 
-@pytest.mark.usefixtures("warm_starts")
-async def test_certificates(one_member, table):
+@pytest.mark.soak
+async def test_certificates(table):
     rows = await table("certificates", "--callers=1")
     assert [row["load"] for row in rows] == ["puts/s, 1 caller, limited", "gets/s, 1 caller, limited"]
     assert all(row["figure"] > 0 and row["beside"] == "full" for row in rows)
 
 
-@pytest.mark.usefixtures("warm_starts")
-async def test_replicated_writes(one_member, table, monkeypatch):
+@pytest.mark.soak
+async def test_replicated_writes(table, monkeypatch):
     monkeypatch.setattr(replicated, "PAIRS", 1)
     rows = await table("replicated", "--loads=hand-written")
     assert [row["beside"] for row in rows] == ["hand-written", "hand-written"]
@@ -187,18 +185,16 @@ async def test_replicated_beside_pysyncobj(measure):
     assert all(row["figure"] > 0 for row in printed["table"])
 
 
-@pytest.mark.usefixtures("warm_starts")
-@pytest.mark.parametrize(
-    "state", ["records", *(pytest.param(each, marks=pytest.mark.soak) for each in ("numbers", "thread"))]
-)
+@pytest.mark.soak
+@pytest.mark.parametrize("state", replicated.STATES)
 async def test_replicated_size(table, state):
-    rows = await table("replicated", f"--loads={state}", f"--keys={extent(500, 3000)}")
+    rows = await table("replicated", f"--loads={state}", "--keys=3000")
     assert all(row["figure"] > 0 for row in rows if "goal" not in row)
     assert (rows[-1]["what"], rows[-1]["goal"]) == (f"{state}, in all: elections", "0")
 
 
-@pytest.mark.usefixtures("warm_starts")
-async def test_sqlite(one_member, table):
+@pytest.mark.soak
+async def test_sqlite(table):
     """Without dqlite, only the slowest insert has a verdict."""
     rows = await table("sqlite", "--loads=inserts,reads,long-query", "--callers=4")
     rates = ["inserts/s, 4 callers", "reads/s, 4 callers, linearizable", "reads/s, 4 callers, lease"]
@@ -207,7 +203,7 @@ async def test_sqlite(one_member, table):
     assert [row["what"] for row in rows if row.get("met")] == [sqlite.SLOWEST]
 
 
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.soak
 async def test_sqlite_size(table):
     rows = await table("sqlite", "--loads=size", "--mebibytes=1")
     peaks = [row for row in rows if row["what"].endswith("peak MB")]
@@ -233,9 +229,9 @@ async def test_crowd(table, monkeypatch):
     assert row["moved_s"] > 0
 
 
-@pytest.mark.usefixtures("warm_starts")
-@pytest.mark.parametrize("loads", ["idle", pytest.param("due,limit", marks=pytest.mark.soak)])
-async def test_schedules(one_member, table, monkeypatch, loads):
+@pytest.mark.soak
+@pytest.mark.parametrize("loads", ["idle", "due,limit"])
+async def test_schedules(table, monkeypatch, loads):
     for name, value in {"PROCESSES": 2, "MANY": 20, "MOST": 30}.items():
         monkeypatch.setattr(schedules, name, value)
     rows = await table("schedules", f"--loads={loads}", "--processes=3")
@@ -246,15 +242,7 @@ async def test_schedules(one_member, table, monkeypatch, loads):
 
 
 @pytest.mark.usefixtures("warm_starts")
-async def test_measurements_of_a_plain_cluster(shared_clusters, measure, table):
-    # Without etcd, the rows beside it have no ratio and no verdict.
-    *rates, in_server, in_client, in_both = await table("clients")
-    assert [row["beside"] for row in rates] == [goal.beside for goal in clients.GOALS]
-    for row in rates:
-        assert row["per_second"] > 0
-        assert (row["figure"] is None) == (row["met"] is None) == (row["beside"] == "etcd")
-    assert in_both["figure"] == pytest.approx(in_server["figure"] + in_client["figure"])
-
+async def test_throughput(shared_clusters, measure):
     one, sixteen = await measure(throughput, "--callers=1,16", "--seconds=0.2")
     assert (one["callers"], sixteen["callers"]) == (1, 16)
     for row in (one, sixteen):
@@ -269,6 +257,17 @@ async def test_measurements_of_a_plain_cluster(shared_clusters, measure, table):
     assert (without["scraped"], without["ratio"], scraped["scraped"]) == ("no", 1, "yes")
     assert scraped["ratio"] > 0
 
+
+@pytest.mark.soak
+async def test_measurements_of_a_plain_cluster(shared_clusters, table):
+    # Without etcd, the rows beside it have no ratio and no verdict.
+    *rates, in_server, in_client, in_both = await table("clients")
+    assert [row["beside"] for row in rates] == [goal.beside for goal in clients.GOALS]
+    for row in rates:
+        assert row["per_second"] > 0
+        assert (row["figure"] is None) == (row["met"] is None) == (row["beside"] == "etcd")
+    assert in_both["figure"] == pytest.approx(in_server["figure"] + in_client["figure"])
+
     sizes = [(row["nodes"], row["leader_cpu_us_per_command"] > 0) for row in await table("nodes", "--callers=4")]
     assert sizes == [(size, True) for size in nodes.SIZES]
 
@@ -277,8 +276,8 @@ async def test_measurements_of_a_plain_cluster(shared_clusters, measure, table):
     assert row["median_ms"] > 1000
 
 
-@pytest.mark.usefixtures("warm_starts")
-async def test_measurements_of_the_store(one_member, shared_clusters, table):
+@pytest.mark.soak
+async def test_measurements_of_the_store(shared_clusters, table):
     # First, because it waits until all keys of the store have expired.
     with_verdicts = {row["what"] for row in await table("store-size", "--keys=1000") if "met" in row}
     assert with_verdicts == set(store_size.GOALS) - {store_size.JOBS.ratio}
@@ -302,7 +301,7 @@ async def test_measurements_of_the_store(one_member, shared_clusters, table):
     assert [row["beside"] for row in rows if row["figure"]] == ["10 waiters"]
 
 
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.soak
 async def test_store_steady(table):
     [row] = await table("store-steady", "--minutes=0.01")
     assert all(row[size] > 10 for size in store_steady.SIZES)
@@ -320,8 +319,8 @@ async def test_overview_and_failover(shared_clusters, table):
     assert row["median_ms"] > 0
 
 
-@pytest.mark.parametrize("system", ["trio_raft", pytest.param("etcd", marks=pytest.mark.soak)])
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.soak
+@pytest.mark.parametrize("system", ["trio_raft", "etcd"])
 async def test_gateway(table, system):
     """Every load has its row, at the leader and at a follower."""
     if system == "etcd":
@@ -332,8 +331,8 @@ async def test_gateway(table, system):
     assert all(row["per_second"] > 0 and row["p99_ms"] >= row["p50_ms"] > 0 for row in rows)
 
 
-@pytest.mark.parametrize("system", ["trio_raft", pytest.param("etcd", marks=pytest.mark.soak)])
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.soak
+@pytest.mark.parametrize("system", ["trio_raft", "etcd"])
 async def test_gateway_watchers(table, monkeypatch, system):
     """Each probe has its median and its maximum. One member is enough, and cheaper to start."""
     if system == "etcd":
@@ -349,7 +348,8 @@ async def test_gateway_watchers(table, monkeypatch, system):
 @pytest.mark.usefixtures("warm_starts")
 async def test_store_start(tmp_path):
     """The member dies at a snapshot, and its start replays the log."""
-    program = BENCHMARKS / "store_start.py"
+    (small := tmp_path / "store_start.py").write_text(SMALL_STORE_START)
+    program = extent(small, BENCHMARKS / "store_start.py")
     ended = await run_program(program, "--load=commit of 100", f"--directory={tmp_path}", "--json")
     assert ended.status == 0, ended
     [row] = ended.last_json
@@ -470,7 +470,7 @@ async def test_store_of_etcd_by_its_path(measure, tmp_path):
     assert (tmp_path / "starts").read_text().split() == ["--version", *["--name"] * 3]
 
 
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.soak
 async def test_workers(table, monkeypatch):
     monkeypatch.setattr(workers, "PEER_OF", {1: PGQUEUER.name})
     rate, start, memory = await table("workers", "--callers=8", "--jobs=20")

@@ -99,6 +99,7 @@ async def test_script_five_nodes_lose_two() -> None:
     assert found["not_compared"] == ["n2"]
 
 
+@pytest.mark.soak
 async def test_script_failover_counts_from_a_majority() -> None:
     """The time without a majority does not count as failover time."""
     script = "write 5; kill follower; kill leader; sleep 1; restart; write 5"
@@ -124,6 +125,7 @@ async def test_script_without_majority() -> None:
     assert found["error"].count(" is stopped") == 2
 
 
+@pytest.mark.soak
 async def test_script_members_change() -> None:
     """Members are added, removed, replaced and wiped, the leader too: no acknowledged write is lost, and a node that
     ends because it was removed is no crash.
@@ -340,6 +342,7 @@ async def test_killed_controller_leaves_no_child(tmp_path: Path) -> None:
     await wait_until_no_process_names(tmp_path)
 
 
+@pytest.mark.soak
 async def test_steady_load_in_plain_lines(tmp_path: Path) -> None:
     """Without a terminal the program prints lines, ends in time, verifies, and removes its directory."""
     ended = await run_program(CLUSTER, QUICK, "--seconds=1", "--rate=50", temporary=tmp_path)
@@ -369,6 +372,7 @@ async def test_tour_without_a_terminal(tmp_path: Path) -> None:
     assert places == sorted(places)
 
 
+@pytest.mark.soak
 async def test_tour_without_a_leader() -> None:
     """A tour that cannot continue says why, and its status is not 0."""
     ended = await run_program(CLUSTER, "--patience=0.001")
