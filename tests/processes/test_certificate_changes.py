@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 import trio
 
-from tests.support.extent import extent
 from trio_raft.__main__ import main
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
@@ -29,11 +28,11 @@ async def under_load(demo: Any, directory: Path, *, tls: bool) -> AsyncIterator[
         cluster = demo("cluster").Cluster(
             children, feed, directory, size=len(NAMES), node_options=options, timeout_seconds=TIMEOUT_SECONDS, tls=tls
         )
-        writes = demo("writes").Writes(cluster, writers=extent(2, 16))
+        writes = demo("writes").Writes(cluster, writers=16)
         await cluster.start()
         await cluster.leader_in_time("start")
         async with trio.open_nursery() as load:
-            load.start_soon(partial(writes.write_steadily, per_second=extent(10, 200)))
+            load.start_soon(partial(writes.write_steadily, per_second=200))
             yield cluster, events
             writes.finish()
         verdict = await demo("script").verify(cluster, writes)
@@ -42,6 +41,7 @@ async def under_load(demo: Any, directory: Path, *, tls: bool) -> AsyncIterator[
         children.cancel_scope.cancel()
 
 
+@pytest.mark.soak
 async def test_change_to_tls(demo: Any, tmp_path: Path) -> None:
     """All nodes restart twice in turn: first they use TLS where they can, and then they require it (A1)."""
     tls = tmp_path / "tls"

@@ -12,7 +12,7 @@ KINDS = ("plain", "class", "store", "database")
 
 @pytest.mark.parametrize(
     ("kind", "size"),
-    extent([("store", 1), ("database", 3)], [(kind, size) for kind in KINDS for size in (1, 3)]),
+    extent([("store", 1)], [(kind, size) for kind in KINDS for size in (1, 3)]),
 )
 def test_nodes_outlast_a_lack_of_descriptors(tmp_path, request, kind, size):
     """Each acknowledged write is on each member once, and the log is not flooded."""

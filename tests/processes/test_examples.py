@@ -133,6 +133,7 @@ async def test_tutorial_with_three_nodes(tmp_path, port):
             assert await node.end_with(signal.SIGTERM) == 0
 
 
+@pytest.mark.soak
 async def test_tutorial_commands_for_several_machines(tmp_path: Path) -> None:
     """Five commands of the tutorial lead to three counters over TLS, here in three network namespaces (A1)."""
     [shown] = blocks("tutorial", "On several machines", "sh")

@@ -86,6 +86,7 @@ async def test_first_start_and_renewal(tmp_path):
         await writer.wait_for_more()
 
 
+@pytest.mark.soak
 async def test_rolling_update(tmp_path):
     """From the highest pod down, each as soon as Kubernetes permits. It must wait for a pod that is down."""
     async with applied(tmp_path) as (pods, writer):
@@ -100,11 +101,12 @@ async def test_rolling_update(tmp_path):
             await return_of(pods, pod)
 
 
+@pytest.mark.soak
 async def test_start_after_all_were_down(tmp_path):
     """The pods start one by one: with all volumes, and with one lost, where the first two pods have no quorum."""
     async with created(tmp_path) as (pods, store):
         await store.put("key", "kept")
-        for lost in extent([["store-0"]], [[], ["store-0"]]):
+        for lost in ([], ["store-0"]):
             for pod in pods.pods:
                 await pods.delete(pod, signal.SIGKILL)
             for pod in lost:

@@ -17,7 +17,6 @@ import trio
 
 from test_lock_service import Printer, jobs_in, use_printer
 from tests.processes.programs import LOCKS, POLL_SECONDS, TIMEOUT_SECONDS, RunningProgram, start_program
-from tests.support.extent import extent
 from tests.support.namespaces import hosts, inside, unplugged
 from tests.support.ports import held_ports
 
@@ -105,6 +104,7 @@ async def more_turns(printer: Printer, count: int = 2) -> None:
             await trio.sleep(POLL_SECONDS)
 
 
+@pytest.mark.soak
 async def test_locks_and_jobs_exclude_each_other(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """Nobody else uses the printer while a lock on it lasts, and the reader of the log never accepts the lines of two
     jobs, although servers are killed and paused (C2, Q5).
@@ -115,7 +115,7 @@ async def test_locks_and_jobs_exclude_each_other(tmp_path: Path, request: pytest
             arguments = f"--directory={tmp_path}", f"--port={ports[0]}"
             servers = LockServers(nursery, lambda node_id: start_program(LOCKS, node_id, *arguments))
             urls = [f"http://127.0.0.1:{port}" for port in ports[:3]]
-            faults = [*islice(cycle((servers.kill, servers.pause)), extent(2, options.lock_faults))]
+            faults = [*islice(cycle((servers.kill, servers.pause)), options.lock_faults)]
             await check_exclusion(servers, http, urls, faults, random.Random(options.schedule_seed))
             nursery.cancel_scope.cancel()
 

@@ -140,6 +140,7 @@ def test_mistake_gives_one_line_and_changes_nothing(tmp_path, addresses, program
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.soak
 @needs_prometheus
 def test_prometheus_answers_the_dashboard(start, addresses, web, tmp_path):
     members, targets, prometheus = addresses[:3], addresses[3:6], addresses[6]

@@ -28,6 +28,7 @@ def save(terminals, title):
     return [line for line in "".join(blocks("recipes", title, "sh")).splitlines() if not line.startswith("pip ")]
 
 
+@pytest.mark.soak
 def test_fastapi(terminals):
     """test_fastapi_faults.py kills its workers."""
     command, put, _, post = save(terminals, "FastAPI")

@@ -147,6 +147,7 @@ def compare_beats(start_beat, now, **variables):
     return {message[:2] for message in expected[0]}
 
 
+@pytest.mark.soak
 def test_each_new_beat_sends_what_a_restarted_celery_beat_sends(start_beat):
     starts = {
         "01 02:10": [],
@@ -248,6 +249,7 @@ def start_two(terminals, **variables_of_second):
     return first, second
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("office")
 def test_two_schedulers_run_what_one_plain_apscheduler_runs(terminals):
     """The second takes over with a clock that is behind, and repeats no run."""
@@ -255,7 +257,7 @@ def test_two_schedulers_run_what_one_plain_apscheduler_runs(terminals):
     first, second = start_two(terminals, LATE="2")
     plain.wait_for("sweeping")
     begin = int(time.time()) + 1
-    seconds = range(begin, begin + extent(2, 20))
+    seconds = range(begin, begin + 20)
 
     def runs_in_those_seconds(scheduler):
         until(lambda: sum(run[0] in seconds for run in runs_of(scheduler)) >= 1.5 * len(seconds))

@@ -13,13 +13,12 @@ from sqlite_machine import CLUSTER_ID, NODES, BoxOffice
 import trio_raft
 from tests.processes.programs import POLL_SECONDS, ROOT, TIMEOUT_SECONDS, run_program, start_program
 from tests.support import box_office
-from tests.support.extent import extent
 from tests.support.ports import held_ports
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
 EXAMPLE = ROOT / "examples" / "sqlite_machine.py"
-ROUNDS = extent(4, 22)
+ROUNDS = 22
 
 
 async def until(condition):
@@ -105,6 +104,7 @@ async def servers(nursery, tmp_path):
         yield servers
 
 
+@pytest.mark.soak
 async def test_kills_under_writes(servers):
     """After kills of the leader, a follower and all, the databases are identical and hold each sale once (S8, C1)."""
     customers = Customers()

@@ -1,6 +1,6 @@
 """``trio-raft worker`` under a supervisor, with jobs that kill it or hang, a deploy, a killed leader and an outage.
 
-The full size: ``SOAK=1 pytest tests/processes/test_supervised_workers.py -s -o faulthandler_timeout=0``.
+Run it with ``SOAK=1 pytest tests/processes/test_supervised_workers.py -s -o faulthandler_timeout=0``.
 """
 
 import re
@@ -12,16 +12,17 @@ from contextlib import suppress
 import pytest
 
 from tests.processes.terminals import open_terminals, until
-from tests.support.extent import extent
 from trio_raft.store import NoLeader, Push
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
 
-JOBS, BAD_OF_EACH_KIND, JOB_SECONDS = extent((96, 1, 0.5), (10_000, 10, 0.05))
-OUTAGE_SECONDS = extent(6, 30)
+JOBS = 10_000
+BAD_OF_EACH_KIND = 10
+JOB_SECONDS = 0.05
+OUTAGE_SECONDS = 30
 """Longer than the ttl and the time limit."""
-FLAGS = extent("--ttl 5s --time-limit 2s --backoff 100ms --attempts 4", "--ttl 10s --time-limit 5s --backoff 1s")
-STYLES = ("threads", "asyncio", "trio") * extent(1, 2)
+FLAGS = "--ttl 10s --time-limit 5s --backoff 1s"
+STYLES = ("threads", "asyncio", "trio") * 2
 
 
 class Supervisor:
@@ -86,6 +87,7 @@ def progress(store):
         return total.value if total else 0, store.queue_length("mail/failed")
 
 
+@pytest.mark.soak
 def test_exactly_the_bad_jobs_fail_and_the_others_finish_once(tmp_path):
     spacing = JOBS // (2 * BAD_OF_EACH_KIND)
     bad = {number: ("kills", "hangs")[turn % 2] for turn, number in enumerate(range(spacing // 2, JOBS, spacing))}

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.usefixtures("warm_starts")
 
 @pytest.mark.parametrize(
     ("machine", "size", "takeovers"),
-    [("sqlite", 1, extent(4, 300)), ("hand-written", 1, extent(2, 60)), *extent([], [("sqlite", 3, 40)])],
+    [("sqlite", 1, extent(4, 300)), *extent([], [("hand-written", 1, 60), ("sqlite", 3, 40)])],
 )
 def test_a_takeover_applies_nothing_twice_and_skips_nothing(machine, size, takeovers):
     """Half of the predecessors get SIGTERM, and half SIGKILL.  No successor builds its database again (S8)."""

@@ -66,10 +66,11 @@ async def web_server(command, log, seconds=TIMEOUT_SECONDS, **variables):
     assert log.read_text() == ""
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("command", "workers"),
     [
-        pytest.param(f"{UVICORN} --factory tests.processes.web_apps:on_asyncio", 1, marks=pytest.mark.soak),
+        (f"{UVICORN} --factory tests.processes.web_apps:on_asyncio", 1),
         (f"{GUNICORN} tests.processes.web_apps:blocking()", WORKERS),
     ],
     ids=["uvicorn", "gunicorn"],
@@ -82,10 +83,10 @@ async def test_each_node_is_killed(tmp_path, command, workers):
             text = str(next(numbers))
             places[text], process = (await http.post(text)).raise_for_status().json()
             processes.add(process)
-            await trio.sleep(extent(0.1, 0.05))
+            await trio.sleep(0.05)
 
     async def wait_for_writes():
-        wanted = len(places) + extent(8, 100)
+        wanted = len(places) + 100
         while len(places) < wanted or len(processes) < workers:  # noqa: ASYNC110  # any progress
             await trio.sleep(POLL_SECONDS)
 
@@ -97,7 +98,7 @@ async def test_each_node_is_killed(tmp_path, command, workers):
                 web_server(command, tmp_path / "log", MEMBERS=",".join(members.values())) as http,
                 trio.open_nursery() as nursery,
             ):
-                for _ in range(extent(4, 8)):
+                for _ in range(8):
                     nursery.start_soon(write, http)
                 await wait_for_writes()
                 for node in sorted(members, key=lambda node: node != leader):

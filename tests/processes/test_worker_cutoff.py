@@ -68,7 +68,7 @@ def states(store, jobs):
     return [job and (job.state, job.attempts) for job in map(store.get_job, jobs)]
 
 
-@pytest.mark.parametrize("style", STYLES)
+@pytest.mark.parametrize("style", extent(["threads", "asyncio"], STYLES))
 def test_a_job_beyond_the_grace_period_stores_nothing(store, start, name, style):
     flags = f"--run-in {style} --queue {name}b --processes 1 --concurrency 2 --attempts 1 --ttl 1h --grace 0"
     jobs = [store.push(name, HANGS), store.push(name, "spawns"), store.push(f"{name}b", "setsid sleep 1000")]
@@ -156,11 +156,12 @@ def test_a_signal_handler_of_a_plain_module_may_use_the_store(store, start, name
     wait_until_gone(store, store.push(name, "true"))
 
 
+@pytest.mark.soak
 def test_deploys_that_outlast_the_grace_period_harm_no_job(terminals, store, start, name):
     """Each cuts off two long jobs, and short ones at any point.  One used attempt would fail a job."""
     faulthandler.cancel_dump_traceback_later()  # It may outlast ``faulthandler_timeout``, and each wait has a timeout.
-    deploys = extent(1, 5)
-    share = extent(20, 100)
+    deploys = 5
+    share = 100
     flags = "--processes 2 --concurrency 4 --attempts 1 --ttl 1h --grace 100ms"
 
     def deploy(turn):

@@ -119,7 +119,7 @@ def failure_of(machine, *commands):
     ],
 )
 def test_check_machine_passes_a_correct_database(machine, commands, hash_seeds):
-    hash_seeds(2 if machine is Notes else 0)
+    hash_seeds(0)
     check_machine(machine, commands)
 
 
@@ -165,6 +165,7 @@ def test_the_simulator_names_the_column(machine, place):
         run(scenario, seed=1)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_full_text_search_through_a_kill_and_a_wipe(raft_cluster):
     async with raft_cluster(Notes, ClusterSettings(max_clients=2)) as cluster, cluster.open_client("client") as client:

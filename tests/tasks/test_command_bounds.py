@@ -70,7 +70,7 @@ def strict_members(monkeypatch):
 
 @pytest.mark.usefixtures("strict_members")
 @pytest.mark.slow
-@pytest.mark.parametrize("route", ["client", "follower"])
+@pytest.mark.parametrize("route", [pytest.param("client", marks=pytest.mark.soak), "follower"])
 def test_command_of_a_patient_sender(route):
     """It is refused before the log, and the commands around it are applied (K1)."""
 

@@ -47,7 +47,7 @@ async def test_places_of_members_that_refuse(monkeypatch: pytest.MonkeyPatch) ->
 @pytest.mark.parametrize(
     ("joins", "then"),
     extent(
-        [(False, "corrected"), (False, "left running"), (True, "restarted")],
+        [(False, "corrected"), (True, "restarted")],
         [*product([False, True], ["corrected", "left running", "restarted"])],
     ),
 )

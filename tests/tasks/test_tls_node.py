@@ -198,7 +198,10 @@ def silent() -> Iterator[list[str]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("admission", "is_added_first"), [("manual", False), ("manual", True), ("automatic", False)])
+@pytest.mark.parametrize(
+    ("admission", "is_added_first"),
+    [pytest.param("manual", False, marks=pytest.mark.soak), ("manual", True), ("automatic", False)],
+)
 async def test_certificates_that_name_hosts(
     tmp_path: Path, silent: list[str], admission: str, is_added_first: bool
 ) -> None:

@@ -74,7 +74,7 @@ def open_new(tmp_path, machine):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("how", ["recover", "restore"])
+@pytest.mark.parametrize("how", [pytest.param("recover", marks=pytest.mark.soak), "restore"])
 async def test_position_of_a_lost_entry(tmp_path, monkeypatch, how):
     """A reader of changes that knows lost entries gets an error, however much was written since (O2)."""
     monkeypatch.undo()  # The real time, and all placeholders.
