@@ -190,7 +190,7 @@ def running(server):
 
 
 @contextmanager
-def our_cluster(directory: Path, size=3, *, tls=False, patient=True, flags=(), open_files=None):
+def our_cluster(directory: Path, size=3, *, tls=False, patient=True, flags=(), open_files=None, program=TOOL):
     """Members n1, n2, … that are ready.  Unless they are ``patient``, they have the default timeouts."""
     directory.mkdir(parents=True, exist_ok=True)
     with held_ports(2 * size) as ports, ExitStack() as stack:
@@ -203,7 +203,7 @@ def our_cluster(directory: Path, size=3, *, tls=False, patient=True, flags=(), o
         context, members = client_files and client_context(client_files), []
         for (name, address), port in zip(addresses.items(), ports[size:], strict=True):
             command = ["sh", "-c", f'ulimit -n {open_files} && exec "$@"', "sh"] if open_files else []
-            command += [*TOOL, "serve", f"--node-id={name}", f"--members={','.join(named)}", *flags]
+            command += [*program, "serve", f"--node-id={name}", f"--members={','.join(named)}", *flags]
             command += [f"--data-directory={directory / name}", f"--etcd=127.0.0.1:{port}"]
             command += [f"--tls={directory / 'tls' / name}"] if tls else []
             server = Server(name, command, port, directory, address=address, context=context, variables=variables)

@@ -3,7 +3,7 @@
 import http.client
 import json
 import ssl
-import time
+import sys
 from contextlib import ExitStack, closing
 
 import pytest
@@ -49,8 +49,12 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture
 def client_named(cluster, tmp_path):
+    return clients_of(cluster, tmp_path)
+
+
+def clients_of(cluster, directory):
     """Reaches the member with a certificate of its CA that has these names, and the common name ``client``."""
-    tls, authority = cluster.client_files.parent, cluster.authority(tmp_path)
+    tls, authority = cluster.client_files.parent, cluster.authority(directory)
 
     def client(*names, **options):
         issued = authority.issue("client", *names, **options)
@@ -120,18 +124,30 @@ def test_each_cause_of_a_failed_handshake_is_logged_once(cluster, client_named):
     assert [member.log.count(cause) for cause in causes] == [1, 1, 1, 1]
 
 
+TOOL_WITH_A_CLOCK = """
+import os, runpy, time
+
+true_time = time.time
+time.time = lambda: true_time() + 2 * 86_400 * os.path.exists({later!r})
+runpy.run_module("trio_raft", run_name="__main__")
+"""
+"""Its wall clock is two days ahead once the file ``later`` exists.  That of OpenSSL is not."""
+
+
 @pytest.mark.parametrize("name", [WRITER, "client"])
-def test_watch_ends_without_an_error_when_its_certificate_expires(client_named, name):
-    client = client_named(name, days=(-1, 4 / 86400))
-    with closing(client.connect()) as watch:
-        watch.request("POST", "/v3/watch", b'{"create_request": %s}' % OWN)
-        with watch.getresponse() as response:
-            assert json.loads(response.read())["result"]["created"]
-    # OpenSSL reads the system's coarse clock, as ``gmtime`` does.  That is a few milliseconds behind.
-    now = time.gmtime(time.time())
-    wait_for(lambda: time.gmtime() >= now)
-    with pytest.raises((OSError, http.client.HTTPException)):
-        client.post("/v3/kv/range", OWN)
+def test_watch_ends_without_an_error_when_its_certificate_expires(tmp_path, name):
+    tool, later = tmp_path / "tool.py", tmp_path / "later"
+    tool.write_text(TOOL_WITH_A_CLOCK.format(later=str(later)))
+    with our_cluster(tmp_path / "store", 1, tls=True, program=(sys.executable, str(tool))) as cluster:
+        client_named = clients_of(cluster, tmp_path)
+        with closing(client_named(name, days=(-1, 1)).connect()) as watch:
+            watch.request("POST", "/v3/watch", b'{"create_request": %s}' % OWN)
+            with watch.getresponse() as response:
+                assert json.loads(response.readline())["result"]["created"]
+                later.touch()
+                assert response.read() == b""
+        with pytest.raises((OSError, http.client.HTTPException)):
+            client_named(name, days=(-2, -1)).post("/v3/kv/range", OWN)
 
 
 def test_block_ends_the_connections_of_one_namespace_until_it_is_lifted(cluster):
@@ -158,6 +174,7 @@ def test_block_ends_the_connections_of_one_namespace_until_it_is_lifted(cluster)
         assert leak.post("/v3/kv/put", key)[0] == 200
 
 
+@pytest.mark.soak
 def test_tooz_needs_the_namespace_tooz(cluster):
     need_modules("tooz", "etcd3gw")
     limited = cluster.limited_to("tooz")
