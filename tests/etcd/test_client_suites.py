@@ -23,18 +23,28 @@ LEFT_OUT = "test_connection_error_bad_host"
 WORKERS = 4
 """The suites sleep for three minutes, and their tests share no keys."""
 
+SAMPLE = {
+    "etcd3gw.tests.test_etcd3gw::TestEtcd3Gateway": (
+        "client_status client_members client_with_keys_and_values get_and_delete_prefix replace_success create_fail "
+        "client_lease_with_keys watch_prefix client_lock_acquire_release"
+    ),
+    "tooz.tests.test_coordination::TestAPI": "join_group leave_group delete_group heartbeat get_lock_multiple_coords",
+    "tooz.tests.test_partitioner::TestPartitioner": "hashring_size",
+}
+"""The gate's tests of each class."""
+
 DEADLINE_SECONDS = 400
 
 
 @contextmanager
-def running_suites(server, directory):
+def running_suites(server, directory, tests=SUITES, workers=WORKERS):
     """Yields a function that waits for the end, and returns the outcome of each test."""
     directory.mkdir()
     # The suites get none of our settings and none of our plugins.
     (directory / "pytest.ini").touch()
-    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "xdist.plugin", f"-n={WORKERS}"]
+    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "xdist.plugin", f"-n={workers}"]
     command += ["--dist=worksteal", "--config-file=pytest.ini", "--noconftest", "--junit-xml=results.xml", "-v"]
-    command += ["-k", f"not {LEFT_OUT}", "--pyargs", *SUITES]
+    command += ["-k", f"not {LEFT_OUT}", "--pyargs", *tests]
     variables = {
         "TOOZ_TEST_URL": f"etcd3+{server.url}",
         "TOOZ_TEST_HTTP_URL": server.url,
@@ -72,6 +82,18 @@ OUTCOMES = {"passed": 103, "skipped": 17}
 """With etcd.  The suites skip what the client itself lacks."""
 
 
+def test_sample_of_each_suite_passes(tmp_path):
+    need_modules("etcd3gw", "tooz", "oslotest")
+    lift_time_limit()
+    tests = [f"{owner}::test_{name}" for owner, names in SAMPLE.items() for name in names.split()]
+    with (
+        our_cluster(tmp_path / "store") as store,
+        running_suites(store.follower(), tmp_path / "ours", tests, workers=0) as ours,
+    ):
+        assert Counter(ours().values()) == {"passed": len(tests)}
+
+
+@pytest.mark.soak
 def test_suites_pass(tmp_path):
     need_modules("etcd3gw", "tooz", "oslotest")
     lift_time_limit()

@@ -10,6 +10,7 @@ import pytest
 
 from tests.etcd.programs import eventually, keep_checking, lift_time_limit, need_modules
 from tests.etcd.servers import our_cluster, real_etcd, wait_for
+from tests.support.extent import SOAK
 from tests.support.manual import blocks, section
 from trio_raft.sync import connect_store
 
@@ -78,8 +79,9 @@ def replicated(tmp_path):
 
 
 def test_primary_outlives_the_leader_of_the_store_and_then_its_replica_takes_over(replicated):
-    """Two stories, which share the cost of starting PostgreSQL."""
-    kill_the_leader_of_the_store(*replicated)
+    """Two stories, which share the cost of starting PostgreSQL.  The gate has only the second."""
+    if SOAK:
+        kill_the_leader_of_the_store(*replicated)
     kill_the_primary_with_the_leader_of_the_store(*replicated)
 
 

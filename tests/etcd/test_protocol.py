@@ -299,6 +299,7 @@ async def test_a_closed_member_is_unavailable(raft_cluster):
         await etcd.cluster.restart("n1")
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_member_announces_its_url_after_an_outage_and_when_it_is_missing(raft_cluster, caplog):
     async def urls():

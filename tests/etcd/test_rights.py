@@ -14,7 +14,6 @@ import trio
 from tests.etcd.calling import EVERYTHING, Caller, body_of, gateway, keys_of
 from tests.etcd.random_requests import KEYS, LEASES, LONG_TTL, Requests
 from tests.store.driving import SETTINGS
-from tests.support.extent import seeds
 from trio_raft._etcd import rights
 from trio_raft._etcd.replies import Reply
 from trio_raft.store import StoreMachine, use_store
@@ -472,7 +471,8 @@ async def random_answers(raft_cluster, seed, *, has_neighbours):
         return answers
 
 
-@pytest.mark.parametrize("seed", seeds(1, 20))
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(20))
 async def test_random_requests_neither_change_nor_reveal_other_namespaces(raft_cluster, seed):
     """Each answer is the same as in a store without them, so not even a count or a comparison tells of them."""
     answers = await random_answers(raft_cluster, seed, has_neighbours=True)

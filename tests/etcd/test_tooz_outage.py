@@ -60,6 +60,7 @@ def tooz_user(name, cluster, server):
             process.kill()
 
 
+@pytest.mark.soak
 def test_locks_and_membership_outlast_an_outage_but_not_their_holder(tmp_path):
     """One holder's member stays up without a quorum, and the other's is down."""
     need_modules("tooz", "etcd3gw")

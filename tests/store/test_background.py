@@ -13,7 +13,7 @@ import trio
 from tests.store import applications
 from tests.store.driving import MEDIUM, SETTINGS, client_store, one_store, two_stores
 from tests.store.promises import BrokenPromise
-from tests.support.extent import extent, seeds
+from tests.support.extent import extent
 from trio_raft.store import Delete, InvalidArgument, Job, Push, Put, StoreMachine, use_store
 from trio_raft.store._background import mirror, mirror_task
 from trio_raft.store._background.singleton import Singleton
@@ -61,7 +61,7 @@ async def jobs(store, queue="mail"):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("role", "seconds"), [("client", 15), ("member", 15), *extent([], [("client", 100), ("member", 100)])]
+    ("role", "seconds"), [("client", 15), *extent([], [("member", 15), ("client", 100), ("member", 100)])]
 )
 async def test_all_three_resume_after_an_outage_and_log_two_lines(raft_cluster, caplog, role, seconds):
     report, lead, send = Runs(), Runs(1e6), Runs()
@@ -202,6 +202,7 @@ async def test_all_three_may_begin_in_an_outage(raft_cluster):
     assert (report.ends, send.ends) == (["done"], ["done"])
 
 
+@pytest.mark.soak
 async def test_an_election_is_no_trouble(raft_cluster, caplog):
     lead = Runs(1e6)
     async with raft_cluster(StoreMachine, SETTINGS) as cluster, client_store(cluster) as store:
@@ -494,8 +495,9 @@ async def test_a_deleted_job_is_cancelled_and_the_worker_goes_on(raft_cluster):
 # ---------------------------------------------------------------------------------------- under random faults
 
 
+@pytest.mark.soak
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(1, 4))
+@pytest.mark.parametrize("seed", range(4))
 def test_promises_hold_under_faults(seed):
     counts = applications.run_seed(seed)
     assert min(counts["reports"], counts["leaders"], counts["jobs"], counts["samples that are current"]) > 0

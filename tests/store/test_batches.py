@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 
 from tests.store.driving import LARGE, MEDIUM, SETTINGS, Driver, client_store, commit_v2, one_store, put
 from tests.store.test_outages import NO_LEADER_SECONDS, both_roles, fails_within, store_of_three
-from tests.support.extent import seeds
 from trio_raft import NoLeader, OutcomeUnknown
 from trio_raft.store import Add, Conflict, InvalidArgument, LeaseLost, Push, Put, StoreFull, StoreMachine, use_store
 from trio_raft.store._format import commands_v2 as v2
@@ -152,7 +151,7 @@ async def test_a_write_that_is_cancelled_without_a_leader_is_not_applied(raft_cl
 
 
 @both_roles
-@pytest.mark.parametrize("size", [1, 10_000])
+@pytest.mark.parametrize("size", [1, pytest.param(10_000, marks=pytest.mark.soak)])
 async def test_no_write_overtakes_a_cancelled_one(raft_cluster, role, size):
     """The batch is lost with the leader, and is sent again for the caller that still waits (X9)."""
 
@@ -174,8 +173,9 @@ async def test_no_write_overtakes_a_cancelled_one(raft_cluster, role, size):
         assert (await store.get("sum")).value == 1
 
 
+@pytest.mark.soak
 @both_roles
-@pytest.mark.parametrize("outcome_timeout", [3, pytest.param(3600, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("outcome_timeout", [3, 3600])
 async def test_a_write_behind_a_cancelled_one_ends_in_time(raft_cluster, role, outcome_timeout):
     async with store_of_three(raft_cluster, role, outcome_timeout=outcome_timeout) as (cluster, store, _):
         await warm_up(store)
@@ -217,6 +217,7 @@ async def test_a_small_write_does_not_overtake_a_large_cancelled_one(raft_cluste
             assert (await store.get("key")).value == "later"
 
 
+@pytest.mark.soak
 async def test_a_release_does_not_overtake_a_cancelled_write(raft_cluster):
     """The batch waits in the client behind large writes, which a release may overtake."""
 
@@ -277,7 +278,8 @@ async def test_closing_the_store_ends_its_batches(raft_cluster):
         cluster.resume("n1")
 
 
-@pytest.mark.parametrize("seed", seeds(1, 3))
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(3))
 async def test_writes_with_cancels_and_failovers_are_applied_once_and_in_order(raft_cluster, seed):
     draw, acknowledged = random.Random(seed), set()
 

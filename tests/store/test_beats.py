@@ -130,7 +130,7 @@ async def test_a_refused_open_query_is_logged_and_not_repeated_in_a_loop(raft_cl
         assert (counts["queries"] < 10, "waiting queries" in caplog.text) == (True, True)
 
 
-@pytest.mark.parametrize("heartbeat_timeout", [0.5, 3])
+@pytest.mark.parametrize("heartbeat_timeout", [0.5, pytest.param(3, marks=pytest.mark.soak)])
 async def test_a_client_with_other_timeouts_stays_connected_and_current(raft_cluster, heartbeat_timeout):
     timeouts = Timeouts(heartbeat_timeout=heartbeat_timeout, election_timeout=heartbeat_timeout)
     async with raft_cluster(StoreMachine, attrs.evolve(SETTINGS, timeouts=timeouts), size=1) as cluster:
@@ -189,6 +189,7 @@ async def test_a_call_that_takes_long_is_followed_by_one_probe(raft_cluster, mon
         assert counts["frames"] == 2
 
 
+@pytest.mark.soak
 async def test_a_short_lease_and_a_mirror_last_through_a_silent_leader(raft_cluster):
     lead = Runs(1e6)
     async with mirrored(raft_cluster, 3) as (cluster, writer, store, flags), store.singleton("a", lead, ttl=5):

@@ -125,7 +125,10 @@ async def write_all(store, scope, keys, value):
                 nursery.start_soon(store.put, key, value)
 
 
-@pytest.mark.parametrize("later", ["release", pytest.param("acknowledgement", marks=pytest.mark.soak), "write"])
+@pytest.mark.parametrize(
+    "later",
+    ["release", pytest.param("acknowledgement", marks=pytest.mark.soak), pytest.param("write", marks=pytest.mark.soak)],
+)
 async def test_a_cancelled_write_that_a_failover_delays_is_refused(raft_cluster, later):
     """It reaches the leader only after the client has gone on through another member (X9)."""
     async with store_of_three(raft_cluster, "client") as (cluster, store, (leader, _)), client_store(cluster) as other:
@@ -145,6 +148,7 @@ async def test_a_cancelled_write_that_a_failover_delays_is_refused(raft_cluster,
         assert (await other.get("document")).value == "second holder"
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_lock_is_renewed_while_its_release_waits(raft_cluster):
     """The holder's writes take several times its ttl.  An expiry would overtake them, too (X9)."""
@@ -186,7 +190,7 @@ async def test_closing_behind_a_slow_write_names_the_cause(raft_cluster, caplog)
         assert len(await other.holders("lock")) == 1
 
 
-@pytest.mark.parametrize("kind", ["lock", "take"])
+@pytest.mark.parametrize("kind", [pytest.param("lock", marks=pytest.mark.soak), "take"])
 async def test_closing_waits_for_the_writes_before_a_release(raft_cluster, kind):
     """They take longer than closing waits for a single step.  A job that is done must not come back (X7)."""
 

@@ -28,6 +28,7 @@ def connected(cluster):
     return {name for node in cluster.nodes.values() for name in node.statistics().usage[0].namespaces}
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_block_ends_connections_until_it_is_lifted(raft_cluster, caplog):
     """On every member, also after restarts.  Then a mirror and a worker go on by themselves (A8)."""

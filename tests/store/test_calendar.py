@@ -72,16 +72,9 @@ def set_dates(cluster, date):
 # ---------------------------------------------------------------------------------------- in a cluster
 
 
+@pytest.mark.soak
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "date",
-    [
-        8 * HOUR,
-        pytest.param(YEAR, marks=pytest.mark.soak),
-        pytest.param(-5 * HOUR, marks=pytest.mark.soak),
-        pytest.param(-YEAR, marks=pytest.mark.soak),
-    ],
-)
+@pytest.mark.parametrize("date", [8 * HOUR, YEAR, -5 * HOUR, -YEAR])
 async def test_cron_is_right_two_minutes_after_a_wrong_clock_was_corrected(raft_cluster, date):
     """And stays so after a restart (X17)."""
     dues = Dues()
@@ -126,6 +119,7 @@ async def test_a_long_outage_while_log_time_is_ahead_starts_no_early_run(raft_cl
     assert min(dues.delays) > -8 * HOUR - 0.6
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_long_pause_while_log_time_is_ahead_starts_no_early_run(raft_cluster):
     dues = Dues()
@@ -165,8 +159,9 @@ async def test_a_first_schedule_makes_up_no_instant_from_before_it(raft_cluster)
     assert dues.instants == []
 
 
+@pytest.mark.soak
 @pytest.mark.slow
-@pytest.mark.parametrize("date", [pytest.param(YEAR, marks=pytest.mark.soak), -YEAR])
+@pytest.mark.parametrize("date", [YEAR, -YEAR])
 async def test_clocks_that_are_wrong_for_a_moment_change_nothing(raft_cluster, date):
     dues = Dues()
     async with cluster_and_store(raft_cluster) as (cluster, store), store.singleton("job", dues, cron="* * * * *"):
@@ -178,6 +173,7 @@ async def test_clocks_that_are_wrong_for_a_moment_change_nothing(raft_cluster, d
     assert [-0.6 < delay < 1.5 for delay in dues.delays] == [True] * 3
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_one_wrong_clock_among_three_changes_nothing(raft_cluster):
     dues = Dues()
@@ -227,7 +223,7 @@ async def test_waiting_for_log_time_to_meet_the_clocks_writes_nothing(raft_clust
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rule", [{"cron": "0 * * * *"}, {"every": "1h"}])
+@pytest.mark.parametrize("rule", [{"cron": "0 * * * *"}, pytest.param({"every": "1h"}, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("backup_has_schedule", [True, pytest.param(False, marks=pytest.mark.soak)])
 async def test_a_restore_repeats_no_run_whichever_process_gets_the_lock(
     autojump_clock,

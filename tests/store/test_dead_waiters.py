@@ -169,7 +169,8 @@ async def test_a_waiter_keeps_its_offer_through_an_outage(raft_cluster, kind):
     assert served == ["first", "second"]
 
 
-@pytest.mark.parametrize("kind", ["lock", pytest.param("take", marks=pytest.mark.soak)])
+@pytest.mark.soak
+@pytest.mark.parametrize("kind", ["lock", "take"])
 async def test_an_election_during_an_offer_gives_the_dead_only_seconds_more(raft_cluster, kind):
     async with store_with_deaths(raft_cluster, size=3) as (cluster, store, die_waiting):
         async with store.lock("lock"):

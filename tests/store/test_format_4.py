@@ -148,7 +148,14 @@ async def test_a_limited_client_may_switch_only_if_it_may_write(raft_cluster):
 # ---------------------------------------------------------------------------------------- spare attempts
 
 
-@pytest.mark.parametrize("values", [pytest.param(["bad"], marks=pytest.mark.soak), ["bad", "sound"], ["sound", "bad"]])
+@pytest.mark.parametrize(
+    "values",
+    [
+        pytest.param(["bad"], marks=pytest.mark.soak),
+        ["bad", "sound"],
+        pytest.param(["sound", "bad"], marks=pytest.mark.soak),
+    ],
+)
 async def test_a_job_that_raised_in_an_outage_is_not_called_again(raft_cluster, caplog, values):
     """(X13)"""
     calls = []

@@ -64,6 +64,7 @@ async def test_a_holder_that_is_cut_off_stops_before_the_next_begins(raft_cluste
         cluster.heal()
 
 
+@pytest.mark.soak
 async def test_a_lease_outlasts_an_election(raft_cluster):
     async with raft_cluster(StoreMachine, SETTINGS) as cluster:
         leader = await cluster.wait_leader()

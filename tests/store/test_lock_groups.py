@@ -42,7 +42,14 @@ async def waiting(store):
 # ---------------------------------------------------------------------------------------- through a store
 
 
-@pytest.mark.parametrize("options", [{}, pytest.param({"every": "1d"}, marks=pytest.mark.soak), {"cron": "0 3 * * *"}])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        pytest.param({"every": "1d"}, marks=pytest.mark.soak),
+        pytest.param({"cron": "0 3 * * *"}, marks=pytest.mark.soak),
+    ],
+)
 async def test_an_idle_process_has_one_lease_and_one_entry_for_each_renewal(raft_cluster, options):
     """Whether it holds its locks or waits for them (X16)."""
     function = Runs(0 if options else FOR_EVER)
@@ -151,6 +158,7 @@ async def test_leaving_a_block_frees_its_lock_at_once(raft_cluster):
                 pass
 
 
+@pytest.mark.soak
 async def test_each_of_a_hundred_blocks_in_a_row_frees_its_lock_before_it_ends(raft_cluster):
     async with two_stores(raft_cluster) as (cluster, store, other):
         cluster.network.set_delay("app", "n1", 0.02)
@@ -282,7 +290,7 @@ def test_news_is_repeated_until_it_is_seen_and_comes_in_pages():
         driver.machine.query(v4.StoreGroupNewsV4("g", result.seen))
 
 
-@pytest.mark.parametrize("seed", seeds(2, 15))
+@pytest.mark.parametrize("seed", seeds(1, 15))
 def test_any_commands_leave_a_state_that_a_snapshot_keeps(seed):
     """Also commands that name a group or a shared lease where a caller of this library never would."""
     draw, driver, restored = random.Random(seed), Driver(), Driver()

@@ -30,7 +30,7 @@ def disturb(run):
 
 @pytest.mark.parametrize(
     ("upgrade_at", "portion"),
-    [(100, 1000), (500, 1), *(pytest.param(*each, marks=pytest.mark.soak) for each in [(100, 1), (500, 1000)])],
+    [(100, 1000), *(pytest.param(*each, marks=pytest.mark.soak) for each in [(500, 1), (100, 1), (500, 1000)])],
 )
 @seeds
 def test_machine_agrees_with_the_model(seed, upgrade_at, portion, monkeypatch):
@@ -97,6 +97,7 @@ class Workers:
             assert attempts <= self.deliveries[job.id] + self.died_accepting[job.id] + accepting[job.id]
 
 
+@pytest.mark.soak
 @seeds
 def test_dying_workers_cost_only_the_attempts_that_they_accepted(seed):
     """In the end each job is finished once, or has failed; so has each that kills its worker."""
@@ -120,9 +121,8 @@ def test_dying_workers_cost_only_the_attempts_that_they_accepted(seed):
     assert poisoned <= set(failed)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "commands", [pytest.param(store.COMMANDS, marks=pytest.mark.soak), store_v2.COMMANDS], ids="12"
-)
+@pytest.mark.parametrize("commands", [store.COMMANDS, store_v2.COMMANDS], ids="12")
 def test_check_machine_passes(commands):
     check_machine(StoreMachine, commands)

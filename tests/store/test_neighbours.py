@@ -32,7 +32,7 @@ def test_seed_loses_no_lease(seed):
     assert run_seed(seed)
 
 
-@pytest.mark.parametrize("scene", extent(["slow disk and a handover", "backlog", "import"], SCENES))
+@pytest.mark.parametrize("scene", extent(["slow disk and a handover", "import"], SCENES))
 def test_no_lease_is_lost_in_each_scene(scene):
     """With one slow follower, or with bulk writers (X15)."""
     assert run_seed(0, **SCENES[scene])

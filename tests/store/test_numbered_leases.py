@@ -102,7 +102,7 @@ async def held_lock(raft_cluster, seed, size=3):
 @pytest.mark.parametrize("seed", seeds(1, 2))
 @pytest.mark.parametrize(
     ("outage", "size"),
-    [*((each, 3) for each in extent([kill_majority, flap], OUTAGES)), *extent([], [(pause_all, 1)]), (cut_power, 1)],
+    [*((each, 3) for each in extent([kill_majority], OUTAGES)), *extent([], [(pause_all, 1)]), (cut_power, 1)],
 )
 async def test_a_holder_keeps_its_lock_through_an_outage_and_loses_it_when_dead(raft_cluster, outage, size, seed):
     """The holder ignores every error, as tooz does (C6)."""
@@ -118,8 +118,9 @@ async def test_a_holder_keeps_its_lock_through_an_outage_and_loses_it_when_dead(
         await cluster.until(lambda: won, "the rival gets the lock", within=TTL + LATE)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
-@pytest.mark.parametrize("outage", extent([pause_all], OUTAGES))
+@pytest.mark.parametrize("outage", OUTAGES)
 async def test_a_holder_that_died_in_an_outage_has_one_more_ttl(raft_cluster, outage):
     async with held_lock(raft_cluster, 0) as (cluster, life, won):
         life.cancel()
@@ -130,6 +131,7 @@ async def test_a_holder_that_died_in_an_outage_has_one_more_ttl(raft_cluster, ou
         assert won[0] > resumed + TTL - LATE
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_elections_do_not_keep_the_lock_of_a_dead_holder(raft_cluster):
     """Each one comes before the ttl has passed since the last (C6)."""

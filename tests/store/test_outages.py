@@ -72,8 +72,9 @@ async def test_overlapping_calls_without_a_quorum_raise_no_leader(raft_cluster, 
         assert await store.holders("lock") == ()
 
 
+@pytest.mark.soak
 @both_roles
-@pytest.mark.parametrize("ttl", extent([300], [5, 10, 30, 300]))
+@pytest.mark.parametrize("ttl", [5, 10, 30, 300])
 async def test_a_waiting_lock_ends_in_an_outage(raft_cluster, role, ttl):
     async with store_of_three(raft_cluster, role) as (cluster, store, majority), store.lock("lock", ttl=300):
         async with trio.open_nursery() as nursery:
@@ -103,7 +104,7 @@ async def test_calls_end_on_a_member_that_hears_its_leader_but_cannot_reach_it(r
 
 
 @both_roles
-@pytest.mark.parametrize("seconds", [0.5, 20])
+@pytest.mark.parametrize("seconds", [0.5, pytest.param(20, marks=pytest.mark.soak)])
 async def test_a_write_that_was_sent_ends_at_the_outcome_timeout(raft_cluster, role, seconds):
     """(X1)"""
     async with store_of_three(raft_cluster, role, outcome_timeout=seconds) as (cluster, store, _):
@@ -135,6 +136,7 @@ async def test_a_write_in_doubt_does_not_hold_up_later_ones(raft_cluster, role, 
         cluster.heal()
 
 
+@pytest.mark.soak
 @both_roles
 async def test_a_release_goes_on_through_an_outage(raft_cluster, role):
     async with store_of_three(raft_cluster, role) as (cluster, store, majority):
@@ -148,6 +150,7 @@ async def test_a_release_goes_on_through_an_outage(raft_cluster, role):
             await enter(store.lock("lock"))
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_many_leases_are_released_at_once(raft_cluster):
     async def hold(store):
@@ -176,7 +179,7 @@ async def test_closing_in_an_outage_ends_and_says_what_stays(raft_cluster, caplo
         cluster.heal()
 
 
-@pytest.mark.parametrize("is_client_cut_off", [False, True])
+@pytest.mark.parametrize("is_client_cut_off", [pytest.param(False, marks=pytest.mark.soak), True])
 async def test_short_leases_outlast_a_leader_that_is_cut_off(raft_cluster, is_client_cut_off):
     async def hold():
         async with store.lease(ttl=5):

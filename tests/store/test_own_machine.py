@@ -302,6 +302,7 @@ async def test_a_machine_that_is_wrapped_by_hand_gets_its_wake_ups(raft_cluster,
 # ---------------------------------------------------------------------------------------------- clusters
 
 
+@pytest.mark.soak
 async def test_exactly_once_through_faults_and_snapshots(raft_cluster):
     async with raft_cluster(with_bank, SETTINGS, size=3) as cluster, client_store(cluster) as store:
         await store.propose(Deposit(1))
@@ -378,6 +379,7 @@ async def test_a_running_store_gains_a_machine_one_member_at_a_time(raft_cluster
             assert await plain.add("count") == 121
 
 
+@pytest.mark.soak
 async def test_a_store_with_a_compacted_log_gains_a_machine_without_snapshots(raft_cluster):
     snapshots = trio_raft.Snapshots(threshold_entries=50, trailing_entries=10, pinned_entries=10)
     settings = attrs.evolve(SETTINGS, snapshots=snapshots)
@@ -436,7 +438,7 @@ async def read(place, machine):
         return (await store.get("key")).value, machine and (await store.query(AtLeast(0))).total
 
 
-@pytest.mark.parametrize("snapshot", [False, True])
+@pytest.mark.parametrize("snapshot", [pytest.param(False, marks=pytest.mark.soak), True])
 async def test_a_directory_gains_a_machine_and_then_needs_it(tmp_path, snapshot):
     await fill(tmp_path, None, snapshot=snapshot)
     assert await read(tmp_path, Bank()) == ("kept", 0)

@@ -337,8 +337,9 @@ async def test_a_member_tries_again_while_another_refuses_the_switch(raft_cluste
     assert "cannot decode" not in caplog.text
 
 
+@pytest.mark.soak
 @pytest.mark.slow
-@pytest.mark.parametrize("is_limited", [True, pytest.param(False, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("is_limited", [True, False])
 async def test_the_status_names_a_stopped_program_that_has_all_numbered_leases(raft_cluster, is_limited):
     """It has no key, so only its own writes can have told the store its name."""
 

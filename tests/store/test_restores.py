@@ -173,7 +173,8 @@ async def test_application_resumes(autojump_clock, open_site, caplog, how):
     assert not logged(caplog, "restart this program")
 
 
-@pytest.mark.parametrize("rule", [pytest.param({"every": 60}, marks=pytest.mark.soak), {"cron": "* * * * *"}])
+@pytest.mark.soak
+@pytest.mark.parametrize("rule", [{"every": 60}, {"cron": "* * * * *"}])
 async def test_a_singleton_remembers_a_run_that_the_backup_lacks(autojump_clock, open_site, rule):
     async def report(lock):
         dues.append(lock.due)
@@ -195,6 +196,7 @@ async def test_a_singleton_remembers_a_run_that_the_backup_lacks(autojump_clock,
     assert [round((later - earlier).total_seconds()) for earlier, later in itertools.pairwise(dues)] == [60, 60]
 
 
+@pytest.mark.soak
 async def test_several_restores(autojump_clock, open_site):
     """Of a cluster without its founder, of a restored one, and of one backup twice; with each former id (O5)."""
 
@@ -446,7 +448,7 @@ async def test_batch_that_finishes_a_lost_job_does_not_reach_the_restored_cluste
             assert await store.get("a") is None  # No part of the batch has arrived.
 
 
-@pytest.mark.parametrize("how", ["restore", "recover"])
+@pytest.mark.parametrize("how", ["restore", pytest.param("recover", marks=pytest.mark.soak)])
 async def test_no_integer_revision_comes_again(autojump_clock, open_site, how):
     """Also after a second restore of the same backup (O2)."""
     async with open_site() as site:
@@ -478,7 +480,7 @@ async def test_no_integer_revision_comes_again(autojump_clock, open_site, how):
 
 
 @pytest.mark.parametrize("how", ["restore", pytest.param("recover", marks=pytest.mark.soak)])
-@pytest.mark.parametrize("has_jumped", [False, True])
+@pytest.mark.parametrize("has_jumped", [False, pytest.param(True, marks=pytest.mark.soak)])
 async def test_integer_revisions_fit_lua_unless_they_jumped(autojump_clock, open_site, monkeypatch, how, has_jumped):
     """Also if a key expires before the first write, and through elections.  Native revisions keep their order."""
 

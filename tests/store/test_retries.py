@@ -110,6 +110,7 @@ def test_doubling_ends_at_an_hour(backoff, pauses):
         driver.advance(1)
 
 
+@pytest.mark.soak
 async def test_a_minute_of_trouble_costs_no_job(raft_cluster):
     async def work():
         while len(sent) < 20:

@@ -169,7 +169,7 @@ def test_a_suspended_machine_catches_up(memory):
 # ---------------------------------------------------------------------------------------- a claim without a call
 
 
-@pytest.mark.parametrize("rule", [{"every": 60}, {"cron": "* * * * *"}])
+@pytest.mark.parametrize("rule", [{"every": 60}, pytest.param({"cron": "* * * * *"}, marks=pytest.mark.soak)])
 async def test_a_claim_whose_answer_is_lost_in_an_outage_is_given_back(raft_cluster, rule):
     report, is_cut = Runs(), trio.Event()
 
@@ -313,14 +313,8 @@ def test_a_run_by_hand_after_a_failure_is_for_the_same_instant(memory):
     assert hours(runs) == [11, 11, 26]
 
 
-@pytest.mark.parametrize(
-    "zone",
-    [
-        "Europe/Berlin",
-        pytest.param("America/New_York", marks=pytest.mark.soak),
-        pytest.param("Australia/Lord_Howe", marks=pytest.mark.soak),
-    ],
-)
+@pytest.mark.soak
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe"])
 def test_a_year_of_nights_has_one_run_each(memory, zone):
     live(memory, "365d", runs := [], cron="30 2 * * *", zone=zone)
     times = [lock.due for lock in runs]

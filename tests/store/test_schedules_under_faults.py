@@ -10,7 +10,7 @@ from tests.store.calendars import ALONE, CROWD, HOUR, PAIR, YEAR, run_calendars
 from tests.store.promises import BrokenPromise
 from tests.store.schedules import run_faults, run_seed
 from tests.support import outcomes
-from tests.support.extent import seeds
+from tests.support.extent import extent
 from trio_raft.store._background.run import Run
 from trio_raft.store._client.last_runs import LastRuns
 from trio_raft.store._client.lock_group import Place
@@ -40,7 +40,7 @@ CALENDAR_SCENES = {
 }
 
 
-@pytest.mark.parametrize("seed", [*seeds(2, 7), pytest.param(7, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seed", extent([1], range(8)))
 def test_seed_keeps_the_promises(seed):
     """With one member and with three."""
     counts = run_seed(seed)

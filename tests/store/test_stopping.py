@@ -86,6 +86,7 @@ async def test_a_block_that_ends_later_gets_a_whole_grace_period(raft_cluster):
     assert outer.ends == ["done"]
 
 
+@pytest.mark.soak
 async def test_stopping_a_worker_takes_as_many_steps_among_many(raft_cluster):
     class Steps(trio.abc.Instrument):
         count = 0

@@ -45,7 +45,9 @@ def taken(node):
     return node.statistics().snapshots.taken
 
 
-@pytest.mark.parametrize("snapshots", [SNAPSHOTS, Snapshots(), Snapshots(keep=1, interval=3600)])
+@pytest.mark.parametrize(
+    "snapshots", [SNAPSHOTS, Snapshots(), pytest.param(Snapshots(keep=1, interval=3600), marks=pytest.mark.soak)]
+)
 async def test_a_snapshot_follows_two_seconds_of_applying(raft_cluster, slow_store, snapshots):
     async with raft_cluster(slow_store, alone(snapshots)) as cluster:
         async with use_store(node := await cluster.wait_leader()) as store:

@@ -51,7 +51,7 @@ def test_promises_hold_under_faults() -> None:
 
 
 def test_seed_keeps_the_promises_and_repeats_its_run() -> None:
-    """Members and clients fail at random.  The random ids of leases decide nothing."""
+    """Members and clients fail at random.  The random ids of leases decide nothing, which only the soak checks."""
     has_scenes = SOAK  # The gate has each of them as a part.
     notes, problems, faults = first = run(simulate, 6, has_scenes, seed=6)
     counts = check_promises(notes, problems)
@@ -59,7 +59,8 @@ def test_seed_keeps_the_promises_and_repeats_its_run() -> None:
     assert counts["lease lost"]
     assert any(name.startswith("fault: client") for name in faults)
     assert any(name.removeprefix("fault: ") in FAULTS for name in faults)
-    assert run(simulate, 6, has_scenes, seed=6) == first
+    if SOAK:
+        assert run(simulate, 6, has_scenes, seed=6) == first
 
 
 @pytest.mark.soak
@@ -71,7 +72,11 @@ def test_seed_with_restores_keeps_the_promises_and_repeats_its_run() -> None:
     assert run_restores(2) == counts
 
 
-@pytest.mark.parametrize("part", FOCUSED)
+VARIANTS = {"leader killed", "repairs"}
+"""No deliberate fault needs these parts."""
+
+
+@pytest.mark.parametrize("part", [part for part in FOCUSED if SOAK or part not in VARIANTS])
 def test_promises_hold_in_each_part(part: str) -> None:
     """Each part of the simulation passes alone, and reaches the situations in which a promise could break
     (X6, X7, X8, X10).

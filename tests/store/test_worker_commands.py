@@ -203,7 +203,7 @@ class RandomRun:
                 assert job is None or job.due > self.applies.time or one.next_expiry() <= job.due, "it is not served"
 
 
-@pytest.mark.parametrize("format_4_from", [None, 100])
+@pytest.mark.parametrize("format_4_from", [pytest.param(None, marks=pytest.mark.soak), 100])
 @pytest.mark.parametrize("most_leases", [leases.MOST_LEASES, 12])
 @pytest.mark.parametrize("seed", seeds(1, 100))
 def test_restored_machine_does_the_same_and_no_job_is_lost(seed, most_leases, format_4_from, monkeypatch):

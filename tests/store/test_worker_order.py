@@ -65,7 +65,7 @@ async def value_after_cancelled_write(raft_cluster):
         return (await other.get("document")).value
 
 
-@pytest.mark.parametrize(("size", "count"), [(2000, 100), (100_000, 4)])
+@pytest.mark.parametrize(("size", "count"), [pytest.param(2000, 100, marks=pytest.mark.soak), (100_000, 4)])
 async def test_an_acknowledgement_comes_after_earlier_writes(raft_cluster, size, count):
     """Many small ones, and large ones (X9)."""
     assert await keys_at_acknowledgement(raft_cluster, size, count) == count

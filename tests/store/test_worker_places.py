@@ -63,7 +63,7 @@ async def test_a_call_that_lost_its_lease_keeps_its_place(raft_cluster, time_lim
 
 
 @pytest.mark.usefixtures("either_format")
-@pytest.mark.parametrize("concurrencies", [[2], [1, 1]])
+@pytest.mark.parametrize("concurrencies", [[2], pytest.param([1, 1], marks=pytest.mark.soak)])
 async def test_a_job_that_comes_again_waits_for_its_earlier_call(raft_cluster, caplog, concurrencies):
     async def work(concurrency):
         async with store.worker("exports", export, ttl=5, backoff=0, concurrency=concurrency):
@@ -108,6 +108,7 @@ async def test_a_retry_waits_for_an_abandoned_call_for_one_time_limit(raft_clust
     assert job is None or "an earlier call still runs" in job.error
 
 
+@pytest.mark.soak
 async def test_a_job_that_waits_for_its_earlier_call_goes_to_another_process(raft_cluster, caplog):
     async with two_stores(raft_cluster) as (cluster, store, other):
         job_id = await other.push("exports", ["hangs", 100])
@@ -146,7 +147,7 @@ async def test_a_retry_keeps_its_place_when_the_first_attempt_reports_its_succes
     assert "an earlier attempt has succeeded after all" in caplog.text
 
 
-@pytest.mark.parametrize("attempts", [1, 2])
+@pytest.mark.parametrize("attempts", [1, pytest.param(2, marks=pytest.mark.soak)])
 async def test_a_failed_job_runs_beside_its_abandoned_call_if_it_is_requeued(raft_cluster, attempts):
     async with one_store(raft_cluster) as store:
         job_id = await store.push("exports", ["hangs", 30])
@@ -158,6 +159,7 @@ async def test_a_failed_job_runs_beside_its_abandoned_call_if_it_is_requeued(raf
         assert (export.starts, await store.get_job(job_id)) == ([("hangs", 0), ("hangs", 15)], None)
 
 
+@pytest.mark.soak
 async def test_the_worker_of_failed_jobs_does_not_wait_for_their_calls(raft_cluster):
     async with two_stores(raft_cluster) as (cluster, store, other):
         await other.push("exports", ["hangs", 80])
@@ -221,7 +223,7 @@ def test_a_thread_that_lost_its_lease_keeps_its_place(raft_store, cause):
     assert (values_meanwhile, sorted(values)) == ([1], [1, 1, 2])
 
 
-@pytest.mark.parametrize(("is_waiting", "warnings"), [(True, 1), (False, 0)])
+@pytest.mark.parametrize(("is_waiting", "warnings"), [(True, 1), pytest.param(False, 0, marks=pytest.mark.soak)])
 async def test_a_job_within_its_time_limit_is_logged_if_it_blocks_the_queue(raft_cluster, caplog, is_waiting, warnings):
     async with one_store(raft_cluster) as store, store.worker("mail", Runs(1e6), time_limit="6h", grace=0):
         job_id = await store.push("mail", 1)
@@ -249,7 +251,7 @@ async def kill_with_jobs(cluster, web, count):
     [
         pytest.param(1, 1e6, False, 60, marks=pytest.mark.soak),
         (1, 1e6, True, 120),
-        (12, 0.1, True, 62),
+        pytest.param(12, 0.1, True, 62, marks=pytest.mark.soak),
         pytest.param(12, 50, False, 120, marks=pytest.mark.soak),
     ],
 )

@@ -206,7 +206,7 @@ async def test_the_keys_of_a_job_end_with_it(raft_cluster):
 # ---------------------------------------------------------------------------------------- bad jobs
 
 
-@pytest.mark.parametrize("attempts", [1, 3])
+@pytest.mark.parametrize("attempts", [1, pytest.param(3, marks=pytest.mark.soak)])
 async def test_a_job_that_kills_its_process_fails_alone(raft_cluster, attempts):
     """One process serves two queues, so the next one has all the jobs again."""
 
@@ -310,6 +310,7 @@ def test_an_operator_frees_the_place_of_a_thread_that_hangs(raft_store, monkeypa
     assert ([job.value for job in taken], raft_store.get_job(job_id)) == (calls, None)
 
 
+@pytest.mark.soak
 async def test_jobs_that_hang_without_a_limit_are_logged_ever_more_rarely(raft_cluster, caplog):
     async with one_store(raft_cluster) as store, store.worker("mail", Runs(1e6), grace=0):
         job_id = await store.push("mail", 1)

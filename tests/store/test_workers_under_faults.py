@@ -30,12 +30,13 @@ SCENES = {
 }
 
 
-@pytest.mark.parametrize("seed", [*seeds(1, 7), 7])
+@pytest.mark.parametrize("seed", [*seeds(1, 7), pytest.param(7, marks=pytest.mark.soak)])
 def test_seed_keeps_the_promises(seed):
     """With one member and with three (X11, X12, X13, X14)."""
     assert run_seed(seed, strikes=(2,))["jobs in the failed queue"]
 
 
+@pytest.mark.soak
 def test_seed_repeats_its_run():
     assert run_seed(0) == run_seed(0)
 
