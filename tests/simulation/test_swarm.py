@@ -93,9 +93,7 @@ NEEDS_CALM = "transfer cut"
 CROWDED = [fault for fault in FAULTS if fault != NEEDS_CALM]
 
 
-@pytest.mark.parametrize(
-    "faults", [CROWDED[first::6] for first in extent([0, 3, 4, 5], range(6))], ids=lambda faults: faults[0]
-)
+@pytest.mark.parametrize("faults", [CROWDED[first::6] for first in range(6)], ids=lambda faults: faults[0])
 def test_every_fault_is_survived(faults: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """A small cluster survives these kinds of faults.  Each run has those that no earlier one has injected."""
 
