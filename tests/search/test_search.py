@@ -29,7 +29,7 @@ def counterexample(name):
     return str(raised.value).splitlines()
 
 
-@pytest.mark.parametrize("name", extent(["three-terms", "whole-change"], QUICK))
+@pytest.mark.parametrize("name", extent(["three-terms", "one-voter", "whole-change", "readmission"], QUICK))
 def test_properties_hold(name):
     """Whoever could win has every committed entry, and every living majority has a possible winner (E3, E7, M5, M6).
 
