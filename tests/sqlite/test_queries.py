@@ -21,6 +21,7 @@ from tests.support.ports import held_ports
 from tests.support.scenario import running_scenario
 from trio_raft._calls.machine_types import MOST_CLIENT_CALLS
 from trio_raft._runtime.environment import QUERIES_AT_ONCE, Worker
+from trio_raft._types.entry import no_op_data_in
 
 PATIENCE = 60
 """Seconds after which a test that hangs fails."""
@@ -141,12 +142,18 @@ def kind(request):
     return request.param
 
 
+def has_settled(node):
+    """A new leader logs the hash of its migrations last.  Like any entry, that makes a query with NotYet run again."""
+    log, applied = node._server.state.log, node._server.state.last_applied
+    return applied and no_op_data_in(*log.records(applied, applied, max_bytes=1000)).startswith(b"migrations")
+
+
 @asynccontextmanager
 async def opened(kind, config, words):
     """Yields the node, the caller, and a nursery."""
     with trio.fail_after(PATIENCE):
         async with trio_raft.open_node(config, words) as node:
-            await node.barrier()
+            await node.wait_for(has_settled)
             async with (
                 trio_raft.open_client(config.members, "words", Words, timeouts=PATIENT) as client,
                 trio.open_nursery() as nursery,

@@ -36,39 +36,40 @@ class Interrupted(BaseException):
     """Raised by the handler of a signal, as KeyboardInterrupt is."""
 
 
-is_handled = threading.Event()
+class Handler:
+    """Handles the signal once.  Each test has its own, because the thread of the last test may still send."""
 
+    def __init__(self, function: Callable[[], object]) -> None:
+        self.function = function
+        self._is_due = False
+        self._has_run = False
 
-async def interrupt() -> None:
-    """Send the signal to the thread that runs the test, until its handler runs.
+    def __call__(self, *_: object) -> None:
+        if self._is_due and not self._has_run:
+            self._has_run = True
+            self.function()
 
-    Python does not wake for a signal that arrives just before the thread blocks on a lock.
-    """
-    while not is_handled.is_set():
-        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
-        await trio.sleep(0.01)
+    async def interrupt(self) -> None:
+        """Send the signal to the thread that runs the test, until it is handled.
 
-
-def on_signal(handler: Callable[[], object]) -> None:
-    def once(*_: object) -> None:
-        if not is_handled.is_set():
-            is_handled.set()
-            handler()
-
-    is_handled.clear()
-    signal.signal(signal.SIGUSR1, once)
+        Python does not wake for a signal that arrives just before the thread blocks on a lock.
+        """
+        self._is_due = True
+        while not self._has_run:
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+            await trio.sleep(0.01)
 
 
 def raise_interrupted() -> None:
     raise Interrupted
 
 
-@pytest.fixture(autouse=True)
-def handled_signal() -> Iterator[None]:
-    before = signal.getsignal(signal.SIGUSR1)
-    on_signal(raise_interrupted)
-    yield
-    signal.signal(signal.SIGUSR1, before)
+@pytest.fixture
+def handler() -> Iterator[Handler]:
+    handler = Handler(raise_interrupted)
+    signal.signal(signal.SIGUSR1, handler)
+    yield handler
+    signal.signal(signal.SIGUSR1, Handler(raise_interrupted))  # The default would end the process at a late signal.
 
 
 class FakeClient(trio_raft.Client[Question]):
@@ -109,11 +110,11 @@ def ends(function: Callable[[], object]) -> bool:
     return not thread.is_alive()
 
 
-def test_interrupted_start(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_start(monkeypatch: pytest.MonkeyPatch, handler: Handler) -> None:
     """If Ctrl-C interrupts the first call while the client is being opened, the client can be closed all the same."""
 
     async def open_slowly() -> None:
-        await interrupt()
+        await handler.interrupt()
         await trio.sleep_forever()
 
     client = make_client(monkeypatch, opening=open_slowly)
@@ -122,14 +123,14 @@ def test_interrupted_start(monkeypatch: pytest.MonkeyPatch) -> None:
     assert ends(client.close)
 
 
-def test_interrupted_call(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_call(monkeypatch: pytest.MonkeyPatch, handler: Handler) -> None:
     """Ctrl-C cancels the call that it interrupts.  Otherwise a command could be sent much later."""
     cancelled = threading.Event()
 
     async def wait_for_ever(question: int) -> int:
         if not question:
             try:
-                await interrupt()
+                await handler.interrupt()
                 await trio.sleep_forever()
             finally:
                 cancelled.set()
@@ -143,15 +144,15 @@ def test_interrupted_call(monkeypatch: pytest.MonkeyPatch) -> None:
     client.close()
 
 
-def test_closed_by_the_handler_of_a_signal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_by_the_handler_of_a_signal(monkeypatch: pytest.MonkeyPatch, handler: Handler) -> None:
     """The handler of SIGTERM may close the client, whatever the interrupted call does at that moment."""
 
     async def open_slowly() -> None:
-        await interrupt()
+        await handler.interrupt()
         await trio.sleep(0.1)
 
     client = make_client(monkeypatch, opening=open_slowly)
-    on_signal(client.close)
+    handler.function = client.close
     with pytest.raises(trio.ClosedResourceError):
         client.query(1)
 
