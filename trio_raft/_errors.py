@@ -438,6 +438,14 @@ class TimedOutUnsent(NoLeader, TimeoutError):
         return TimedOutUnsent, (self.waited, self.why), {"args": self.args, **vars(self)}
 
 
+class MemberFenced(NoLeader):
+    """This member is fenced, so it serves no call.  Another one may."""
+
+    def __init__(self, node_id: str, reason: str) -> None:
+        super().__init__(0.0, f"{node_id} is fenced: {reason}")
+        self.args = (f"{self.why}. Nothing was written. Use another member, and see trio-raft status.",)
+
+
 def note_in_doubt(cancelled: BaseException) -> None:
     """This cancel has ended a write that may still be applied.  Whoever has caused it can ask ``is_in_doubt``."""
     vars(cancelled)["_is_in_doubt"] = True
@@ -539,6 +547,34 @@ class StateMachineError(RaftError):
         )
         self.index = index
         self.term = term
+
+
+class ReplayDiffers(StateMachineError):
+    """A replay has not done what the node had recorded.  ``index`` is that for ``Config.accept_replay``."""
+
+    def __init__(self, code: str, first: int, last: int, term: int, problem: str, *, is_alone: bool) -> None:
+        super().__init__(index=last, term=term, problem=problem)
+        ways = (
+            "Start the earlier code, with the earlier Python and libraries, and close it in order before you deploy "
+            f"again. Or set accept_replay={last} to accept the new result"
+        )
+        if not is_alone:
+            ways += ". Or move the data directory away, keep it, and start empty to get the leader's state"
+        text = (
+            f"{code} would change what was acknowledged: in the replay of the entries {first} to {last}, {problem}. "
+            f"So the code has changed, or is not deterministic. The node stopped, and its data is as it was. {ways}."
+        )
+        self.args = (text,)
+
+
+class CannotApply(StateMachineError):
+    """The machine has rolled a command back, because its outcome would differ from the other members'."""
+
+    def __init__(self, problem: str, remedy: str) -> None:
+        super().__init__(index=0, term=0, problem=problem)
+        self.args = (f"{problem}. {remedy}.",)
+        self.problem = problem
+        self.remedy = remedy
 
 
 # ------------------------------------------------------------------------------------------------ members

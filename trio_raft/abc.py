@@ -108,6 +108,13 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
     ``__init__`` runs in your thread.  So open a ``sqlite3`` connection at its first use, and close it in
     ``node_closed``."""
 
+    guards_state: ClassVar[bool] = False
+    """Set this to True to keep what was acknowledged through restarts and deploys, as ``Replicated`` does.
+
+    Then an orderly close takes a snapshot, a new member gets a fresh one, a replay that changes the past is refused,
+    members compare the outcomes of commands, and one whose state differs from the majority's is fenced.  The machine
+    must define ``state_digest``.  Raise ``state_version`` when you change what that returns."""
+
     @abc.abstractmethod
     def apply(self, entry: "Committed[CommandT]") -> ResultT:
         """Apply one committed command and return the result, which ``propose`` returns to its caller.

@@ -47,6 +47,8 @@ __all__ = [
     "DiskSlow",
     "DiskStalled",
     "Event",
+    "FenceLifted",
+    "Fenced",
     "JobNotEnded",
     "LeaderChanged",
     "LeaderGone",
@@ -62,6 +64,7 @@ __all__ = [
     "NoMajority",
     "NodeStopped",
     "OnlyLoopback",
+    "OutcomesDiffer",
     "OwnNameUnknown",
     "PeerLostData",
     "PeerRefused",
@@ -768,6 +771,13 @@ class ClockSkew(Event, subsystem="node", level=logging.WARNING):
         )
 
 
+KEEP_AND_REPLACE = (
+    "Find out which state is right, because the majority can be wrong. Run the same deterministic code, Python and "
+    "SQLite on all members. Then stop each wrong member, move its data directory and its database away, keep them, and "
+    "start it again"
+)
+
+
 @attrs.frozen
 class ReplicaDiverged(Event, subsystem="node", level=logging.ERROR):
     """A member's state differs from the others', so ``apply`` is not deterministic, or its code or data differs."""
@@ -786,9 +796,45 @@ class ReplicaDiverged(Event, subsystem="node", level=logging.ERROR):
             )
         return (
             f"{self.member} has diverged: the digest of its state differs from the others' at log index {self.index}. "
-            f"Run the same code on all members; in a state machine of your own, make apply deterministic. Then start "
-            f"{self.member} with an empty data directory"
+            f"{KEEP_AND_REPLACE}"
         )
+
+
+@attrs.frozen
+class OutcomesDiffer(Event, subsystem="node", level=logging.WARNING):
+    """A command has another outcome on a follower than on the leader.  The members now compare their states."""
+
+    member: ServerId
+    first: LogIndex
+    last: LogIndex
+    """The command is among the entries from ``first`` to ``last``."""
+
+    def __str__(self) -> str:
+        entries = f"entry {self.last}" if self.first == self.last else f"one of the entries {self.first} to {self.last}"
+        return f"{entries} has another outcome on {self.member} than on the leader"
+
+
+@attrs.frozen
+class Fenced(Event, subsystem="node", level=logging.ERROR):
+    """This member serves nothing from its state any more.  It still votes, and stores entries."""
+
+    reason: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"is fenced: {self.reason}. {self.remedy}"
+
+
+@attrs.frozen
+class FenceLifted(Event, subsystem="node", level=logging.WARNING):
+    """This member serves again."""
+
+    by_operator: bool
+    """Otherwise a majority has its state."""
+
+    def __str__(self) -> str:
+        why = "the operator has lifted the fence" if self.by_operator else "a majority has the same state"
+        return f"is no longer fenced, because {why}"
 
 
 @attrs.frozen

@@ -8,6 +8,7 @@
 * ``failures.py``: which exceptions of a method are rejections.
 * ``query_guard.py``: notices a query that changes the state.
 * ``capture.py``: a quick copy of the state, for snapshots and digests.
+* ``digest.py``: that copy as a digest needs it.
 * ``sharing.py``: objects that the state holds in several places.
 * ``defaults.py``: the defaults of the fields and parameters in a type.
 * ``snapshots.py``: the state as bytes, and back.

@@ -4,12 +4,15 @@ The node keeps an outline of the class in its notes.  If that has changed, it de
 before it serves.  So a method or an attribute may go as soon as no stored data has it, and not before.
 """
 
+import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
 
 from trio_raft._classes import evolution, snapshots
 from trio_raft._classes.declaration import Declaration
+from trio_raft._classes.digest import DigestCapture
 from trio_raft._errors import ConfigurationError, RaftError
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.machine.host import MachineHost
@@ -23,8 +26,10 @@ if TYPE_CHECKING:
 class ClassHost(MachineHost):
     """Of a ``Replicated``."""
 
-    def __init__(self, machine: StateMachine[Any, Any], declaration: Declaration) -> None:
+    def __init__(self, machine: StateMachine[Any, Any], declaration: Declaration, *, has_own_digest: bool) -> None:
+        """``has_own_digest``: has the program overridden ``state_digest``?"""
         super().__init__(machine)
+        self.has_digest_of_all_versions = not has_own_digest
         self._declaration = declaration
 
     def require_new(self) -> None:
@@ -45,7 +50,7 @@ class ClassHost(MachineHost):
             return
         try:
             has_commands = await stored.decode_log()
-            await stored.read_snapshot(self._require_restorable)
+            await stored.read_snapshot(self.require_restorable)
             if not has_commands and stored.snapshot is None:
                 outline = evolution.outline_of(self._declaration, b"")
             elif earlier:
@@ -56,8 +61,7 @@ class ClassHost(MachineHost):
         with suppress(RaftError):  # Then the next start checks again.
             await stored.run_blocking(Worker.JOURNAL, notes.replace, [outline])
 
-    def _require_restorable(self, pieces: Iterable[bytes]) -> None:
-        """Raises ValueError if ``restore`` would fail on this snapshot."""
+    def require_restorable(self, pieces: Iterable[bytes]) -> None:
         snapshots.read(self._declaration.name, self._declaration.attributes, pieces)
 
     @contextmanager
@@ -68,6 +72,18 @@ class ClassHost(MachineHost):
             yield
         finally:
             object.__setattr__(self.machine, "_raft_entry", None)
+
+    def code_key(self) -> int:
+        return zlib.crc32(evolution.outline_of(self._declaration, b""))
+
+    def capture_for_digest(self) -> object:
+        if not self.has_digest_of_all_versions:
+            return self.machine.state_digest()
+        return self._digest_capture.capture(vars(self.machine))
+
+    @cached_property
+    def _digest_capture(self) -> DigestCapture:
+        return DigestCapture(self._declaration.attributes)
 
     def digest_version(self) -> int:
         """The digests of a class hold for all its versions."""

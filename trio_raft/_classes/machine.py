@@ -71,9 +71,11 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     __raft_declaration__: ClassVar[Any] = None
     __raft_slots__: ClassVar[tuple[str, ...]] = ("_raft_entry",)
     """Those that begin as None."""
-    __raft_settings__: ClassVar[tuple[str, ...]] = ("state_version", "runs_in_thread")
+    __raft_settings__: ClassVar[tuple[str, ...]] = ("state_version", "runs_in_thread", "guards_state")
     """They are no state, also with an annotation."""
     __raft_result_codec__: ClassVar[type[ResultCodec]] = ResultCodec
+
+    guards_state = True
 
     command_type = _Declared(lambda declaration: declaration.command_type)
     result_type = _Declared(lambda declaration: declaration.result_type)
@@ -192,7 +194,8 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     # ------------------------------------------------------------------------------------ for the node
 
     def _raft_host(self) -> ClassHost:
-        return ClassHost(self, _declaration_of(type(self)))
+        cls = type(self)
+        return ClassHost(self, _declaration_of(cls), has_own_digest=cls.state_digest is not Replicated.state_digest)
 
     def _raft_prepare(self, typed: TypedMethod, result: object) -> bytes | str | None:
         """``ResultCodec.prepare`` for a command.  What this raises counts as raised by the method."""

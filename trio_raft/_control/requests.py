@@ -38,6 +38,7 @@ class Operated(Protocol):
     def recent_events(self) -> list[tuple[float, Event]]: ...
     async def status(self) -> ClusterStatus: ...
     async def verify(self) -> Verification: ...
+    async def unfence(self) -> None: ...
     async def verify_leader(self) -> str: ...
     async def barrier(self) -> None: ...
     async def snapshot(self) -> StoredSnapshot: ...
@@ -67,7 +68,10 @@ class Request:
     _step: str = attrs.field(default="", init=False)
     _newcomer: str = attrs.field(default="", init=False)
 
-    VERBS = ("status", "members", "clients", "add", "remove", "replace", "transfer", "events", "snapshot", "verify")
+    VERBS = (
+        *("status", "members", "clients", "events", "snapshot", "verify"),
+        *("add", "remove", "replace", "transfer", "unfence"),
+    )
 
     async def status(self) -> Plain:
         return attrs.asdict(await self._node.status())
@@ -126,6 +130,15 @@ class Request:
             return attrs.asdict(await self._node.verify())
         except (TypeError, ValueError) as error:
             raise Refused(str(error)) from None
+
+    async def unfence(self) -> Plain:
+        own = self._node.node_id
+        was_fenced = any((each.code, each.member) == ("fenced", own) for each in (await self._node.status()).problems)
+        try:
+            await self._node.unfence()
+        except ValueError as error:
+            raise Refused(str(error)) from None
+        return {"member": own, "was_fenced": was_fenced}
 
     async def events(self, *, follow: bool) -> Plain:
         """A reader that stalls holds up only this task.  The receiver's buffer is bounded."""

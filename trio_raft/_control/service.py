@@ -16,7 +16,7 @@ import trio
 
 from trio_raft._control.address import Address, is_trusted, renew_address, user_of_peer
 from trio_raft._control.requests import ListClients, Operated, Plain, Refused, Request, Subscribe
-from trio_raft._errors import DESCRIPTOR_ADVICE, NoLeader, NotLeader, RaftError, error_text
+from trio_raft._errors import DESCRIPTOR_ADVICE, MemberFenced, NoLeader, NotLeader, RaftError, error_text
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._runtime.forks import close_socket_in_children
 from trio_raft.events import CommandsUnavailable, Event
@@ -230,7 +230,7 @@ def _failure(error: Exception) -> Plain:
         cause = "it does not forward calls, it lacks file descriptors, or its disk is full or stalled"
         advice = f"Run the command on {error.leader_id or 'the leader'}"
         message = f"{error.node_id} cannot serve this command: {cause}. {advice}"
-    elif isinstance(error, NoLeader):
+    elif isinstance(error, NoLeader) and not isinstance(error, MemberFenced):
         message = f"no leader after {error.waited:.1f} s: {error.why}. Run trio-raft status for the remedy"
     kinds = [kind.__name__ for kind in type(error).__mro__ if issubclass(kind, RaftError)]
     return {"error": {"type": type(error).__name__, "message": message, "kinds": kinds}}

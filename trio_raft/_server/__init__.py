@@ -8,7 +8,8 @@ those of Raft; ``_rules/__init__.py`` has their titles.
 
 The modules at this level start the tasks, so read them first: ``services`` (all tasks of a node), ``leader`` (those of
 a leadership) with ``leader_jobs`` and ``version_switch``, ``peer_service`` (those of a connection), ``stores`` and
-``startup`` (recovery) with ``recall``, ``listening``, and ``round_trips``.
+``startup`` (recovery) with ``recall``, ``guard`` (what keeps a state through deploys), ``listening``, and
+``round_trips``.
 
 ``core/`` has ``Server`` and its parts.  The tasks that act on it are in one package for each topic, which imports only
 earlier ones: ``machine/``, ``reads/``, ``elections/``, ``snapshots/``, ``replication/``, ``membership/``,

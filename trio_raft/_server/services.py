@@ -15,6 +15,7 @@ House rule: the role loop runs one role at a time.  When the nursery of one role
 state names.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
@@ -72,6 +73,8 @@ class Services:
     """Does the machine's thread use the log store?  Then even a forced end gives it a moment to note a result."""
     _end_machine: Callable[[], Awaitable[None]] | None = attrs.field(default=None, alias="end_machine")
     """Closes a machine that has its own storage, while the directory is still locked.  Never raises."""
+    _keep_state: Callable[..., Awaitable[None]] | None = attrs.field(default=None, alias="keep_state")
+    """Runs after the work of an orderly close, and gets its beginning as ``since``.  Ends within ``close_timeout``."""
     _extra_tasks: Sequence[ExtraTask] = attrs.field(default=(), alias="extra_tasks")
     """Part of the work.  They start last, in this order."""
 
@@ -223,13 +226,20 @@ class Services:
         clock = server.environment.clock
         since = clock.now() if self._closing_since is None else self._closing_since
         clock.set_deadline(self._journal_scope, since + server.config.timeouts.close_timeout)
+        if not failures and self._keep_state is not None:
+            await self._keep_state(since=since)
+            await self._wait_for_workers(until=since + server.config.timeouts.close_timeout)
 
     async def _run_journal(self) -> None:
         with self._journal_scope:
             await self._server.journal.run(self._server)
             await self._server.snapshots.io.remove_abandoned()
-            # The work was cancelled, but its threads may still run and hold the directory's lock.  Wait for them.
-            usual = Worker.PREPARE, Worker.READ, Worker.SNAPSHOT, Worker.TRANSFER, Worker.MACHINE
+            await self._wait_for_workers()
+
+    async def _wait_for_workers(self, until: float = math.inf) -> None:
+        """Their tasks were cancelled, but their threads may still run and hold the directory's lock."""
+        usual = Worker.PREPARE, Worker.READ, Worker.SNAPSHOT, Worker.TRANSFER, Worker.MACHINE
+        with self._server.environment.clock.move_on_at(until):
             for worker in (*usual, *self._server.host.workers):
                 await self._server.environment.run_blocking(worker, no_work)
 

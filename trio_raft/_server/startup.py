@@ -13,6 +13,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import attrs
+
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
 from trio_raft._rules.bootstrap import Bootstrap
@@ -81,6 +83,7 @@ async def recover(
     if bootstrap.done and not configurations[-1].index:
         _check_no_new_members(config, configurations[-1])
     stored = StoredData(stores.log, recovered, stores.snapshots, found.newest, run_blocking, codec.decode)
+    stored = attrs.evolve(stored, applied_index=machine.applied_index, accept_replay=config.accept_replay)
     await host.require_readable(stored)
     await run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
     events = _new_event_hub(config, environment)

@@ -524,6 +524,9 @@ class Config:
     timeouts: Timeouts = attrs.field(factory=Timeouts)
     limits: Limits = attrs.field(factory=Limits)
     snapshots: Snapshots = attrs.field(factory=Snapshots)
+    accept_replay: int = 0
+    """Replay the entries up to this index without a check, and accept the new result, although it changes what was
+    acknowledged.  The error that refuses a replay names the index.  Later entries are checked as usual."""
 
     def __attrs_post_init__(self) -> None:
         for name in ("forwarding", "insecure", "io_uring"):
@@ -543,8 +546,9 @@ class Config:
         self._check_admission()
         if self.listen != "":
             check_listen_address("listen", self.listen)
-        if not _is_count(self.max_clients, lowest=0):
-            raise must_be("max_clients", "a whole number and at least 0", self.max_clients)
+        for name in ("max_clients", "accept_replay"):
+            if not _is_count(getattr(self, name), lowest=0):
+                raise must_be(name, "a whole number and at least 0", getattr(self, name))
         for name, kind in (("timeouts", Timeouts), ("limits", Limits), ("snapshots", Snapshots)):
             expected = f"trio_raft.{kind.__name__}(...) (Config.from_mapping takes plain tables)"
             require(name, getattr(self, name), kind, expected)

@@ -42,8 +42,8 @@ class DatabaseHost(ClassHost):
     """No release that passes over a switch has a database.  And the hash of the migrations must be checked first."""
     knows_second_format = True
 
-    def __init__(self, machine: "ReplicatedSQLite") -> None:
-        super().__init__(machine, machine.__raft_declaration__)
+    def __init__(self, machine: "ReplicatedSQLite", *, has_own_digest: bool) -> None:
+        super().__init__(machine, machine.__raft_declaration__, has_own_digest=has_own_digest)
         self._machine = machine
 
     # ------------------------------------------------------------------------------------ the start and the end
@@ -56,7 +56,7 @@ class DatabaseHost(ClassHost):
         tried = self._migration_hash(type(self._machine).state_version)
         self._machine._raft_open().claim(claim, tried, self._call_switch_version)
 
-    def _require_restorable(self, pieces: Iterable[bytes]) -> None:
+    def require_restorable(self, pieces: Iterable[bytes]) -> None:
         from trio_raft._sqlite.database import contents_of
 
         contents_of(pieces, type(self._machine).__name__, self._machine.migrations)
@@ -95,6 +95,9 @@ class DatabaseHost(ClassHost):
         from trio_raft._sqlite.descriptors import patiently
 
         patiently(partial(super().expire, time, index, term))
+
+    def capture_for_digest(self) -> object:
+        return self._machine.state_digest()
 
     def is_fault_of_storage(self, error: Exception) -> bool:
         return isinstance(error, StorageError)

@@ -153,7 +153,7 @@ class ReplicatedSQLite(Replicated):
     # ------------------------------------------------------------------------------------ for the node
 
     def _raft_host(self) -> DatabaseHost:
-        return DatabaseHost(self)
+        return DatabaseHost(self, has_own_digest=type(self).state_digest is not ReplicatedSQLite.state_digest)
 
     def _raft_close(self) -> None:
         """Idempotent."""

@@ -82,6 +82,7 @@ class DatabaseReads:
     async def _call_once(self, function: Callable[[Any], T]) -> T:
         if self._is_closed:
             raise trio.ClosedResourceError(_CLOSED)
+        self._server.fence.require_none()
         read = self._begin(self._log_time())
         scope = trio.CancelScope()
         self._callers[scope] = None

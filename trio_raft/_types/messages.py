@@ -380,6 +380,8 @@ class HeartbeatReply:
     """Seconds since 1970, as the sender's clock shows them (C2); 0 if it does not say."""
     state_version: int = 1
     """The latest that the cluster may switch to, as far as the sender is concerned (C7)."""
+    outcomes: tuple[int, ...] = ()
+    """The first and the last entry that it has applied since its last reply, and their checksum (V3); or nothing."""
 
 
 @attrs.define
@@ -735,6 +737,13 @@ class StatusReply:
     version_in_force: int = 1
     """At ``last_applied``."""
     store_format: int = 0
+    digest_parts: Mapping[str, bytes] = attrs.field(factory=dict[str, bytes])
+    """For those ``digests`` that have parts (``_values/digest_parts.py``)."""
+    fences_itself: bool = False
+    """Will it be fenced if its digest differs from a quorum's?"""
+    python_version: str = ""
+    sqlite_version: str = ""
+    """Empty if its machine is no database."""
 
 
 @attrs.frozen

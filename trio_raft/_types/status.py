@@ -40,6 +40,9 @@ class MemberStatus:
     """The connections and watches of its clients.  Empty if it serves none, or its version does not say."""
     state_version: int | None = None
     """The latest ``StateMachine.state_version`` that it agrees to; 1 if it runs an earlier release than 0.6.0."""
+    python_version: str = ""
+    sqlite_version: str = ""
+    """Only for a ``ReplicatedSQLite``."""
 
 
 @attrs.frozen

@@ -18,4 +18,5 @@
 * ``untyped.py``: values without a declared type.
 * ``strict.py``: plain data as typed values, without coercion, for messages and settings.
 * ``digest.py``: a hash that is the same for equal values.
+* ``digest_parts.py``: such hashes for each field, so that classes may differ.
 """

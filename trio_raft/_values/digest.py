@@ -68,7 +68,7 @@ def digest_of(value: object) -> Steps:
     """Raises TypeError for a value of an unknown type, and ValueError for one that contains itself."""
     if isinstance(value, StateOnDisk):
         return (yield from value.steps())
-    hasher = _Hasher(omits_defaults=False)
+    hasher = Hasher(omits_defaults=False)
     return blake2b((yield from hasher.of(value, 0)), digest_size=16).digest()
 
 
@@ -88,7 +88,7 @@ class _Either:
 
 
 @attrs.frozen
-class _Layout:
+class Layout:
     """How the values of a class with parts are hashed."""
 
     label: bytes
@@ -97,29 +97,34 @@ class _Layout:
     """If not, the parts are pairs."""
 
 
-class _Hasher:
+def require_depth(depth: int) -> None:
+    """Raises ValueError."""
+    if depth > DEEPEST:
+        raise with_log_text(ValueError(f"the value contains itself, or has more than {DEEPEST} levels"))
+
+
+class Hasher:
     def __init__(self, *, omits_defaults: bool) -> None:
         self._omits_defaults = omits_defaults
         self._work = 0
-        self._layouts: dict[type, _Layout] = {}
+        self._layouts: dict[type, Layout] = {}
         self._encoders: dict[type, Callable[[Any], bytes] | None] = {}
 
     def of(self, value: Any, depth: int) -> Steps:
         """Bytes that stand for the value, and are no prefix of those of another."""
-        return self._leaf(value) or (yield from self._branch(value, depth))
+        return self.leaf(value) or (yield from self._branch(value, depth))
 
     def _branch(self, value: Any, depth: int) -> Steps:
-        if depth > DEEPEST:
-            raise with_log_text(ValueError(f"the value contains itself, or has more than {DEEPEST} levels"))
-        kind, leaf = value.__class__, self._leaf
+        require_depth(depth)
+        kind, leaf = value.__class__, self.leaf
         if kind is _Either:
             try:
                 return (yield from self.of(value.first, depth + 1))
             except TypeError:
                 return (yield from self.of(value.second, depth + 1))
         if kind is WithoutDefaults:
-            return (yield from _Hasher(omits_defaults=True).of(dict(value), depth + 1))
-        layout = self._layouts.get(kind) or self._layouts.setdefault(kind, _layout_of(kind, self._omits_defaults))
+            return (yield from Hasher(omits_defaults=True).of(dict(value), depth + 1))
+        layout = self._layouts.get(kind) or self.layout_of(value)
         if layout.is_ordered:
             ordered = blake2b(layout.label, digest_size=16)
             for item in layout.parts(value):
@@ -139,7 +144,23 @@ class _Hasher:
                 yield
         return layout.label + (total % (1 << 128)).to_bytes(16)
 
-    def _leaf(self, value: Any) -> bytes | None:
+    def layout_of(self, value: Any) -> Layout:
+        """Of a value with parts.  Raises TypeError."""
+        kind = value.__class__
+        return self._layouts.get(kind) or self._layouts.setdefault(kind, _layout_of(kind, self._omits_defaults))
+
+    @staticmethod
+    def is_opaque(value: object) -> bool:
+        """Has it no layout, so that only ``of`` can hash it?"""
+        return value.__class__ is _Either
+
+    def is_pause_due(self) -> bool:
+        if self._work <= STEP:
+            return False
+        self._work = 0
+        return True
+
+    def leaf(self, value: Any) -> bytes | None:
         """None if the value has parts."""
         try:
             encode = self._encoders[value.__class__]
@@ -246,29 +267,39 @@ def _name_of(kind: type) -> bytes:
 # ---------------------------------------------------------------------------------------------- values with parts
 
 
-def _layout_of(kind: Any, omits_defaults: bool) -> _Layout:
+def _layout_of(kind: Any, omits_defaults: bool) -> Layout:
     if is_record(kind):
         return _record_layout(kind, omits_defaults)
     if issubclass(kind, OrderedDict):
-        return _Layout(b"O", lambda mapping: mapping.items())
+        return Layout(b"O", lambda mapping: mapping.items())
     if issubclass(kind, Counter):
-        return _Layout(b"{", lambda counts: (pair for pair in counts.items() if pair[1] != 0), is_ordered=False)
+        return Layout(b"{", lambda counts: (pair for pair in counts.items() if pair[1] != 0), is_ordered=False)
     if issubclass(kind, Mapping):
-        return _Layout(b"{", lambda mapping: mapping.items(), is_ordered=False)
+        return Layout(b"{", lambda mapping: mapping.items(), is_ordered=False)
     if issubclass(kind, Set):
-        return _Layout(b"<", lambda items: zip(items, repeat(None)), is_ordered=False)
+        return Layout(b"<", lambda items: zip(items, repeat(None)), is_ordered=False)
     if issubclass(kind, Sequence):
-        return _Layout(b"[", iter)
+        return Layout(b"[", iter)
     if shape := library_shape(kind):
         # The classes of URLs depend on the version of pydantic.
         name = _text("URL") if hasattr(kind, "unicode_string") else _name_of(kind)
-        return _Layout(b"V" + name, lambda value: [shape.encode(value, Budget())])
+        return Layout(b"V" + name, lambda value: [shape.encode(value, Budget())])
     advice = "convert that to plain values, dataclasses or attrs classes"
     raise with_log_text(TypeError(f"it has a {kind.__name__}; {advice}"))
 
 
-def _record_layout(kind: Any, omits_defaults: bool) -> _Layout:
-    """The class, and the fields that count for equality.  Other attributes may be caches."""
+def _record_layout(kind: Any, omits_defaults: bool) -> Layout:
+    names, parts = record_parts(kind)
+    if omits_defaults:
+        return Layout(b"r", _without_defaults(kind, names, parts))
+    return Layout(b"R" + _name_of(kind) + b"%d:" % len(names) + b"".join(map(_text, names)), parts)
+
+
+def record_parts(kind: Any) -> tuple[list[str], Callable[[Any], list[object]]]:
+    """The fields that count for equality, and a function that gives their values, and then what else counts.
+
+    Other attributes may be caches.
+    """
     keys: dict[str, Callable[[Any], object] | None]
     if attrs.has(kind):
         keys = {each.name: getattr(each, "eq_key", None) for each in attrs.fields(kind) if each.eq}
@@ -294,9 +325,7 @@ def _record_layout(kind: Any, omits_defaults: bool) -> _Layout:
             found.append(str.__str__(record))
         return found
 
-    if omits_defaults:
-        return _Layout(b"r", _without_defaults(kind, sorted(keys), parts))
-    return _Layout(b"R" + _name_of(kind) + b"%d:" % len(fields) + b"".join(map(_text, sorted(keys))), parts)
+    return sorted(keys), parts
 
 
 def _without_defaults(

@@ -197,6 +197,10 @@ class Node(Generic[MachineT_co]):
         """Compare the members' states after one new entry of the log."""
         return await self._call(self._inner.verify)
 
+    async def unfence(self) -> None:
+        """Lift this member's fence, because its state is right and the majority's is wrong."""
+        await self._call(self._inner.unfence)
+
     def recent_events(self) -> list[tuple[float, Event]]:
         """The last hundred events, oldest first, each with its age in seconds."""
         return self._portal.call_now(self._inner.recent_events)

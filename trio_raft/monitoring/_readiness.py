@@ -17,7 +17,7 @@ async def readiness(node: AnyNode, status: ClusterStatus) -> tuple[bool, str]:
     own = await open_statistics(node)
     down = [each.id for each in status.members if each.is_down and each.membership == "voter"]
     codes = [problem.code for problem in status.problems if problem.member == own.node_id]
-    for code in ("refused", "quarantined"):
+    for code in ("refused", "quarantined", "fenced"):
         if code in codes:
             return False, code
     # A member without its data is repaired only by a leader, so it must not hold up those that start after it.

@@ -125,6 +125,10 @@ class Node(Generic[MachineT_co]):
         """Compare the members' states after one new entry of the log."""
         return self._caller.wait(timeout, self._inner.verify)
 
+    def unfence(self, *, timeout: Duration | None = None) -> None:
+        """Lift this member's fence, because its state is right and the majority's is wrong."""
+        self._caller.wait(timeout, self._inner.unfence)
+
     def recent_events(self) -> list[tuple[float, Event]]:
         """The last hundred events, oldest first, each with its age in seconds."""
         return self._caller.now(self._inner.recent_events)

@@ -40,6 +40,7 @@ def add_cluster_commands(verbs: Verbs) -> None:
     backup.add_argument("file", metavar="FILE", help="the backup file to create")
     backup.add_argument("--force", action="store_true", help="replace FILE if it exists")
     _add(verbs, "verify", "compare the members' states")
+    _add(verbs, "unfence", "let this fenced member serve again, because its state is right and the majority's is wrong")
 
 
 def _add_member(groups: Verbs) -> None:

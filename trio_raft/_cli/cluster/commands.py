@@ -1,4 +1,4 @@
-"""``trio-raft status``, ``member``, ``transfer``, ``events``, ``backup`` and ``verify``."""
+"""``trio-raft status``, ``member``, ``transfer``, ``events``, ``backup``, ``verify`` and ``unfence``."""
 
 import argparse
 import math
@@ -135,6 +135,13 @@ def _verify(options: argparse.Namespace) -> int:
     return DEGRADED if found["diverged"] else 0 if is_complete else INCOMPLETE
 
 
+def _unfence(options: argparse.Namespace) -> int:
+    found = _ask(options, "unfence", {}, limit=options.timeout)
+    text = "serves again. Now replace the members whose state is wrong." if found["was_fenced"] else "is not fenced."
+    _show(options, found, [f"{found['member']} {text}"])
+    return 0
+
+
 _VERBS: dict[str, Callable[[argparse.Namespace], int]] = {
     "status": _status,
     "list": _list,
@@ -145,6 +152,7 @@ _VERBS: dict[str, Callable[[argparse.Namespace], int]] = {
     "events": _events,
     "backup": _backup,
     "verify": _verify,
+    "unfence": _unfence,
 }
 
 

@@ -5,13 +5,15 @@ when it reaches that entry, so all look at the same state.  To earlier releases 
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
+from typing import NamedTuple
 
 import trio
 
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 from trio_raft._values.digest import RULES
+from trio_raft._values.digest_parts import Parts, packed
 
 MARK = b"digest"
 
@@ -20,6 +22,27 @@ KEPT = 4
 
 FRESH_SECONDS = 60.0
 """Nobody waits for the digest at an older mark, such as one that is replayed at a start."""
+
+
+MOST_PARTS = 400
+"""Of one digest in a status report."""
+
+
+class Digest(NamedTuple):
+    scheme: str
+    """Only digests of one scheme are compared."""
+    hash: str
+    parts: Parts = {}
+
+    @property
+    def text(self) -> str:
+        """For a report.  Without its parts, it can be compared only with those that have as many."""
+        count = f"/{len(self.parts)}" if len(self.parts) > MOST_PARTS else ""
+        return f"{self.scheme}{count}:{self.hash}"
+
+    @property
+    def reported_parts(self) -> bytes:
+        return packed(self.parts) if len(self.parts) <= MOST_PARTS else b""
 
 
 def report_key(index: int) -> str:
@@ -37,25 +60,28 @@ class Digests:
     """See the top of this module."""
 
     def __init__(self) -> None:
-        self.by_index: dict[LogIndex, str] = {}
-        """The newest ones, oldest first; empty while one is being computed."""
+        self.by_index: dict[LogIndex, Digest | None] = {}
+        """The newest ones, oldest first; None while one is being computed."""
         self.captured: deque[tuple[LogIndex, object]] = deque(maxlen=1)
         """What the machine has returned or raised at the newest mark, until it is hashed."""
         self.failure = ""
         """Why the last digest has failed; empty if it has not."""
+        self.seconds = 0.0
+        """CPU time of the last digest."""
         self.lot = trio.lowlevel.ParkingLot()
         """Where the task that hashes waits."""
         self.diverged: dict[ServerId, tuple[int, bool]] = {}
         """Who differed when this server last compared it, at which index, and whether that was a tie."""
 
-    def capture(self, index: LogIndex, state_digest: Callable[[], object]) -> None:
-        """The machine has reached a mark.  Runs where it is called."""
-        try:
-            self.captured.append((index, state_digest()))
-        except Exception as error:
-            self.captured.append((index, error))  # It has not changed the state, so the node goes on.
+    @property
+    def is_busy(self) -> bool:
+        """Is one being computed, or about to be?"""
+        return bool(self.captured) or None in self.by_index.values()
 
-    def note(self, index: LogIndex, digest: str) -> None:
+    def newest(self) -> tuple[LogIndex, Digest | None]:
+        return next(reversed(self.by_index.items()), (LogIndex(0), None))
+
+    def note(self, index: LogIndex, digest: Digest | None) -> None:
         """Keep a digest, and forget the oldest."""
         self.by_index[index] = digest
         if len(self.by_index) > KEPT:

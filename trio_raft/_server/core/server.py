@@ -48,6 +48,7 @@ from trio_raft._server.core.counts import Counts
 from trio_raft._server.core.digests import Digests
 from trio_raft._server.core.election_timer import LATE_HEARTBEATS, ElectionTimer
 from trio_raft._server.core.features import MemberFeatures
+from trio_raft._server.core.fence import Fence
 from trio_raft._server.core.follower_progress import LONGEST_STALL, Follower, new_follower
 from trio_raft._server.core.journal import Journal
 from trio_raft._server.core.late_commands import LateCommands
@@ -58,6 +59,8 @@ from trio_raft._server.core.machine_calls import MachineCalls
 from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.member_limits import MemberLimits
 from trio_raft._server.core.member_vocabularies import MemberVocabularies
+from trio_raft._server.core.mismatches import Mismatches
+from trio_raft._server.core.outcomes import Outcomes
 from trio_raft._server.core.pace import PERIOD_OF_LOG, Pace
 from trio_raft._server.core.proposals import Proposals
 from trio_raft._server.core.reply_queue import ReplyQueue
@@ -184,6 +187,9 @@ class Server:
         self.features = MemberFeatures(config.node_id)
         self.member_limits = MemberLimits()
         self.digests = Digests()
+        self.outcomes = Outcomes()
+        self.mismatches = Mismatches(self.outcomes, environment.clock, events.publish)
+        self.fence = Fence(self)
         self.counts = Counts()
         self.versions = Versions()
         self.stalls = Stalls(environment.clock, config.timeouts.loop_blocked_threshold)
@@ -306,6 +312,27 @@ class Server:
         self.election_timer.elected()
         # In the same step, so that the no-op comes before every command and every read (paper section 8).
         leadership.no_op_index = self.append_no_op(leadership)
+        if self.fence.reason:
+            self._lead_only_to_hand_over(leadership)
+
+    def _lead_only_to_hand_over(self, leadership: Leadership) -> None:
+        """A transfer holds back all commands.  It may take long, because the successor needs the whole log."""
+        within = self.config.timeouts.replication_stall_timeout
+        transfer = leadership.transfer or self.begin_transfer(None, within=within)
+        transfer.leaving = "it is fenced"
+        self.jobs.end_all(transfer.leaving)
+
+    def note_fence_changed(self) -> None:
+        """This server is fenced now, or no longer."""
+        if not self.fence.reason:
+            self.snapshots.unpin(self.node_id)
+            return
+        # It gives no snapshot, so a follower can catch up only from its log.
+        self.snapshots.pin(self.node_id, LogIndex(0))
+        if self.leadership is not None:
+            self._lead_only_to_hand_over(self.leadership)
+        self.waiters.wake_all(self.fence.error())
+        self.change_lot.wake_all()
 
     def needs_first_switch(self) -> bool:
         """Is the first switch of the version still to come, and the machine of no use before it?"""
@@ -561,8 +588,12 @@ class Server:
                 # After a restart in an earlier term, a late message of that term could end the promise (Q2).
                 promise = 0.0
         clock = self.environment.clock.wall_time()
-        version = self.versions.code.announced
-        return HeartbeatReply(self.state.current_term, request.round, self.standing.may_vote, promise, clock, version)
+        # A switch would close the way back.
+        version = FIRST_VERSION if self.fence.reason else self.versions.code.announced
+        is_compared = self.host.guards_state and not self.fence.reason and not self.snapshots.restore_due
+        span = self.outcomes.next_span(self.state.last_applied) if is_compared else None
+        may_vote = self.standing.may_vote
+        return HeartbeatReply(self.state.current_term, request.round, may_vote, promise, clock, version, span or ())
 
     def answer_confirm(self, request: Confirm, leader: ServerId) -> ConfirmReply:
         """As ``answer_heartbeat``, but it changes nothing, and is no sign of the leader's life."""

@@ -118,10 +118,13 @@ class ServerSnapshots:
         """Journal position of the marker that the last install queued, or the start after a crash during an install."""
         self.taken = 0
         """Snapshots taken since the start."""
+        self.failures = 0
+        """Attempts to take one that have failed since the start."""
         self.installed = 0
         """Snapshots from a leader that were installed since the start."""
         self.pins: dict[ServerId, LogIndex] = {}
-        """For each follower that is being sent a snapshot, its index.  The entries after it are kept."""
+        """For each follower that is being sent a snapshot, its index.  The entries after it are kept.  A fenced server
+        has a pin of its own."""
         self.log_readers: Callable[[], Iterable[LogIndex]] = tuple
         """Returns, for each live follower, the last index that it needs no more.  The server sets this."""
         self.sending: dict[ServerId, SnapshotTransfer] = {}

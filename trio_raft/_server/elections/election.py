@@ -3,7 +3,7 @@
 A follower waits for its election timer and becomes a candidate.  Two kinds of followers differ (E13):
 
 * One that is a majority by itself becomes a candidate at once.
-* One whose state machine is behind, or is being restored, could win but not serve.  It lets the others go first, and
+* One that is fenced, or whose state machine is behind, could win but not serve.  It lets the others go first, and
   campaigns only if none of them has won after ``PATIENCE`` heartbeat timeouts.
 
 A learner's timer runs too, but it becomes a candidate only if it has refused one since it last heard a leader (E7).
@@ -55,7 +55,7 @@ async def follow(server: Server) -> None:
         others_had_time = clock.now() >= timer.election_deadline + PATIENCE * timeouts.heartbeat_timeout
         if not server.may_campaign():
             timer.may_not_campaign()
-        elif others_had_time or not server.is_behind:
+        elif others_had_time or _could_serve(server):
             break
         else:
             await _let_others_go_first(server)
@@ -63,12 +63,16 @@ async def follow(server: Server) -> None:
     server.transition(server.state.current_term, Role.CANDIDATE, _why_campaign(server))
 
 
+def _could_serve(server: Server) -> bool:
+    return not server.is_behind and not server.fence.reason
+
+
 async def _let_others_go_first(server: Server) -> None:
-    """Return when this server is no longer behind, when the others had their time, or when a leader was heard."""
+    """Return when this server could serve, when the others had their time, or when a leader was heard."""
     timer = server.election_timer
     deadline = timer.election_deadline
     with server.environment.clock.move_on_at(deadline + PATIENCE * server.config.timeouts.heartbeat_timeout):
-        while server.is_behind and timer.election_deadline == deadline:
+        while not _could_serve(server) and timer.election_deadline == deadline:
             await server.change_lot.park()
 
 

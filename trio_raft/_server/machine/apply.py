@@ -17,19 +17,18 @@ import math
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
-from pathlib import Path
 from typing import Any, Generic, NoReturn, TypeVar, cast
 
 import trio
 
 from trio_raft._calls.command_codec import CommandCodec
-from trio_raft._calls.machine_types import latest_state_version, result_type
+from trio_raft._calls.machine_types import result_type
 from trio_raft._calls.outcome_codec import OutcomeCodec, is_result
-from trio_raft._calls.session_table import Sessions, take_sessions
 from trio_raft._calls.tickets import Ticket
 from trio_raft._calls.versions import has_second_format, switch_in
 from trio_raft._errors import (
-    IncompatibleVersion,
+    CannotApply,
+    OutcomeUnknown,
     RaftInternalError,
     Rejected,
     SessionExpired,
@@ -46,11 +45,14 @@ from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.tenancy import Tenancy
 from trio_raft._server.machine.expiry import Expiry
+from trio_raft._server.machine.hashing import capture_state
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
 from trio_raft._server.machine.lifetime import defines_digest, machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
+from trio_raft._server.machine.replay import ReplayCheck
+from trio_raft._server.machine.restoring import ClosingSnapshot, restore_machine
 from trio_raft._server.machine.switches import Switches
 from trio_raft._types.entry import (
     LogIndex,
@@ -65,7 +67,7 @@ from trio_raft._types.entry import (
     session_command_in,
     times_in,
 )
-from trio_raft.abc import Committed, SavedState, SnapshotStore, StateMachine, StoredSnapshot
+from trio_raft.abc import Committed, StateMachine
 from trio_raft.events import StateRestored
 
 CommandT = TypeVar("CommandT")
@@ -106,8 +108,10 @@ class Applier(Generic[CommandT, ResultT]):
         notes: MachineNotes | None = None,
         switch_notes: Notes | None = None,
         tenancy: Tenancy | None = None,
+        replay: ReplayCheck | None = None,
+        closing: ClosingSnapshot | None = None,
     ) -> None:
-        """``notes`` are present if the machine has its own storage."""
+        """``notes`` are present if the machine has its own storage, and ``replay`` if it guards its state."""
         machine: StateMachine[CommandT, ResultT] = host.machine
         self._server = server
         self._host = host
@@ -125,9 +129,16 @@ class Applier(Generic[CommandT, ResultT]):
         )
         has_expiry = hooks_of(machine).expiry
         self._expiry = Expiry(host, self._history, notes) if has_expiry else None
-        self._apply = machine.apply if self._expiry is None else self._expiry.apply
-        if notes is not None:
-            self._apply = self._apply_unless_stored
+        self._replay = replay
+        self._closing = closing
+        """Until it is restored."""
+        self._apply_new = self._way_to_apply()
+        self._apply = self._apply_new if notes is None else self._apply_unless_stored
+        self._checks_at = LogIndex(0) if replay is None else replay.digest_index
+        """A batch ends at this entry, and ``last_applied`` reaches it only after the replay's check.  Or 0."""
+        self._is_check_due = False
+        self._thread_reached: LogIndex | None = LogIndex(0)
+        """The last entry of the last batch in the machine's thread.  None during a batch, and after a failure."""
         self._has_digest = defines_digest(machine)
         self._switches = Switches(server, host, switch_notes, self._stored_through)
         self._seconds = 0.0
@@ -149,6 +160,23 @@ class Applier(Generic[CommandT, ResultT]):
         let entries gather."""
         self._failure: BaseException | None = None
         """An error of ``apply_now``, which the task raises."""
+
+    def _way_to_apply(self) -> Callable[[Committed[Any]], Any]:
+        apply: Callable[[Committed[Any]], Any] = self._machine.apply
+        if self._expiry is not None:
+            apply = self._expiry.apply if self._notes is None else self._expiry.apply_and_watch
+        if self._replay is None:
+            return apply
+        return self._server.outcomes.watching(apply, self._outcomes.encode, notes_changes=self._host.notes_changes)
+
+    def state_index(self) -> LogIndex | None:
+        """After the task has ended: the entry whose state the machine has.  None unless that is whole and checked."""
+        server = self._server
+        applied = server.state.last_applied
+        is_checked = applied >= server.start_index and not server.snapshots.restore_due
+        if not is_checked or server.fence.is_halted or self._failure is not None or self._thread_reached is None:
+            return None
+        return max(applied, self._thread_reached)  # The task may have been cancelled during a batch.
 
     async def run(self) -> None:
         """Apply entries until cancelled.
@@ -193,7 +221,7 @@ class Applier(Generic[CommandT, ResultT]):
         first = LogIndex(server.state.last_applied + 1)
         if last - first >= APPLIED_AT_ONCE or self._rest or server.snapshots.restore_due or self._switches.ahead:
             return
-        if self._notes is not None and self._notes.is_rewrite_due:
+        if self._checks_at or server.fence.is_halted or (self._notes is not None and self._notes.is_rewrite_due):
             return
         term = log.term_at(first)
         records = log.records(first, last, max_bytes=server.config.limits.max_batch_bytes)
@@ -209,7 +237,9 @@ class Applier(Generic[CommandT, ResultT]):
                 raise self._failure
             if snapshots.restore_due:
                 await server.journal.shortages.wait_for_descriptors(self._restore)
-            elif server.state.last_applied >= server.applicable_index:
+            elif self._is_check_due:
+                await self._check_replay()
+            elif server.state.last_applied >= server.applicable_index or server.fence.is_halted:
                 await server.apply_lot.park()
             elif self._switches.ahead:
                 await self._switches.prepare()
@@ -232,6 +262,17 @@ class Applier(Generic[CommandT, ResultT]):
                     # Let other tasks run.  If there is nothing more to apply, parking does that.
                     await trio.lowlevel.checkpoint()
 
+    async def _check_replay(self) -> None:
+        """Raises ReplayDiffers."""
+        server = self._server
+        thread = server.machine_thread
+        async with nullcontext() if thread is None else thread.turn:
+            await cast("ReplayCheck", self._replay).check_state()
+            index = self._checks_at
+            self._checks_at = LogIndex(0)
+            self._is_check_due = False
+            self._note_applied(index)
+
     async def _rewrite(self, notes: MachineNotes) -> None:
         thread = self._server.machine_thread
         if thread is None:
@@ -243,14 +284,18 @@ class Applier(Generic[CommandT, ResultT]):
     async def _restore(self) -> None:
         """Restore the newest snapshot.  If a newer one is installed meanwhile, ``_run`` restores that next."""
         server = self._server
-        snapshot = self._server.snapshots.newest
+        closing = self._closing
+        self._closing = None
+        is_from_close = closing is not None and not server.snapshots.covers(closing.meta.position.index)
+        snapshot = closing if is_from_close else server.snapshots.newest
         if snapshot is None:
             raise RaftInternalError(f"there is no snapshot {server.snapshots.restore_index} to restore")
         await self._switches.prepare_restore(snapshot.meta)
         work = server.snapshots.io
         began = server.environment.clock.now()
         thread = server.machine_thread
-        index = snapshot.position.index
+        position = snapshot.meta.position
+        index = position.index
         restore = partial(
             restore_machine,
             self._host,
@@ -266,13 +311,18 @@ class Applier(Generic[CommandT, ResultT]):
                     server.sessions = await work.run(worker, self._tenancy.call, restore)
             except (StorageError, SnapshotCorrupt):
                 # If there is a newer one, this one may have been removed, and is no longer needed.
-                if server.snapshots.newest is snapshot:
+                if is_from_close or server.snapshots.newest is snapshot:
                     raise
                 return
             if thread is None:
-                self._continue_at(snapshot.position)
+                self._continue_at(position)
             else:
-                await thread.run("restore", self._continue_at, snapshot.position)
+                await thread.run("restore", self._continue_at, position)
+        if self._replay is not None and index > self._stored_through:
+            server.outcomes.begin_after(index)
+            self._replay.note_restored(index)
+            self._checks_at = self._replay.digest_index
+            self._is_check_due = False
         server.note_restored(index)
         if index > self._stored_through:
             server.events.publish(StateRestored(index, server.environment.clock.now() - began))
@@ -295,7 +345,7 @@ class Applier(Generic[CommandT, ResultT]):
         log = self._server.state.log
         first = LogIndex(server.state.last_applied + 1)
         reach = min(server.applicable_index, first - 1 + limits.apply_batch_entries)
-        last = LogIndex(min(reach, log.end_of_term_at(first)))
+        last = LogIndex(min(reach, log.end_of_term_at(first), self._checks_at or reach))
         term = log.term_at(first)
         records = log.records(first, last, max_bytes=limits.max_batch_bytes)
         if records is not None:
@@ -396,11 +446,14 @@ class Applier(Generic[CommandT, ResultT]):
 
     def _call_in_batch(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
         """The machine's batch ends after the outcomes are noted.  So no crash comes between a commit and its note."""
+        self._thread_reached = None
         with self._host.batch():
             outcomes = self._call_machine(records, applied, term)
             reached = LogIndex(applied + len(outcomes))
-            if outcomes and not _is_failure(outcomes[-1][1]) and reached > self._stored_through:
+            has_failed = bool(outcomes) and _is_failure(outcomes[-1][1])
+            if outcomes and not has_failed and reached > self._stored_through:
                 self._host.reach(reached)  # Or a start would restore a snapshot that ends here.
+        self._thread_reached = None if has_failed else reached
         return outcomes
 
     def _call_machine(self, records: list[bytes], applied: LogIndex, term: Term) -> list[_Outcome]:
@@ -442,7 +495,11 @@ class Applier(Generic[CommandT, ResultT]):
     @trio.lowlevel.enable_ki_protection
     def _settle_batch(self, records: list[bytes], outcomes: list[_Outcome], applied: LogIndex, term: Term) -> None:
         """Tell the callers what the thread has found, and note how far it came."""
-        leadership = self._server.leadership
+        server = self._server
+        leadership = server.leadership
+        if outcomes and isinstance(problem := outcomes[-1][1], CannotApply) and not server.is_alone:
+            del outcomes[-1]
+            server.fence.halt(problem)
         for index, (record, outcome) in enumerate(zip(records, outcomes, strict=False), start=applied + 1):
             ticket = leadership.tickets.get(LogIndex(index)) if leadership is not None else None
             if ticket is not None and ticket.term != term:
@@ -474,12 +531,14 @@ class Applier(Generic[CommandT, ResultT]):
         if self._has_digest and no_op_data_in(record) == MARK and index > self._stored_through:
             now = self._time_in_thread if self._server.machine_thread else sum(self._server.log_clock.last_known())
             if now and now - seconds_of(time) < FRESH_SECONDS:
-                self._server.digests.capture(index, self._machine.state_digest)
+                self._server.digests.captured.append((index, capture_state(self._server)))
 
     def _begin_batch(self, records: list[bytes], term: Term) -> None:
         state = self._server.state
         self._batch_began = self._stopwatch()
         _check_positions(records, state.last_applied, term)
+        if self._replay is not None:
+            self._server.outcomes.begin_batch(state.last_applied + len(records))
         if self._expiry is not None:
             self._expiry.before_batch = LogPosition(state.last_applied, state.log.term_at(state.last_applied))
 
@@ -493,7 +552,14 @@ class Applier(Generic[CommandT, ResultT]):
         server.snapshots.note_applied(len(applied), size, seconds)
         if server.leadership is not None:
             server.leadership.pace.note_passed(size)
-        server.note_applied(LogIndex(server.state.last_applied + len(applied)))
+        index = LogIndex(server.state.last_applied + len(applied))
+        if 0 < self._checks_at == index:
+            self._is_check_due = True
+        else:
+            self._note_applied(index)
+
+    def _note_applied(self, index: LogIndex) -> None:
+        self._server.note_applied(index)
         if self._switches.is_just_applied:
             self._switches.follow_up()
 
@@ -507,6 +573,8 @@ class Applier(Generic[CommandT, ResultT]):
         error: Exception | None,
     ) -> None:
         """Give the outcome of a command to whoever waits for it.  Raises if the error ends the node."""
+        if self._server.fence.reason and not _is_failure(error):
+            error = _Refusal(OutcomeUnknown(self._server.fence.error().why))
         if error is not None:
             self._handle_exception(ticket, index, term, error)
         elif ticket is not None:
@@ -616,7 +684,7 @@ class Applier(Generic[CommandT, ResultT]):
     def _apply_unless_stored(self, entry: Committed[CommandT]) -> Any:
         if entry.index <= self._stored_through:
             return self._finish_stored(entry.index, entry.term)
-        return self._machine.apply(entry) if self._expiry is None else self._expiry.apply_and_watch(entry)
+        return self._apply_new(entry)
 
     def _finish_stored(self, index: LogIndex, term: Term) -> None:
         """The machine may have crashed between its last command and an expiry which that command made due."""
@@ -682,49 +750,3 @@ def _check_positions(records: list[bytes], applied: LogIndex, term: Term) -> Non
                 f"entry {index} of term {found_term} would be applied after entry {due - 1}; "
                 f"entry {due} of term {term} must follow"
             )
-
-
-def restore_machine(
-    host: MachineHost,
-    store: SnapshotStore,
-    snapshot: StoredSnapshot,
-    *,
-    stored_through: int = 0,
-    in_force: int | None = None,
-) -> Sessions:
-    """Replace the machine's state by a snapshot, and return its table of sessions.  Runs in a thread.
-
-    A machine that has stored the entries up to ``stored_through`` itself keeps its state if it is not older.
-    ``in_force`` is the version after the snapshot's last entry; by default, what its header says.
-
-    Raises StateMachineError if the machine's ``restore`` fails, IncompatibleVersion if a later ``state_version`` wrote
-    the snapshot, SnapshotCorrupt, and StorageError.
-    """
-    machine = host.machine
-    point = snapshot.position
-    version = snapshot.meta.state_version
-    if version > (supported := latest_state_version(machine)):
-        what = f"the state in {snapshot.name}"
-        raise IncompatibleVersion(what, found=version, supported=supported, code=type(machine).__name__)
-    reader = store.read(snapshot)
-    try:
-        sessions = Sessions()
-        pieces = reader.state()
-        if snapshot.meta.has_sessions:
-            try:
-                sessions, pieces = take_sessions(pieces)
-            except ValueError as error:
-                raise SnapshotCorrupt(Path(snapshot.name), offset=0, problem=str(error)) from error
-        sessions.time = snapshot.meta.time
-        if point.index > stored_through:
-            in_force = in_force or snapshot.meta.version_in_force
-            host.set_version(in_force)
-            machine.restore(SavedState(point.index, point.term, version, pieces))
-            host.set_version(in_force)  # ``restore`` may have replaced all attributes.
-        return sessions
-    except (IncompatibleVersion, SnapshotCorrupt, StorageError):
-        raise
-    except Exception as error:
-        raise machine_failure(error, point.index, point.term, "restoring snapshot") from error
-    finally:
-        reader.close()

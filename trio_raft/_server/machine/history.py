@@ -100,7 +100,9 @@ class MachineHistory:
 
     def capture(self, applied: LogIndex) -> Callable[[], object] | None:
         """A blocking function that saves the history as it is now.  None if the log says everything."""
-        if self._notes is None or not (self.has_sessions or self.has_expiry):
-            return None
+        return self.saver(applied) if self._notes is not None and (self.has_sessions or self.has_expiry) else None
+
+    def saver(self, applied: LogIndex) -> Callable[[], object]:
+        """The same, also if the log says everything so far."""
         note = applied, self.commands_after, list(self.not_applied), self.expiries_after, list(self.expiries.items())
-        return partial(self._notes.replace, [note])
+        return bool if self._notes is None else partial(self._notes.replace, [note])

@@ -9,7 +9,7 @@ The simulator and ``check_machine`` make a new host for each call, without a nod
 House rule: clients load this module with their machine's class, so of the server it imports only ``hooks.py``.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -69,6 +69,11 @@ class MachineHost:
         """The machine, and each that it runs inside itself."""
         return [self.machine]
 
+    @property
+    def guards_state(self) -> bool:
+        """See ``_server/guard.py``.  An older machine may use this name for something else."""
+        return cast("object", self.machine.guards_state) is True
+
     def require_new(self) -> None:
         """Raises ConfigurationError if the program has changed the state before a node got it."""
 
@@ -77,6 +82,9 @@ class MachineHost:
 
     async def require_readable(self, stored: "StoredData") -> None:
         """Raises ConfigurationError if the machine does not fit the stored data, and the errors of reading."""
+
+    def require_restorable(self, pieces: Iterable[bytes]) -> None:
+        """Raises ValueError if ``restore`` would fail on this state, as far as that is known.  Runs in a thread."""
 
     def attach(self, server: "Server") -> None:
         """The server is made, and none of its tasks runs yet."""
@@ -98,6 +106,8 @@ class MachineHost:
 
     gather_seconds = 0.0
     """So long, a follower without callers lets entries gather between two batches in the machine's thread."""
+    notes_changes = False
+    """Does each command call ``server.outcomes.note_change`` before its changes are kept?"""
 
     def batch(self) -> AbstractContextManager[None]:
         """The machine's thread applies entries in the block.  Its end raises StorageError."""
@@ -184,6 +194,17 @@ class MachineHost:
         """``SnapshotMeta.guest_version`` of a snapshot that is taken now."""
         return FIRST_VERSION
 
+    def code_key(self) -> int:
+        """Classes with the same one can read each other's snapshots."""
+        return int(latest_state_version(self.machine))
+
+    has_digest_of_all_versions = False
+    """Have equal states equal digests, whatever the version of the program?  Otherwise only one version may fence."""
+
+    def capture_for_digest(self) -> object:
+        """Runs where the machine is called, and raises what it raises."""
+        return self.machine.state_digest()
+
     def digest_version(self) -> int:
         """Members compare their digests only if this is equal."""
         return latest_state_version(self.machine)
@@ -211,6 +232,8 @@ class MachineHost:
 
     uncounted_figures = frozenset[str]()
     """Names of figures that do not count towards ``MOST_FIGURES``."""
+    sqlite_version = ""
+    """Of a database."""
 
     def look(self, leadership: "Leadership") -> None:
         """The leader calls this once per heartbeat interval."""

@@ -39,6 +39,8 @@ class MachineInfo:
 def describe_machine(host: MachineHost) -> MachineInfo:
     """What its class says.  Raises ConfigurationError."""
     code = host.code()
+    if host.guards_state and not defines_digest(host.machine):
+        raise ConfigurationError("", f"{code.name} sets guards_state, so it must define state_digest")
     return MachineInfo(host, host.takes_snapshots(), None, code)
 
 

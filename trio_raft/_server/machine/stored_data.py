@@ -46,6 +46,13 @@ class StoredData:
     """For the machine's commands."""
     part_of: Callable[[Iterable[bytes]], Iterable[bytes] | None] = iter
     """Gives the machine's part of a snapshot, if it has one."""
+    applied_index: LogIndex | None = None
+    """Of a machine with its own storage."""
+    accept_replay: int = 0
+
+    def accepts_replay(self, index: int) -> bool:
+        """May the entries up to this one have new results?"""
+        return index <= self.accept_replay
 
     def notes(self, name: str) -> Notes:
         return Notes(self.log, name, self.recovered.incarnation)

@@ -52,7 +52,8 @@ class BegunReads:
     def are_applied(self) -> bool:
         """After ``go_on``: may they be answered from the present state?"""
         server = self._server
-        return server.leadership is self._leadership and server.state.last_applied >= self._index and not server.closed
+        may_serve = not server.closed and not server.fence.reason
+        return may_serve and server.leadership is self._leadership and server.state.last_applied >= self._index
 
     async def confirm_applied(self) -> None:
         """As the function of this name, for the reads that have joined."""

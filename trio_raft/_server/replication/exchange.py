@@ -28,6 +28,10 @@ class Exchange:
         """Bytes of a batch that the limits of both servers allow."""
         self.oversized = LogIndex(0)
         """The last entry that was too large for the follower."""
+        is_founder = server.standing.bootstrap.incarnations.get(follower.id) == follower.incarnation
+        may_give = server.host.guards_state and server.snapshots.supported and not server.fence.reason
+        self.prefers_fresh_snapshot = may_give and not is_founder
+        """If the follower is empty, its code shall not run the old commands (V2).  False once that has failed."""
 
     def leads(self) -> bool:
         """Is this leadership current, and the follower still one of its followers?"""
@@ -35,10 +39,11 @@ class Exchange:
 
     def needs_snapshot(self) -> bool:
         """Has the entry before ``next_index`` left the log (R9), or can a snapshot replace an oversized entry?"""
-        index, server = self._progress.next_index, self._server
-        return index <= server.state.log.base_index or (
-            index <= self.oversized and server.snapshots.covers(self.oversized)
-        )
+        index = self._progress.next_index
+        server = self._server
+        if index <= server.state.log.base_index or (index == 1 and self.prefers_fresh_snapshot):
+            return True
+        return index <= self.oversized and server.snapshots.covers(self.oversized)
 
     async def make_request(self, *, max_entries: int) -> AppendEntries | None:
         """The next request.  Entries that memory no longer has are read back from disk.

@@ -154,6 +154,7 @@ class HeartbeatTask:
             return False
         self._follower.ready = reply.ready
         self._follower.state_version = reply.state_version
+        self._compare_outcomes(reply)
         self._offer(link if reply.ready and link.can_confirm and self._is_member() else None)
         if reply.ready:
             self._note_contact(request, reply, sent_at)
@@ -163,6 +164,12 @@ class HeartbeatTask:
             if leadership.waiting:
                 server.proposals.admit_waiting(leadership)
         return True
+
+    def _compare_outcomes(self, reply: HeartbeatReply) -> None:
+        server = self._server
+        if server.host.guards_state and not server.fence.reason and not server.snapshots.restore_due:
+            span = reply.outcomes if len(reply.outcomes) == 3 else None
+            server.mismatches.compare(self._follower.id, span, server.state.last_applied)
 
     async def _wait_for_answer(self, link: HeartbeatLink, request: Heartbeat, sent_at: float) -> HeartbeatReply:
         self._sent_at = sent_at

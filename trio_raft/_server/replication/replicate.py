@@ -20,7 +20,12 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.replication.data_loss import send_loss_notice
 from trio_raft._server.replication.exchange import Exchange
 from trio_raft._server.replication.pipeline import Pipeline
-from trio_raft._server.snapshots.sending import release_if_stalled, release_snapshot, send_snapshot
+from trio_raft._server.snapshots.sending import (
+    release_if_stalled,
+    release_snapshot,
+    send_snapshot,
+    wait_for_fresh_snapshot,
+)
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import Channel, ChannelBroken, ConnectionRefused
 from trio_raft._types.entry import LogIndex
@@ -100,8 +105,18 @@ class ReplicateTask:
 
     async def _send_snapshot(self) -> None:
         """Send a snapshot.  Keep the entries after the snapshot until the follower has them too (N7)."""
-        await send_snapshot(self._server, self._leadership, self._follower)
-        self._exchange.pinned_until = self._server.state.log.last_index
+        exchange = self._exchange
+        if self._follower.refusals:
+            exchange.prefers_fresh_snapshot = False  # It may be able to read the log.
+        elif exchange.prefers_fresh_snapshot and self._is_empty and self._follower.offer is None:
+            exchange.prefers_fresh_snapshot = await wait_for_fresh_snapshot(self._server, self._leadership)
+        if exchange.leads() and exchange.needs_snapshot():
+            await send_snapshot(self._server, self._leadership, self._follower)
+            exchange.pinned_until = self._server.state.log.last_index
+
+    @property
+    def _is_empty(self) -> bool:
+        return self._progress.next_index == 1
 
     async def _probe(self, channel: Channel) -> bool:
         """Find where the logs agree, with one request at a time.  True once a request succeeded.

@@ -136,6 +136,7 @@ async def submit(
 
 async def _submit(server: Server, data: bytes, kind: EntryKind, *, urgent: bool) -> Ticket[Any]:
     while True:
+        server.fence.require_none()
         await find_leader(server)
         if server.links.are_returning:
             await server.links.returned_lot.park()
@@ -150,6 +151,7 @@ async def _submit(server: Server, data: bytes, kind: EntryKind, *, urgent: bool)
 
 async def _offer(server: Server, data: bytes, kind: EntryKind, *, urgent: bool) -> Ticket[Any] | None:
     """Give a command to the present leader, when it has room.  None if its leadership ends first."""
+    server.fence.require_none()
     ticket = server.proposals.submit_if_possible(data, kind, in_turn=True, urgent=urgent)
     leader = server.leadership or server.links.current
     return await leader.wait_for_room(data, kind, urgent=urgent) if ticket is None and leader is not None else ticket
@@ -232,8 +234,10 @@ async def wait_until_current(server: Server, begun: BegunReads | None = None) ->
 
     With ``begun``, only the writes before those reads count.
 
-    Raises the errors of ``find_leader``, and NotLeader if this server applies nothing for long.
+    Raises the errors of ``find_leader``, and NotLeader if this server applies nothing for long.  Raises NoLeader if it
+    is fenced.
     """
+    server.fence.require_none()
     if begun is not None:
         try:
             await begun.confirm_applied()
@@ -263,6 +267,7 @@ async def _is_applied(server: Server, link: LeaderLink, index: LogIndex) -> bool
     clock, timeout = server.environment.clock, server.config.timeouts.replication_stall_timeout
     # While a snapshot is restored, the state is that of no entry.
     while (applied := server.state.last_applied) < index or server.snapshots.restore_due:
+        server.fence.require_none()
         if server.journal.full is not None:
             raise server.not_leader()
         if server.is_behind:
@@ -271,6 +276,7 @@ async def _is_applied(server: Server, link: LeaderLink, index: LogIndex) -> bool
             while server.state.last_applied == applied:
                 await server.change_lot.park()
                 server.check_open()
+                server.fence.require_none()
                 if link is not server.links.current:
                     return False
         if stalled.cancelled_caught:

@@ -117,13 +117,13 @@ async def _mark_for_digest(server: Server) -> LogIndex:
 
 async def _outcome_part(server: Server, call: OutcomeOf) -> OutcomePart | None:
     """Waits only for entries that are in the log.  Raises NotLeader when the leadership ends."""
-    while server.state.last_applied < min(call.index, server.state.log.last_index):
+    while server.state.last_applied < max(min(call.index, server.state.log.last_index), server.start_index):
         server.require_leadership()
         await server.change_lot.park()
         server.check_open()
     command_id = CommandId(call.session_index, call.session_term, call.sequence)
     outcome = server.sessions.kept_outcome(command_id, call.checksum)
-    if outcome is None:
+    if outcome is None or server.fence.reason:
         return None
     end = call.start + LONGEST_ERROR
     is_last = end >= len(outcome)

@@ -1,4 +1,4 @@
 """Taking, sending and installing snapshots.
 
-Reading order: ``taking``, ``sending``, ``receiving``.
+Reading order: ``taking`` with ``capturing``, ``sending``, ``receiving``, ``closing``.
 """

@@ -109,6 +109,8 @@ class SnapshotInstaller:
         server.accept_leader(request.term, request.leader)
         if not install_snapshot.is_needed(server.state, request):
             return await self._acknowledge_covered(request)
+        if server.fence.reason:
+            return self._reply(SnapshotStatus.REFUSED, reason="it is fenced, and keeps its state")
         key = _SnapshotKey(request.last_included_index, request.last_included_term, request.digest, request.total)
         if key == self._unreadable and server.versions.refused is not None:
             _, why = server.versions.refused

@@ -51,6 +51,9 @@ FEWEST_CHUNKS_PER_SECOND = 4
 FEWEST_CHUNKS_PER_STALL = 4 * CHUNKS_IN_FLIGHT
 """And so many in a ``replication_stall_timeout``, because a reply is read only after the next chunks were sent."""
 
+FRESH_SECONDS = 600.0
+"""So long a new member waits for a fresh snapshot.  Then it gets an older one, or the log."""
+
 
 async def send_snapshot(server: Server, leadership: Leadership, follower: Follower) -> None:
     """Send a snapshot.  Returns once the follower has installed it, or when the leadership ends.
@@ -60,6 +63,7 @@ async def send_snapshot(server: Server, leadership: Leadership, follower: Follow
     """
     if not await _wait_for_retry_time(server, leadership, follower):
         return
+    _require_no_fence(server, follower)
     offer, reader = await _open_snapshot(server, follower)
     try:
         follower.progress.become_snapshot(offer.snapshot.position.index)
@@ -74,6 +78,25 @@ async def send_snapshot(server: Server, leadership: Leadership, follower: Follow
     finally:
         server.snapshots.sending.pop(follower.id, None)
         follower.progress.become_probe()
+
+
+async def wait_for_fresh_snapshot(server: Server, leadership: Leadership) -> bool:
+    """Take a snapshot of all that is committed now.  False if that fails, or takes longer than ``FRESH_SECONDS``."""
+    snapshots = server.snapshots
+    clock = server.environment.clock
+    index = max(server.state.commit_index, leadership.no_op_index)
+    failures = snapshots.failures
+    snapshots.want(index)
+    with clock.move_on_after(FRESH_SECONDS):
+        while not snapshots.covers(index) and snapshots.failures == failures:
+            await server.change_lot.park()
+    return snapshots.covers(index)
+
+
+def _require_no_fence(server: Server, follower: Follower) -> None:
+    """Raises ChannelBroken."""
+    if server.fence.reason:
+        raise ChannelBroken(follower.id, "it needs a snapshot, but the leader is fenced")
 
 
 def release_snapshot(server: Server, follower: Follower) -> None:
@@ -249,6 +272,7 @@ class _SnapshotSender:
             self._not_before = max(now, self._not_before) + len(data) / settings.bytes_per_second
         if not self._leads():
             return
+        _require_no_fence(self._server, self._follower)
         request, start = self._request(self._offset, data), self._offset
         self._offset += len(data)
         request_id = channel.next_request_id()

@@ -20,23 +20,22 @@ bug in this package ends the node.
 
 from collections.abc import Iterator
 from contextlib import nullcontext
-from itertools import chain
+from functools import partial
 from typing import Any
 
 import attrs
 import trio
 
-from trio_raft._calls.session_table import encode_sessions
-from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable, error_text
-from trio_raft._log_text import foreign_log_text, log_text, with_log_text
+from trio_raft._errors import RaftError, RaftInternalError, SnapshotUnavailable
+from trio_raft._log_text import log_text
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
+from trio_raft._server.core.machine_thread import MachineThread
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_io import failure_reason
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.lifetime import is_wrong_thread
+from trio_raft._server.snapshots.capturing import END, STEP_BYTES, capture_pieces, meta_at, next_piece, next_step
 from trio_raft.abc import (
-    LogPosition,
     SnapshotMeta,
     SnapshotWriter,
     StateMachine,
@@ -44,18 +43,12 @@ from trio_raft.abc import (
 )
 from trio_raft.events import SnapshotFailed
 
-STEP_BYTES = 1 << 20
-"""Bytes of state that are written in one step.  Between steps, the worker thread does other work that waits."""
-
 LONGEST_RETRY_PAUSE = 60.0
 """Longest pause in seconds after a failed attempt."""
 
 SPACING_BYTES_PER_SECOND = 12 << 20
 """Snapshots that only shorten the replay write at most this much on average, so that a large state leaves most of the
 time to its commands."""
-
-_END = bytes(bytearray(b"the end"))
-"""Marks the end of the pieces.  Compared by identity, so no state machine can yield it."""
 
 
 @attrs.define(eq=False)
@@ -84,6 +77,7 @@ class SnapshotTaker:
         self._server = server
         self._snapshots = server.snapshots
         self._machine = machine
+        self._capture = partial(capture_pieces, server, machine)
         self._clock = server.environment.clock
         self._requests: list[_SnapshotRequest] = []
         self._current_requests: list[_SnapshotRequest] = []
@@ -100,6 +94,8 @@ class SnapshotTaker:
         if not self._snapshots.supported:
             name = type(self._machine).__name__
             raise SnapshotUnavailable(f"{name} defines no snapshot() and restore(); define both")
+        if self._server.fence.reason:
+            raise SnapshotUnavailable(self._server.fence.error().why)
         request = _SnapshotRequest()
         self._requests.append(request)
         self._snapshots.snapshot_lot.unpark_all()
@@ -137,6 +133,7 @@ class SnapshotTaker:
                 outcome = await self._try_to_take()
             self._requested_scope = None
             failed = isinstance(outcome, SnapshotUnavailable)
+            self._snapshots.failures += failed
             pause = min(max(2 * pause, 1.0), LONGEST_RETRY_PAUSE) if failed else 0.0
             self._settle_requests(outcome)
             await self._snapshots.io.remove_abandoned()
@@ -222,9 +219,11 @@ class SnapshotTaker:
                     # Nothing was applied since: the newest snapshot holds the current state.
                     snapshots.timing.count_anew()
                     return newest
+                if server.fence.is_halted:
+                    return SnapshotUnavailable(server.fence.error().why)
                 if not index:
                     return SnapshotUnavailable("no entry was applied yet")
-                meta = self._meta()
+                meta = meta_at(server, self._machine, index)
                 entries = snapshots.timing.entries
                 size = snapshots.timing.size
                 seconds = snapshots.timing.seconds
@@ -243,39 +242,12 @@ class SnapshotTaker:
         return stored
 
     def _machine_is_ahead(self) -> bool:
-        """After a start, a machine with its own storage has a later state than ``last_applied`` says (S8)."""
-        return self._is_stored and self._server.state.last_applied < self._server.start_index
+        """After a start, a machine with its own storage has a later state than ``last_applied`` says (S8).
 
-    def _meta(self) -> SnapshotMeta:
-        """The header for a snapshot of the current state, with the configuration in force there (N6)."""
-        state = self._server.state
-        configuration = state.configuration_at(state.last_applied)
-        # The first configuration tells the lineage itself.
-        lineage = self._server.standing.bootstrap.lineage if configuration.index else None
-        return SnapshotMeta(
-            cluster_id=self._server.config.cluster_id,
-            position=LogPosition(state.last_applied, state.log.term_at(state.last_applied)),
-            configuration=configuration,
-            state_version=self._machine.state_version,
-            time=self._server.sessions.time,
-            has_sessions=bool(self._server.sessions),
-            upgraded=self._server.features.is_upgraded,
-            lineage=str(lineage or ""),
-            version_in_force=self._server.versions.at(state.last_applied),
-            guest_version=self._server.host.guest_version(),
-        )
-
-    def _capture(self) -> Iterator[bytes]:
-        """Capture the state.  Nothing may be applied after ``_meta``, so that they match.  Raises SnapshotUnavailable.
-
-        It is one unit with the table of sessions (S8).
+        And one that guards its state has not passed the check of its replay (V2).
         """
-        sessions = self._server.sessions
-        try:
-            state = iter(self._machine.snapshot())
-            return chain(encode_sessions(sessions.capture()), state) if sessions else state
-        except Exception as error:
-            raise _machine_failed(error) from error
+        server = self._server
+        return (self._is_stored or server.host.guards_state) and server.state.last_applied < server.start_index
 
     def _capture_now(self) -> Iterator[bytes]:
         """``_capture`` on the event loop."""
@@ -298,48 +270,21 @@ class SnapshotTaker:
                 while await io.run(Worker.SNAPSHOT, _write_some, writer, pieces):
                     pass
             else:
-                while step := await thread.run("snapshot", self._next_step, pieces):
+                while step := await thread.run("snapshot", next_step, pieces, self._clock.stopwatch):
                     await io.run(Worker.SNAPSHOT, _write_some, writer, iter(step))
             return await io.run(Worker.SNAPSHOT, writer.finish)
         except BaseException:
             io.abandon(writer)
             raise
 
-    def _next_step(self, pieces: Iterator[bytes]) -> list[bytes]:
-        """The pieces for one ``_write_some``.  Runs in the machine's thread, so commands wait meanwhile."""
-        step: list[bytes] = []
-        size = 0
-        ends = self._clock.stopwatch() + THREAD_SECONDS
-        while (piece := _next_piece(pieces)) is not _END:
-            step.append(piece)
-            size += len(piece)
-            if size >= STEP_BYTES or self._clock.stopwatch() > ends:
-                break
-        return step
-
-
-def _machine_failed(error: Exception) -> SnapshotUnavailable:
-    return with_log_text(SnapshotUnavailable(error_text(error)), foreign_log_text(error))
-
 
 def _write_some(writer: SnapshotWriter, pieces: Iterator[bytes]) -> bool:
     """Write the next pieces, about ``STEP_BYTES``.  Returns False at the end of the state.  Runs in a thread."""
     size = 0
     while size < STEP_BYTES:
-        piece = _next_piece(pieces)
-        if piece is _END:
+        piece = next_piece(pieces)
+        if piece is END:
             return False
         writer.write(piece)
         size += len(piece)
     return True
-
-
-def _next_piece(pieces: Iterator[bytes]) -> bytes:
-    """The state machine's own code runs here, so any exception is its failure, not the store's."""
-    try:
-        piece = next(pieces, _END)
-    except Exception as error:
-        raise _machine_failed(error) from error
-    if not isinstance(piece, bytes):
-        raise SnapshotUnavailable(f"snapshot() gave {type(piece).__name__}, not bytes")
-    return piece

@@ -2,5 +2,5 @@
 
 Reading order: ``reporting`` (one member about itself), ``figures`` (its state machine), ``gathering`` (asking all),
 ``refusals`` (who is at fault), ``judging`` with ``client_limits`` (what follows from the answers), ``listing`` (all
-clients), ``verifying`` (digests).  Nothing here changes what Raft does.
+clients), ``verifying`` with ``comparing`` (digests).  Only their verdict changes what a server does.
 """

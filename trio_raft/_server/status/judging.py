@@ -3,22 +3,20 @@
 House rule: no I/O.
 """
 
-from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 import attrs
 
-from trio_raft._server.core.digests import indexes_in, report_key
 from trio_raft._server.core.server import Server
 from trio_raft._server.membership.reconfiguration import Member
 from trio_raft._server.status.client_limits import problems_of_clients
+from trio_raft._server.status.comparing import diverged, what_differs
 from trio_raft._server.status.figures import problems_of
 from trio_raft._server.status.gathering import Answers
 from trio_raft._server.status.refusals import refusals_of_own, remedy_for_refusal
 from trio_raft._server.status.reporting import QUARANTINED
 from trio_raft._transport.channel import ConnectionRefused
 from trio_raft._transport.names import is_unknown
-from trio_raft._types.entry import LogIndex
 from trio_raft._types.figure import Figure
 from trio_raft._types.messages import Problem, ServerId, StatusReply
 from trio_raft._types.status import ClusterStatus, MemberStatus
@@ -41,7 +39,8 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
     members = [_row(each, answers, leader, led, _patience(server, each.id)) for each in answers.members.values()]
     problems = [problem for each in members for problem in _of_member(each, answers, timeouts.heartbeat_timeout)]
     problems += [problem for _, report in sorted(answers.reports.items()) for problem in report.problems]
-    problems += [*_of_cluster(answers), *_holding_back(answers), *_diverged(answers)]
+    problems += [*_of_cluster(answers), *_holding_back(answers), *diverged(answers)]
+    problems = [_with_versions(each, answers) for each in problems]
     working = {each.id for each in members if each.role != "unreachable"}
     working -= {member for member, report in answers.reports.items() if not report.votes}
     has_quorum = _spare(answers, working) >= 0
@@ -138,6 +137,8 @@ def _row(
         certificate_expires=report.certificate_expires or None,
         usage=report.usage,
         state_version=report.state_version,
+        python_version=report.python_version,
+        sqlite_version=report.sqlite_version,
     )
 
 
@@ -172,7 +173,7 @@ def _of_member(row: MemberStatus, answers: Answers, heartbeat_timeout: float) ->
         elif is_silent:
             text = f"it runs, but the leader has not heard it for {age:.0f} s"
             yield Problem("cut_off", row.id, text, _NETWORK)
-        elif row.lag and not _reports(answers.reports[row.id], "machine_stalled"):
+        elif row.lag and not any(_reports(answers.reports[row.id], code) for code in ("machine_stalled", "fenced")):
             text = f"it is {row.lag} entries behind the leader"
             remedy = "Wait if the lag is shrinking. Otherwise check the member's disk, CPU and network"
             yield Problem("lagging", row.id, text, remedy)
@@ -235,54 +236,9 @@ def _holding_back(answers: Answers) -> Iterator[Problem]:
         yield Problem("version_held_back", member, text, remedy, degrades=False)
 
 
-def _diverged(answers: Answers) -> Iterator[Problem]:
-    """By the newest digest of each member that can be compared."""
-    found: dict[ServerId, tuple[int, bool]] = {}
-    for index in sorted({index for each in answers.reports.values() for index in indexes_in(each.digests)}):
-        # While some are still being computed, a tie would blame a correct member.
-        if all(each.digests.get(report_key(index)) != "" for each in answers.reports.values()):
-            digests = digests_at(answers, index)
-            found = verdicts(found, digests, index)
-    for member, (at, is_tie) in sorted(found.items()):
-        text = f"its state differs from the others' at log index {at}"
-        remedy = (
-            "Run the same code on all members; in a state machine of your own, make apply deterministic. Then stop "
-            "this member, move its data directory away, and start it again"
-        )
-        if is_tie:
-            text = f"the states differ at log index {at}, and no majority says which is right"
-            remedy = "Delete nothing before you know which state is right. Start all members, then run trio-raft verify"
-        yield Problem("diverged", member, text, remedy)
-
-
-def verdicts(
-    earlier: Mapping[ServerId, tuple[int, bool]], digests: Mapping[ServerId, str], index: int
-) -> dict[ServerId, tuple[int, bool]]:
-    """Who has diverged after one more comparison, each with the index and whether it was a tie.
-
-    A member that was not compared stays as it was.  So do those in a tie with one that a majority has found before.
-    """
-    found = dict(earlier)
-    differing = differing_members(digests)
-    for version in {each.partition(":")[0] for each in digests.values()}:
-        compared = [member for member, each in digests.items() if each.partition(":")[0] == version]
-        is_tie = all(member in differing for member in compared)
-        is_explained = is_tie and any(member in earlier and not earlier[member][1] for member in compared)
-        for member in compared if len(compared) > 1 and not is_explained else ():
-            found.pop(member, None)
-            if member in differing:
-                found[member] = index, is_tie
-    return found
-
-
-def digests_at(answers: Answers, index: LogIndex) -> dict[ServerId, str]:
-    """The digests that the members have for this index."""
-    found = {member: report.digests.get(report_key(index), "") for member, report in sorted(answers.reports.items())}
-    return {member: digest for member, digest in found.items() if digest}
-
-
-def differing_members(digests: Mapping[ServerId, str]) -> tuple[ServerId, ...]:
-    """Those whose digest is not that of most members with their ``state_version``."""
-    votes = Counter(digests.values())
-    versions = Counter(each.partition(":")[0] for each in digests.values())
-    return tuple(member for member, each in digests.items() if 2 * votes[each] <= versions[each.partition(":")[0]])
+def _with_versions(problem: Problem, answers: Answers) -> Problem:
+    """The versions in which a member differs are the likeliest cause of another state."""
+    versions = (
+        what_differs(answers, problem.member) if problem.code in ("diverged", "fenced", "outcomes_differ") else ""
+    )
+    return attrs.evolve(problem, text=f"{problem.text}; {versions}") if versions else problem

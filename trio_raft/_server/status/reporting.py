@@ -3,6 +3,7 @@
 House rule: a report is small, takes a moment also while the disk hangs, and has nothing of the program's data.
 """
 
+import platform
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import accumulate
@@ -12,7 +13,7 @@ import attrs
 from trio_raft import events
 from trio_raft._errors import NO_INCARNATION, is_about_descriptors, one_line, shown_id
 from trio_raft._runtime.environment import Worker, date_of, unix_time
-from trio_raft._server.core.digests import report_key
+from trio_raft._server.core.digests import Digest, report_key
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.statistics import Statistics, take_statistics, why_no_leader
@@ -24,7 +25,7 @@ from trio_raft._transport.frames import encode_message
 from trio_raft._types.clients import ClientList
 from trio_raft._types.entry import SLEW
 from trio_raft._types.figure import amount_text
-from trio_raft._types.messages import ClientsRequest, LogIndex, Problem, ServerId, StatusReply, StatusRequest
+from trio_raft._types.messages import ClientsRequest, Problem, ServerId, StatusReply, StatusRequest
 from trio_raft._version import VERSION
 
 DISK_SECONDS = 0.2
@@ -107,10 +108,11 @@ class Reporter:
             # In the worker whose delay does least harm, because a hung disk would keep it.
             with clock.move_on_after(DISK_SECONDS), suppress(OSError, RuntimeError):  # No thread can start.
                 used, free = await server.environment.run_blocking(Worker.CERTIFICATES, self.measure_disk)
-        figures = await self.figures.fresh() if self.figures else ()
+        figures = await self.figures.fresh() if self.figures and not server.fence.reason else ()
         followers = self._followers()
-        found = [*self._disk(used, free), *self._membership(), *self._certificate(), *self._leading(), *self._machine()]
-        found += [*self._stalled_machine(), *self._slow_links()]
+        digests = self._digests()
+        found = [*self._fence(), *self._disk(used, free), *self._membership(), *self._certificate(), *self._leading()]
+        found += [*self._machine(), *self._stalled_machine(), *self._slow_links(), *self._mismatches()]
         found = [*sorted(found, key=lambda each: not each.degrades), *self._joiners()]
         reply = StatusReply(
             role=state.role.value,
@@ -126,7 +128,11 @@ class Reporter:
             match_indexes={each.id: each.progress.match_index for each in followers},
             contact_ages={each.id: max(clock.now() - each.progress.last_contact, 0.0) for each in followers},
             has_digests=self.has_digests,
-            digests={report_key(index): digest for index, digest in self._digests().items()},
+            digests={key: each.text if each else "" for key, each in digests.items()},
+            digest_parts={key: parts for key, each in digests.items() if each and (parts := each.reported_parts)},
+            fences_itself=server.host.guards_state and not server.fence.is_overruled,
+            python_version=platform.python_version(),
+            sqlite_version=server.host.sqlite_version,
             problems=tuple(attrs.evolve(each, text=_cut(each.text)) for each in found[:MOST_PROBLEMS]),
             commit_seconds=server.counts.commit.seconds,
             commits_timed=sum(server.counts.commit.counts),
@@ -139,7 +145,9 @@ class Reporter:
         )
         if not _fits(reply):
             reply = attrs.evolve(reply, figures=())
-        return reply if _fits(reply) else attrs.evolve(reply, usage=())
+        if not _fits(reply):
+            reply = attrs.evolve(reply, usage=())
+        return reply if not reply.digest_parts or _fits(reply) else attrs.evolve(reply, digests={}, digest_parts={})
 
     def _followers(self) -> list[Follower]:
         """As many as a report has room for: about 200 with short ids."""
@@ -147,15 +155,31 @@ class Reporter:
         sizes = accumulate(2 * (len(each.id.encode()) + 12) for each in followers)
         return [each for each, size in zip(followers, sizes, strict=True) if size <= FOLLOWERS_BYTES]
 
-    def _digests(self) -> dict[LogIndex, str]:
+    def _digests(self) -> dict[str, Digest | None]:
         digests = self.server.digests
-        return {**digests.by_index, **{index: "" for index, _ in digests.captured.copy()}}
+        known = {**digests.by_index, **{index: None for index, _ in digests.captured.copy()}}
+        return {report_key(index): digest for index, digest in known.items()}
 
     def _is_stalled(self) -> bool:
         return self.server.journal.overdue(self.server.environment.clock.now())
 
     def _own(self, code: str, text: str, remedy: str, *, degrades: bool = True) -> Problem:
         return Problem(code, self.server.node_id, text, remedy, degrades)
+
+    def _fence(self) -> Iterator[Problem]:
+        fence = self.server.fence
+        if fence.reason:
+            yield self._own("fenced", f"it is fenced, and serves nothing: {fence.reason}", fence.remedy)
+
+    def _mismatches(self) -> Iterator[Problem]:
+        """Those that this server has found as the leader."""
+        for member, mismatch in sorted(self.server.mismatches.current().items()):
+            text = str(mismatch.event)
+            remedy = "Stop a deploy that is under way. The members are comparing their states"
+            if mismatch.has_equal_state:
+                text += ", but their states were equal afterwards"
+                remedy = "Nothing, if a deploy has changed a result. Otherwise make the command deterministic"
+            yield Problem("outcomes_differ", member, text, remedy, degrades=not mismatch.has_equal_state)
 
     def _disk(self, used: int, free: int | None) -> Iterator[Problem]:
         remedy = "Free space or enlarge the volume, without deleting files of the data directory"

@@ -1,6 +1,7 @@
 """Finding replicas that have diverged: all members hash their state at one mark in the log (``core/digests.py``).
 
-The leader compares the digests now and then, and any member does when its program asks.
+The leader compares the digests now and then, and at once if outcomes differ.  Any member does when its program asks.
+A member whose machine guards its state compares its own at every mark, and fences itself (``core/fence.py``).
 
 House rule: a missing digest is no mismatch.  Equal states never raise an alarm (V1).
 """
@@ -15,83 +16,65 @@ import trio
 from trio_raft._calls.leader_calls import MarkForDigest
 from trio_raft._errors import RaftError
 from trio_raft._log_text import foreign_log_text
-from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.digests import indexes_in, report_key
+from trio_raft._server.machine.hashing import hash_state
 from trio_raft._server.requests.forwarding import ask_leader
+from trio_raft._server.status.comparing import agrees_with_quorum, differing_members, digests_at, scheme_of, verdicts
 from trio_raft._server.status.gathering import Answers, Gatherer
-from trio_raft._server.status.judging import differing_members, digests_at, verdicts
 from trio_raft._types.entry import LogIndex
-from trio_raft._types.messages import ServerId
+from trio_raft._types.messages import ServerId, StatusReply
 from trio_raft._types.status import Verification
-from trio_raft._values.digest import StateOnDisk, Steps, digest_of
 from trio_raft.events import DigestFailed, ReplicaDiverged
 
 LONGEST_SECONDS = 600.0
 """For a member to hash its state."""
 
-HASHING_SHARE, PERIODIC_SHARE = 0.25, 0.01
-"""Of the CPU time: while a state is being hashed, and in the long run."""
+PERIODIC_SHARE = 0.01
+"""Of the CPU time, in the long run."""
+
+FENCING_TIMEOUTS = 3
+"""Heartbeat timeouts for which ``verify`` waits until the members have drawn their conclusions."""
 
 
 class Verifier:
     """The digests and comparisons of one server."""
 
-    def __init__(self, gatherer: Gatherer, state_version: int) -> None:
+    def __init__(self, gatherer: Gatherer) -> None:
         self._gatherer = gatherer
         self._server = server = gatherer.reporter.server
         self._clock = server.environment.clock
-        self._state_version = state_version
-        self._hashing_seconds = 0.0
-        """CPU time of the last digest."""
+        self._unjudged = LogIndex(0)
+        """The newest mark at which this server has a digest, until it has compared that."""
+        self._unjudged_lot = trio.lowlevel.ParkingLot()
 
     async def run(self) -> None:
-        """Hash what the machine has captured, and compare while this server leads.  Runs until cancelled."""
+        """Hash what the machine has captured, and compare the digests.  Runs until cancelled."""
         digests = self._server.digests
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._verify_now_and_then)
+            if self._server.host.guards_state:
+                nursery.start_soon(self._verify_after_mismatches)
+                nursery.start_soon(self._judge_own_digests)
             while True:
                 while not digests.captured:
                     await digests.lot.park()
                 await self._hash(*digests.captured.pop())
 
     async def _hash(self, index: LogIndex, state: object) -> None:
-        """In short steps, if possible on the event loop.  A thread delays each of its system calls by milliseconds."""
         digests = self._server.digests
-        digests.note(index, "")
-        self._hashing_seconds = 0.0
-        outcome: bytes | Exception | None = state if isinstance(state, Exception) else None
-        steps = digest_of(state)
-        while outcome is None:
-            if isinstance(state, StateOnDisk):
-                outcome, took = await self._server.environment.run_blocking(Worker.QUERY, self._step, steps)
-            else:
-                outcome, took = self._step(steps)
-            self._hashing_seconds += took
-            if outcome is None:
-                await self._clock.sleep(took * (1 / HASHING_SHARE - 1))
-        if isinstance(outcome, bytes):
-            digests.failure = ""
-            digests.note(index, f"{self._scheme_of(state)}:{outcome.hex()}")
-        else:
+        digests.note(index, None)
+        outcome = await hash_state(self._server, state)
+        if isinstance(outcome, Exception):
             digests.failure = foreign_log_text(outcome)
             del digests.by_index[index]
             self._server.events.publish_problem(DigestFailed(digests.failure), host=self._server.node_id)
+        else:
+            digests.failure = ""
+            digests.note(index, outcome)
+            self._unjudged = index
+            self._unjudged_lot.unpark_all()
 
-    def _scheme_of(self, state: object) -> str:
-        """The text before a digest's colon.  All releases compare only digests that have the same."""
-        return f"{self._state_version}/{state.rules}" if isinstance(state, StateOnDisk) else str(self._state_version)
-
-    def _step(self, steps: Steps) -> tuple[bytes | Exception | None, float]:
-        """The outcome, if this step was the last, and the seconds that it took."""
-        began = self._clock.stopwatch()
-        outcome: bytes | Exception | None = None
-        try:
-            next(steps)
-        except StopIteration as done:
-            outcome = cast("bytes", done.value)
-        except Exception as error:
-            outcome = error
-        return outcome, self._clock.stopwatch() - began
+    # ------------------------------------------------------------------------------------ comparing all members
 
     async def verify(self) -> Verification:
         """See ``Node.verify``."""
@@ -102,15 +85,28 @@ class Verifier:
             raise ValueError(
                 f"{leader} leads, and its version of trio_raft cannot compare states. Upgrade it"
             ) from error
-        began, pause = self._clock.now(), self._server.config.timeouts.heartbeat_interval
+        answers, index = await self._gather_digests(index)
+        verification = self._compare(answers, index)
+        timeouts = self._server.config.timeouts
+        with self._clock.move_on_after(FENCING_TIMEOUTS * timeouts.heartbeat_timeout):
+            while any(self._is_fence_due(answers, member, index) for member in answers.reports):
+                await self._clock.sleep(timeouts.heartbeat_interval)
+                answers = await self._gatherer.gather()
+        return verification
+
+    async def _gather_digests(self, index: LogIndex) -> tuple[Answers, LogIndex]:
+        """Wait until the members have hashed their states at this mark, or at one that has displaced it."""
+        began = self._clock.now()
+        pause = self._server.config.timeouts.heartbeat_interval
         while True:
             await self._clock.sleep(pause)
             self._server.check_open()
-            answers, waited = await self._gatherer.gather(), self._clock.now() - began
+            answers = await self._gatherer.gather()
+            waited = self._clock.now() - began
             if waited < LONGEST_SECONDS:
                 index = _surviving_mark(answers, index)
             if not any(self._is_due(answers, member, index, waited) for member in answers.reports):
-                return self._compare(answers, index)
+                return answers, index
             pause = min(2 * pause, self._server.config.timeouts.heartbeat_timeout)
 
     def _is_due(self, answers: Answers, member: ServerId, index: LogIndex, waited: float) -> bool:
@@ -128,6 +124,8 @@ class Verifier:
             if member not in known or known[member][1] != is_tie:
                 server.events.publish(ReplicaDiverged(member, index, is_tie))
         server.digests.diverged = found
+        own = digests.get(server.node_id)
+        server.mismatches.note_equal([member for member, each in digests.items() if each == own], index)
         compared = _with_usual_version(digests)
         missing = tuple(member for member in members if member not in compared)
         return Verification(index, digests, differing_members(digests), missing)
@@ -135,7 +133,9 @@ class Verifier:
     async def _verify_now_and_then(self) -> None:
         server, last = self._server, Verification(LogIndex(0), {}, (), ())
         while True:
-            await self._clock.sleep(max(server.config.timeouts.verify_interval, self._hashing_seconds / PERIODIC_SHARE))
+            await self._clock.sleep(
+                max(server.config.timeouts.verify_interval, server.digests.seconds / PERIODIC_SHARE)
+            )
             if server.leadership is None:
                 server.digests.diverged = {}  # The leader knows better.
             elif len(server.state.configuration.members) > 1:
@@ -154,10 +154,46 @@ class Verifier:
             for report in answers.reports.values()
         )
 
+    async def _verify_after_mismatches(self) -> None:
+        while True:
+            await self._server.mismatches.wait_until_due()
+            with suppress(RaftError, ValueError, trio.ClosedResourceError):
+                await self.verify()
+
+    # ------------------------------------------------------------------------------------ the fence
+
+    async def _judge_own_digests(self) -> None:
+        """Each member asks the others itself.  So no verdict gets lost with a leader, and a leader is judged too."""
+        server = self._server
+        while True:
+            while not self._unjudged:
+                await self._unjudged_lot.park()
+            index = self._unjudged
+            self._unjudged = LogIndex(0)
+            try:
+                answers, index = await self._gather_digests(index)
+            except (RaftError, trio.ClosedResourceError):
+                continue
+            agrees = self._agrees(answers, server.node_id, index)
+            if agrees is not None:
+                await (server.fence.note_equal if agrees else server.fence.note_different)(index)
+
+    def _agrees(self, answers: Answers, member: ServerId, index: LogIndex) -> bool | None:
+        return agrees_with_quorum(answers, index, member, any_version=self._server.host.has_digest_of_all_versions)
+
+    def _is_fence_due(self, answers: Answers, member: ServerId, index: LogIndex) -> bool:
+        """Is this member about to raise or to lift its fence?"""
+        report = answers.reports[member]
+        return report.fences_itself and self._agrees(answers, member, index) == _is_fenced(report)
+
+
+def _is_fenced(report: StatusReply) -> bool:
+    return any(each.code == "fenced" for each in report.problems)
+
 
 def _with_usual_version(digests: Mapping[ServerId, str]) -> list[ServerId]:
     """The members that have the most frequent ``state_version``."""
-    versions = {member: digest.partition(":")[0] for member, digest in digests.items()}
+    versions = {member: scheme_of(digest) for member, digest in digests.items()}
     usual = [version for version, _ in Counter(versions.values()).most_common(1)]
     return [member for member, version in versions.items() if version in usual]
 

@@ -1,0 +1,124 @@
+"""The fence: a member whose state cannot be trusted serves nothing from it (V4).
+
+    a member is fenced when                                     until
+    a quorum of the voters has another digest than it           a quorum has its digest, or the operator lifts the fence
+    its machine cannot apply an entry (``CannotApply``)         it starts with other code
+
+A fenced member still votes and stores entries.  It campaigns last.  If it wins, it only sends its log and hands over,
+because its longer log could otherwise block every election.
+
+House rule: nothing heals by itself, because the majority can be the wrong side.  So a fenced member neither gives a
+snapshot nor takes the leader's.
+"""
+
+from contextlib import suppress
+from typing import Protocol
+
+import trio
+
+from trio_raft._errors import CannotApply, MemberFenced, StorageFull
+from trio_raft._runtime.environment import Environment, Worker
+from trio_raft._runtime.event_hub import EventHub
+from trio_raft._server.core.notes import Notes
+from trio_raft._settings.config import Config
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.messages import ServerId
+from trio_raft.events import KEEP_AND_REPLACE, Fenced, FenceLifted
+
+NOTES_NAME = "fence"
+
+
+class FenceOwner(Protocol):
+    """What the fence needs of ``Server``."""
+
+    node_id: ServerId
+    config: Config
+    environment: Environment
+    events: EventHub
+
+    def note_fence_changed(self) -> None: ...
+
+
+class Fence:
+    """Of one server."""
+
+    def __init__(self, server: FenceOwner) -> None:
+        self._server = server
+        self.reason = ""
+        """Why this member is fenced; empty if it is not."""
+        self.remedy = ""
+        self.is_halted = False
+        """Does it also apply nothing?"""
+        self.is_overruled = False
+        """Has the operator lifted the fence?  Then only an equal comparison makes another one possible."""
+        self._differs_at = LogIndex(0)
+        self._notes: Notes | None = None
+        self._saving = trio.Lock()
+
+    def require_none(self) -> None:
+        """Raises NoLeader."""
+        if self.reason:
+            raise self.error()
+
+    def error(self) -> MemberFenced:
+        return MemberFenced(self._server.node_id, self.reason)
+
+    async def load(self, notes: Notes) -> None:
+        """Continue from before this start.  Raises LogCorrupt and StorageError."""
+        self._notes = notes
+        for index, is_overruled in await self._server.environment.run_blocking(Worker.JOURNAL, notes.read):
+            self._set(index, is_overruled=is_overruled)
+            if index:
+                self._server.events.publish_finding(Fenced(self.reason, self.remedy))
+
+    def halt(self, error: CannotApply) -> None:
+        """Nothing is saved, because the next start meets the same entry."""
+        self.is_halted = True
+        self.reason = error.problem
+        self.remedy = error.remedy
+        self._server.note_fence_changed()
+        self._server.events.publish(Fenced(self.reason, self.remedy))
+
+    async def note_different(self, index: LogIndex) -> None:
+        """A quorum had another state after this entry.  Raises StorageError."""
+        if not self.reason and not self.is_overruled:
+            self._set(index)
+            event = Fenced(self.reason, self.remedy)
+            await self._save()
+            self._server.events.publish(event)
+
+    async def note_equal(self, index: LogIndex) -> None:
+        """A quorum had this member's state after this entry.  Raises StorageError."""
+        if not self.is_halted and (self.is_overruled or 0 < self._differs_at < index):
+            await self._lift(by_operator=False)
+
+    async def overrule(self) -> None:
+        """See ``Node.unfence``."""
+        if self.is_halted:
+            raise ValueError(f"the fence of {self._server.node_id} cannot be lifted: {self.reason}. {self.remedy}")
+        if self.reason:
+            await self._lift(by_operator=True)
+
+    async def _lift(self, *, by_operator: bool) -> None:
+        if self.reason:
+            self._server.events.publish(FenceLifted(by_operator))
+        self._set(LogIndex(0), is_overruled=by_operator)
+        await self._save()
+
+    def _set(self, differs_at: LogIndex, *, is_overruled: bool = False) -> None:
+        self._differs_at = differs_at
+        self.is_overruled = is_overruled
+        self.reason = f"its state differed from the majority's at log index {differs_at}" if differs_at else ""
+        self.remedy = f"{KEEP_AND_REPLACE}. If its state is the right one instead, run trio-raft unfence on it"
+        self._server.note_fence_changed()
+
+    async def _save(self) -> None:
+        """Waits while the disk is full."""
+        environment = self._server.environment
+        async with self._saving:
+            while self._notes is not None:
+                with suppress(StorageFull):
+                    note = self._differs_at, self.is_overruled
+                    await environment.run_blocking(Worker.PREPARE, self._notes.replace, [note])
+                    return
+                await environment.clock.sleep(self._server.config.timeouts.retry_backoff_cap)

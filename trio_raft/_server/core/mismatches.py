@@ -1,0 +1,94 @@
+"""The leader compares each follower's checksums of outcomes with its own (V3, ``outcomes.py``).
+
+A mismatch asks for a comparison of digests at once.  If it goes on, the pauses double: results may differ for a whole
+deploy while the states are equal.
+
+House rule: a mismatch fences nobody.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable
+
+import attrs
+import trio
+
+from trio_raft._runtime.environment import Clock
+from trio_raft._server.core.outcomes import Outcomes, Span
+from trio_raft._types.entry import LogIndex
+from trio_raft._types.messages import ServerId
+from trio_raft.events import OutcomesDiffer
+
+REMEMBERED_SECONDS = 60.0
+"""After its last occurrence, a mismatch is over."""
+
+MOST_WAITING = 256
+"""Spans of one follower that is ahead of the leader."""
+
+
+@attrs.define
+class Mismatch:
+    """With one follower."""
+
+    event: OutcomesDiffer
+    """Its first occurrence."""
+    seen_at: float
+    asks_again_at: float
+    pause: float = 1.0
+    has_equal_state: bool = False
+    """Has a comparison found that since?"""
+
+
+class Mismatches:
+    """Of one server."""
+
+    def __init__(self, outcomes: Outcomes, clock: Clock, publish: Callable[[OutcomesDiffer], None]) -> None:
+        self._outcomes = outcomes
+        self._clock = clock
+        self._publish = publish
+        self._waiting: dict[ServerId, deque[Span]] = {}
+        self._found: dict[ServerId, Mismatch] = {}
+        self._is_comparison_due = False
+        self._lot = trio.lowlevel.ParkingLot()
+
+    def compare(self, member: ServerId, span: Span | None, applied: LogIndex) -> None:
+        """The follower has answered a heartbeat.  ``applied``: how far this server is."""
+        if span is not None:
+            self._waiting.setdefault(member, deque(maxlen=MOST_WAITING)).append(span)
+        waiting = self._waiting.get(member)
+        while waiting and waiting[0][1] <= applied:
+            first, last, checksum = waiting.popleft()
+            if self._outcomes.checksum(first, last) not in (None, checksum):
+                self._note(OutcomesDiffer(member, LogIndex(first), LogIndex(last)))
+        if not waiting:
+            self._waiting.pop(member, None)
+
+    def _note(self, event: OutcomesDiffer) -> None:
+        now = self._clock.now()
+        mismatch = self.current().get(event.member)
+        if mismatch is None:
+            mismatch = self._found[event.member] = Mismatch(event, seen_at=now, asks_again_at=now)
+            self._publish(event)
+        mismatch.seen_at = now
+        if now >= mismatch.asks_again_at:
+            mismatch.asks_again_at = now + mismatch.pause
+            mismatch.pause *= 2
+            self._is_comparison_due = True
+            self._lot.unpark_all()
+
+    def current(self) -> dict[ServerId, Mismatch]:
+        since = self._clock.now() - REMEMBERED_SECONDS
+        self._found = {member: each for member, each in self._found.items() if each.seen_at > since}
+        return self._found
+
+    def note_equal(self, members: Iterable[ServerId], index: LogIndex) -> None:
+        """At this entry, they had the same state as this server."""
+        for member in members:
+            mismatch = self._found.get(member)
+            if mismatch is not None and mismatch.event.last <= index:
+                mismatch.has_equal_state = True
+
+    async def wait_until_due(self) -> None:
+        """Until digests should be compared.  For one task."""
+        while not self._is_comparison_due:
+            await self._lot.park()
+        self._is_comparison_due = False

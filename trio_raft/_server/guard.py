@@ -1,0 +1,115 @@
+"""What a node does at its start and its close for a machine that guards its state (``StateMachine.guards_state``).
+
+at the start      it loads the fence, the snapshot of its last close, and the record that a replay must reach
+while it runs     it keeps that record (``machine/record.py``), and compares outcomes and digests (``status/``)
+at the close      it completes the record, and takes a snapshot (``snapshots/closing.py``)
+"""
+
+import logging
+from collections.abc import Callable
+
+import attrs
+
+from trio_raft._runtime.environment import Worker, no_work
+from trio_raft._server.core import fence
+from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.server import Server
+from trio_raft._server.machine import record
+from trio_raft._server.machine.history import MachineHistory
+from trio_raft._server.machine.host import ExtraTask
+from trio_raft._server.machine.machine_notes import MachineNotes
+from trio_raft._server.machine.replay import ReplayCheck
+from trio_raft._server.machine.restoring import ClosingSnapshot
+from trio_raft._server.snapshots.closing import ClosingSnapshots
+from trio_raft._types.entry import LogIndex
+
+CLOSING_SHARE = 0.9
+"""Of ``close_timeout``.  The rest is for the last write to end, so that the directory is free after the close."""
+
+OPENING_SECONDS = 5.0
+"""So long ``open_node`` waits for the check of a replay.  After that, a difference stops the running node."""
+
+
+@attrs.define
+class Guard:
+    """Of one server."""
+
+    _server: Server
+    _history: MachineHistory
+    _recorder: record.Recorder
+    _closing: ClosingSnapshots | None
+    """None if the machine takes no snapshots, or stores its state itself."""
+    replay: ReplayCheck
+    _begins_after: LogIndex
+    _snapshot: ClosingSnapshot | None
+
+    def take_snapshot(self) -> ClosingSnapshot | None:
+        """That of the last close, if the machine starts from it.  Only once, so that its memory is freed."""
+        snapshot = self._snapshot
+        self._snapshot = None
+        return snapshot
+
+    def tasks(self) -> list[ExtraTask]:
+        return [("record", self._recorder.run), ("recorded digests", self._recorder.run_digests)]
+
+    async def wait_until_checked(self) -> None:
+        """Returns early if the node fails.  No checkpoint if there is nothing to replay."""
+        server = self._server
+        if self.replay.last > self._begins_after:
+            with server.environment.clock.move_on_after(OPENING_SECONDS):
+                while server.state.last_applied < self.replay.last and not (server.closed or server.fence.is_halted):
+                    await server.change_lot.park()
+
+    async def close(self, state_index: Callable[[], LogIndex | None], *, since: float) -> None:
+        """The node's tasks have ended.  ``state_index``: see ``Applier``.  ``since``: when closing began."""
+        server = self._server
+        clock = server.environment.clock
+        if server.journal.overdue(clock.now()):
+            return
+        with clock.move_on_at(since + CLOSING_SHARE * server.config.timeouts.close_timeout):
+            if server.machine_thread is not None:
+                await server.environment.run_blocking(Worker.MACHINE, no_work)
+            index = state_index()
+            if index:
+                await self._recorder.at_close(index)
+                await self._take_snapshot(index)
+                await self._recorder.digest_at_close(index)
+
+    async def _take_snapshot(self, index: LogIndex) -> None:
+        if self._closing is None:
+            return
+        is_late = True
+        try:
+            await self._closing.take(index, self._history)
+            is_late = False
+        finally:
+            if is_late:
+                logging.getLogger("trio_raft").warning(
+                    "%s closes without a snapshot, so its next start replays the log. Raise timeouts.close_timeout",
+                    self._server.node_id,
+                )
+
+
+async def recover_guard(
+    server: Server, notes: Callable[[str], Notes], history: MachineHistory, stored: MachineNotes | None
+) -> Guard:
+    """``stored`` is present if the machine has its own storage.  Raises LogCorrupt and StorageError."""
+    run_blocking = server.environment.run_blocking
+    snapshots = server.snapshots
+    await server.fence.load(notes(fence.NOTES_NAME))
+    closing = ClosingSnapshots(server, notes) if snapshots.supported and stored is None else None
+    snapshot = None if closing is None else await closing.load()
+    if snapshot is not None:
+        snapshots.restore_index = snapshot.meta.position.index
+        await run_blocking(Worker.JOURNAL, history.load)
+    record_notes = notes(record.NOTES_NAME)
+    earlier = await run_blocking(Worker.JOURNAL, record.Record.read, record_notes)
+    begins_after = max(snapshots.restore_index, LogIndex(0) if stored is None else stored.stored_through)
+    replay = ReplayCheck(server, earlier, begins_after=begins_after)
+    server.outcomes.begin_after(begins_after)
+    server.outcomes.check_replay(replay.last, replay.check_change)
+    # Only committed entries reach the machine.
+    server.start_index = max(server.start_index, snapshots.restore_index, replay.last)
+    server.state.raise_commit(server.start_index)
+    recorder = record.Recorder(server, record_notes, earlier, has_digests=stored is None)
+    return Guard(server, history, recorder, closing, replay, begins_after, snapshot)

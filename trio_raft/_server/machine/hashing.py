@@ -1,0 +1,78 @@
+"""From a captured state to its digest, in short steps.
+
+They run on the event loop if possible, because a thread delays each of its system calls by milliseconds.
+"""
+
+from collections.abc import Generator
+
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.core.digests import Digest
+from trio_raft._server.core.server import Server
+from trio_raft._values import digest_parts
+from trio_raft._values.digest import StateOnDisk, digest_of
+
+HASHING_SHARE = 0.25
+"""Of the CPU time, while a node serves."""
+
+_Steps = Generator[None, None, Digest]
+
+
+def capture_state(server: Server) -> object:
+    """What the machine returns or raises.  Runs where it is called."""
+    try:
+        return server.host.capture_for_digest()
+    except Exception as error:
+        return error  # It has not changed the state, so the node goes on.
+
+
+async def capture_now(server: Server) -> object:
+    """``capture_state`` for a task.  If the machine has a thread, the caller has the turn."""
+    if server.machine_thread is not None:
+        return await server.machine_thread.run("state_digest", capture_state, server)
+    began = server.stalls.begin()
+    state = capture_state(server)
+    blocked = server.environment.clock.stopwatch() - began
+    if blocked > server.config.timeouts.loop_blocked_threshold:
+        server.note_blocked(f"{type(server.host.machine).__name__}.state_digest", blocked)
+    return state
+
+
+async def hash_state(server: Server, state: object, *, share: float = HASHING_SHARE) -> Digest | Exception:
+    """The digest of what ``capture_state`` has returned, or why there is none."""
+    environment = server.environment
+    outcome: Digest | Exception | None = state if isinstance(state, Exception) else None
+    steps = _steps(state, server.host.digest_version())
+    seconds = 0.0
+    while outcome is None:
+        if isinstance(state, StateOnDisk):
+            outcome, took = await environment.run_blocking(Worker.QUERY, _step, server, steps)
+        else:
+            outcome, took = _step(server, steps)
+        seconds += took
+        if outcome is None:
+            await environment.clock.sleep(took * (1 / share - 1))
+    server.digests.seconds = seconds
+    return outcome
+
+
+def _steps(state: object, version: int) -> _Steps:
+    """All releases compare only digests that have the same text before the colon."""
+    if isinstance(state, digest_parts.StateInParts):
+        parts = yield from digest_parts.parts_of(state)
+        return Digest(f"{version}/{digest_parts.RULES}", digest_parts.totals({"": parts})[""], parts)
+    scheme = f"{version}/{state.rules}" if isinstance(state, StateOnDisk) else str(version)
+    return Digest(scheme, (yield from digest_of(state)).hex())
+
+
+def _step(server: Server, steps: _Steps) -> tuple[Digest | Exception | None, float]:
+    """The outcome, if this step was the last, and the seconds that it took."""
+    stopwatch = server.environment.clock.stopwatch
+    began = stopwatch()
+    outcome: Digest | Exception | None = None
+    try:
+        next(steps)
+    except StopIteration as done:
+        outcome = done.value
+    except Exception as error:
+        outcome = error
+    return outcome, stopwatch() - began

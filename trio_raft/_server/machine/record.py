@@ -1,0 +1,213 @@
+"""The record of what a machine has done, in the notes.  A replay must reach the same (V2, ``replay.py``).
+
+    a note has                                             it is written
+    the checksums of the changes of some entries           every second
+    the digest of the state after one entry                as often as that is cheap; never for a machine with storage
+
+Both are also written at an orderly close.
+
+House rule: nothing is recorded before the replay has passed its check.
+"""
+
+import logging
+import zlib
+from array import array
+from collections.abc import Iterator
+from contextlib import nullcontext, suppress
+from typing import Any, NamedTuple
+
+import attrs
+
+from trio_raft._errors import LogCorrupt, StorageError, StorageFull
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.core.digests import Digest
+from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.outcomes import UNKNOWN, no_checksums
+from trio_raft._server.core.server import Server
+from trio_raft._server.machine.hashing import capture_now, hash_state
+from trio_raft._types.entry import LOG_START, LogIndex, LogPosition
+from trio_raft._values.digest_parts import packed, unpacked
+
+NOTES_NAME = "replay"
+
+RECORD_SECONDS = 1.0
+
+DIGEST_SHARE = 0.005
+"""Of the CPU time.  The digests at marks count too, so in a cluster those take over as the state grows."""
+
+MOST_ENTRIES = 1 << 21
+
+SPARE_BYTES = 256 << 10
+"""The notes are compacted when they have doubled, and grown by this much more."""
+
+_CHANGES, _STATE = range(2)
+
+
+class RecordedState(NamedTuple):
+    position: LogPosition
+    digest: Digest
+    code_version: int
+    """``Code.announced``."""
+
+    def note(self) -> object:
+        digest = self.digest
+        at = self.position
+        return _STATE, at.index, at.term, digest.scheme, digest.hash, packed(digest.parts), self.code_version
+
+
+@attrs.define
+class Record:
+    """What the notes say."""
+
+    last: LogPosition = LOG_START
+    changes: "array[int]" = attrs.field(factory=no_checksums)
+    """Of the entries up to that one."""
+    state: RecordedState | None = None
+
+    @classmethod
+    def read(cls, notes: Notes) -> "Record":
+        """Blocks.  Raises StorageError."""
+        record = cls()
+        try:
+            for kind, index, term, *rest in notes.read(appended=True):
+                record._add(kind, LogPosition(index, term), rest)
+        except LogCorrupt as error:
+            logging.getLogger("trio_raft").warning("the replay cannot be checked, because %s is damaged", error.path)
+        return record
+
+    def _add(self, kind: int, position: LogPosition, rest: list[Any]) -> None:
+        if kind == _STATE:
+            scheme, total, parts, code_version = rest
+            self.state = RecordedState(position, Digest(scheme, total, unpacked(parts)), code_version)
+            return
+        changes = array("I", zlib.decompress(rest[0]))
+        gap = position.index - len(changes) - self.last.index
+        if gap < 0:
+            del self.changes[gap:]
+        elif self.changes:
+            self.changes += no_checksums(min(gap, MOST_ENTRIES), UNKNOWN)
+        self.changes += changes
+        self.last = position
+        self.forget_through(position.index - MOST_ENTRIES)
+
+    def change_at(self, index: int) -> int:
+        back = self.last.index - index
+        return self.changes[-1 - back] if 0 <= back < len(self.changes) else UNKNOWN
+
+    def forget_through(self, index: int) -> None:
+        kept = max(self.last.index - index, 0)
+        del self.changes[: max(len(self.changes) - kept, 0)]
+        if self.state is not None and self.state.position.index <= index:
+            self.state = None
+
+    def notes(self) -> Iterator[object]:
+        if self.changes:
+            yield _note_of_changes(self.last, self.changes)
+        if self.state is not None:
+            yield self.state.note()
+
+
+def _note_of_changes(last: LogPosition, changes: "array[int]") -> object:
+    return _CHANGES, last.index, last.term, zlib.compress(changes, 1)
+
+
+class Recorder:
+    """Keeps the record of one server.  A write that fails is left out, so the next replay is checked less."""
+
+    def __init__(self, server: Server, notes: Notes, earlier: Record, *, has_digests: bool) -> None:
+        """``earlier``: what is still valid of the notes."""
+        self._server = server
+        self._notes = notes
+        self._earlier: Record | None = earlier
+        """Until the first write."""
+        self._has_digests = has_digests
+        self._changes_through = earlier.last.index if earlier.changes else 0
+        self._state_at = 0 if earlier.state is None else earlier.state.position.index
+        self._digest_due_at = 0.0
+        self._room = 0
+        """Bytes that may be appended.  None at the start and after a failure, because the last note may be torn."""
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        server = self._server
+        while True:
+            await server.environment.clock.sleep(RECORD_SECONDS)
+            if self._has_state():
+                await self._record_changes(server.state.last_applied)
+
+    async def run_digests(self) -> None:
+        """Runs until cancelled.  A task of its own, because hashing may take long."""
+        server = self._server
+        clock = server.environment.clock
+        while self._has_digests:
+            await clock.sleep(RECORD_SECONDS)
+            # The digest at a mark has cost its time already.
+            index, digest = server.digests.newest()
+            if digest is not None and self._has_state():
+                await self._record_digest(index, digest)
+            if clock.now() >= self._digest_due_at and not server.digests.is_busy:
+                await self._take_digest()
+
+    async def _take_digest(self) -> None:
+        server = self._server
+        thread = server.machine_thread
+        async with nullcontext() if thread is None else thread.turn:
+            index = server.state.last_applied
+            if index <= self._state_at or not self._has_state():
+                return
+            state = await capture_now(server)
+        await self._record_digest(index, await hash_state(server, state))
+
+    def _has_state(self) -> bool:
+        server = self._server
+        is_checked = server.state.last_applied >= server.start_index
+        return is_checked and not server.snapshots.restore_due and not server.fence.is_halted
+
+    async def at_close(self, index: LogIndex) -> None:
+        """The machine has the state of this entry, and no task runs any more."""
+        await self._record_changes(index)
+
+    async def digest_at_close(self, index: LogIndex) -> None:
+        """After ``at_close``."""
+        if self._has_digests and index > self._state_at:
+            state = await capture_now(self._server)
+            await self._record_digest(index, await hash_state(self._server, state, share=1.0))
+
+    async def _record_changes(self, last: LogIndex) -> None:
+        outcomes = self._server.outcomes
+        first = max(self._changes_through + 1, outcomes.first)
+        if first <= last:
+            note = _note_of_changes(self._position(last), outcomes.changes(first, last))
+            if await self._write(note):
+                self._changes_through = last
+
+    async def _record_digest(self, index: LogIndex, digest: Digest | Exception) -> None:
+        server = self._server
+        if index <= self._state_at or index < server.state.log.base_index:
+            return
+        self._state_at = index
+        self._digest_due_at = server.environment.clock.now() + server.digests.seconds / DIGEST_SHARE
+        if isinstance(digest, Digest):
+            await self._write(RecordedState(self._position(index), digest, server.versions.code.announced).note())
+
+    def _position(self, index: LogIndex) -> LogPosition:
+        return LogPosition(index, self._server.state.log.term_at(index))
+
+    async def _write(self, note: object) -> bool:
+        server = self._server
+        with suppress(StorageError, StorageFull):
+            await server.environment.run_blocking(Worker.PREPARE, self._store, note, server.state.log.base_index)
+            return True
+        return False
+
+    def _store(self, note: object, log_base: LogIndex) -> None:
+        """Runs in a thread."""
+        room = self._room
+        self._room = 0
+        if room > 0:
+            self._room = room - self._notes.append(note, sync=True)
+            return
+        record = self._earlier or Record.read(self._notes)
+        record.forget_through(log_base)
+        self._room = SPARE_BYTES + self._notes.replace([*record.notes(), note])
+        self._earlier = None

@@ -1,0 +1,106 @@
+"""The check of a replay: after a start, the machine must do again what it had recorded (V2, ``record.py``).
+
+    up to the recorded digest      a change that differs is only remembered, and the digest decides
+    after it                       the first change that differs stops the node
+
+House rule: ``Server.start_index`` is the last recorded entry, and ``last_applied`` reaches no checked entry before its
+check has passed.  So nothing is read from a state that differs, and no snapshot is taken of it.
+"""
+
+import logging
+
+from trio_raft._errors import ReplayDiffers
+from trio_raft._server.core.digests import Digest
+from trio_raft._server.core.outcomes import UNKNOWN
+from trio_raft._server.core.server import Server
+from trio_raft._server.machine.hashing import capture_now, hash_state
+from trio_raft._server.machine.record import Record, RecordedState
+from trio_raft._types.entry import LogIndex, LogPosition
+from trio_raft._values.digest_parts import changed_attributes
+
+
+class ReplayCheck:
+    """Of one start."""
+
+    def __init__(self, server: Server, record: Record, *, begins_after: LogIndex) -> None:
+        """``begins_after``: the entry of the snapshot, or of the machine's own storage."""
+        self._server = server
+        self._record = record
+        self._first = LogIndex(begins_after + 1)
+        _forget_invalid(server, record)
+        state = record.state
+        self._state = state if state is not None and state.position.index > begins_after else None
+        self.last = max(record.last.index if record.changes else LogIndex(0), self.digest_index)
+        """The last entry that is checked."""
+        self._first_changed = 0
+
+    @property
+    def digest_index(self) -> LogIndex:
+        """The entry after which ``check_state`` is due; 0 if there is none."""
+        return LogIndex(0) if self._state is None else self._state.position.index
+
+    def note_restored(self, index: LogIndex) -> None:
+        """Perhaps from a leader's snapshot."""
+        self._first = LogIndex(index + 1)
+        if index >= self.digest_index:
+            self._state = None
+
+    def check_change(self, index: int, change: int) -> None:
+        """Runs where the machine is called.  Raises ReplayDiffers."""
+        if self._record.change_at(index) in (UNKNOWN, change):
+            return
+        if index > self.digest_index:
+            raise self._error(f"entry {index} has another outcome than before")
+        self._first_changed = self._first_changed or index
+
+    async def check_state(self) -> None:
+        """The machine has reached ``digest_index``, and the caller has its turn.  Raises ReplayDiffers."""
+        recorded = self._state
+        if recorded is None:
+            return
+        server = self._server
+        digest = await hash_state(server, await capture_now(server), share=1.0)
+        difference = self._difference(recorded, digest)
+        first_changed = self._first_changed and f"entry {self._first_changed} has another outcome than before"
+        if difference:
+            raise self._error(difference + (f", and {first_changed}" if first_changed else ""))
+        if difference is None and first_changed:
+            raise self._error(first_changed)
+        self._state = None
+
+    def _difference(self, recorded: RecordedState, digest: Digest | Exception) -> str | None:
+        """In words; empty if there is none.  None if the digests cannot be compared."""
+        server = self._server
+        is_same_code = server.host.has_digest_of_all_versions or recorded.code_version == server.versions.code.announced
+        if isinstance(digest, Exception) or digest.scheme != recorded.digest.scheme or not is_same_code:
+            return None
+        if digest.parts:
+            names = changed_attributes(recorded.digest.parts, digest.parts)
+            what = ", ".join(f"{server.versions.code.name}.{name}" for name in names)
+        else:
+            what = "" if digest.hash == recorded.digest.hash else "the state"
+        return what and f"after entry {recorded.position.index}, {what} is not what it was"
+
+    def _error(self, problem: str) -> ReplayDiffers:
+        server = self._server
+        term = server.state.log.term_at(max(self.last, server.state.log.base_index))
+        return ReplayDiffers(server.versions.code.name, self._first, self.last, term, problem, is_alone=server.is_alone)
+
+
+def _forget_invalid(server: Server, record: Record) -> None:
+    """What the operator has accepted, and what is not about this log.  A repair may have cut it."""
+    accepted = server.config.accept_replay
+    if record.state is not None and not has_entry(server, record.state.position):
+        record.state = None
+    if not has_entry(server, record.last):
+        del record.changes[:]
+    if record.changes and record.last.index - len(record.changes) < accepted:
+        logging.getLogger("trio_raft").warning(
+            "%s replays the entries up to %d unchecked, because accept_replay is set", server.node_id, accepted
+        )
+    record.forget_through(accepted)
+
+
+def has_entry(server: Server, position: LogPosition) -> bool:
+    log = server.state.log
+    return position.index >= log.base_index and log.matches(position.index, position.term)

@@ -1,0 +1,79 @@
+"""The machine's state as the header and the pieces of a snapshot.  Its exceptions become SnapshotUnavailable."""
+
+from collections.abc import Callable, Iterator
+from itertools import chain
+from typing import Any
+
+from trio_raft._calls.session_table import encode_sessions
+from trio_raft._errors import SnapshotUnavailable, error_text
+from trio_raft._log_text import foreign_log_text, with_log_text
+from trio_raft._server.core.machine_thread import THREAD_SECONDS
+from trio_raft._server.core.server import Server
+from trio_raft._types.entry import LogIndex, LogPosition
+from trio_raft.abc import SnapshotMeta, StateMachine
+
+STEP_BYTES = 1 << 20
+"""Bytes of state that are written in one step.  Between steps, the worker thread does other work that waits."""
+
+END = bytes(bytearray(b"the end"))
+"""Marks the end of the pieces.  Compared by identity, so no state machine can yield it."""
+
+
+def meta_at(server: Server, machine: StateMachine[Any, Any], index: LogIndex) -> SnapshotMeta:
+    """The header for the current state, which is that of this entry.  It has the configuration in force there (N6)."""
+    configuration = server.state.configuration_at(index)
+    # The first configuration tells the lineage itself.
+    lineage = server.standing.bootstrap.lineage if configuration.index else None
+    return SnapshotMeta(
+        cluster_id=server.config.cluster_id,
+        position=LogPosition(index, server.state.log.term_at(index)),
+        configuration=configuration,
+        state_version=machine.state_version,
+        time=server.sessions.time,
+        has_sessions=bool(server.sessions),
+        upgraded=server.features.is_upgraded,
+        lineage=str(lineage or ""),
+        version_in_force=server.versions.at(index),
+        guest_version=server.host.guest_version(),
+    )
+
+
+def capture_pieces(server: Server, machine: StateMachine[Any, Any]) -> Iterator[bytes]:
+    """Runs where the machine is called.  Nothing may be applied after ``meta_at``, so that they match.
+
+    The state is one unit with the table of sessions (S8).
+    """
+    sessions = server.sessions
+    try:
+        state = iter(machine.snapshot())
+        return chain(encode_sessions(sessions.capture()), state) if sessions else state
+    except Exception as error:
+        raise _machine_failed(error) from error
+
+
+def next_piece(pieces: Iterator[bytes]) -> bytes:
+    """The state machine's own code runs here, so any exception is its failure, not the store's."""
+    try:
+        piece = next(pieces, END)
+    except Exception as error:
+        raise _machine_failed(error) from error
+    if not isinstance(piece, bytes):
+        raise SnapshotUnavailable(f"snapshot() gave {type(piece).__name__}, not bytes")
+    return piece
+
+
+def next_step(pieces: Iterator[bytes], stopwatch: Callable[[], float]) -> list[bytes]:
+    """About ``STEP_BYTES``, or fewer if that takes long.  Empty at the end."""
+    step: list[bytes] = []
+    size = 0
+    ends = stopwatch() + THREAD_SECONDS
+    while (piece := next_piece(pieces)) is not END:
+        step.append(piece)
+        size += len(piece)
+        if size >= STEP_BYTES or stopwatch() > ends:
+            break
+    return step
+
+
+def _machine_failed(error: Exception) -> SnapshotUnavailable:
+    return with_log_text(SnapshotUnavailable(error_text(error)), foreign_log_text(error))

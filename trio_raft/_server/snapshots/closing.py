@@ -1,0 +1,145 @@
+"""The snapshot of an orderly close.  The next start restores it, so new code replays no old command (V2).
+
+It is kept in the notes, and not in the snapshot store.  So it compacts nothing, no follower is sent it, and a machine
+that cannot read it starts as if it did not exist.  So do earlier releases.
+
+There are two places for one.  A class overwrites its own, so that of the class before it stays for the way back.
+
+House rule: a snapshot that fails, or is not finished in time, is left out.  Then the next start replays the log.
+"""
+
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+import attrs
+
+from trio_raft._calls.session_table import take_sessions
+from trio_raft._errors import LogCorrupt, RaftError, StorageError, StorageFull
+from trio_raft._log_text import log_text
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.server import Server
+from trio_raft._server.machine.history import MachineHistory
+from trio_raft._server.machine.replay import has_entry
+from trio_raft._server.machine.restoring import ClosingSnapshot
+from trio_raft._server.snapshots.capturing import capture_pieces, meta_at, next_step
+from trio_raft._types.entry import LogIndex, LogPosition, LogTime, Term
+
+NOTES_NAMES = "closing-1", "closing-2"
+
+
+class _Header(NamedTuple):
+    """The first note.  The pieces follow it."""
+
+    last_index: LogIndex
+    last_term: Term
+    code: int
+    """``MachineHost.code_key``."""
+    state_version: int
+    version_in_force: int
+    time: LogTime
+    has_sessions: bool
+
+
+@attrs.define
+class _Place:
+    name: str
+    notes: Notes
+    header: _Header | None = None
+    """None if it is free."""
+
+
+class ClosingSnapshots:
+    """Of one server."""
+
+    def __init__(self, server: Server, notes: Callable[[str], Notes]) -> None:
+        self._server = server
+        self._places = [_Place(name, notes(name)) for name in NOTES_NAMES]
+        self._restored = LogIndex(0)
+
+    async def load(self) -> ClosingSnapshot | None:
+        """The newest one that the machine can read, if no other snapshot is as new.  Raises StorageError."""
+        run_blocking = self._server.environment.run_blocking
+        found = [await run_blocking(Worker.SNAPSHOT, self._read, place) for place in self._places]
+        for snapshot in sorted(filter(None, found), key=lambda each: -each.meta.position.index):
+            try:
+                await run_blocking(Worker.SNAPSHOT, self._require_readable, snapshot)
+            except (ValueError, RaftError) as error:
+                index = snapshot.meta.position.index
+                self._warn(f"skips the snapshot of its close at entry {index}", error)
+            else:
+                self._restored = snapshot.meta.position.index
+                return snapshot
+        return None
+
+    def _read(self, place: _Place) -> ClosingSnapshot | None:
+        """Frees the place if its snapshot is of no use."""
+        try:
+            notes = place.notes.read()
+        except LogCorrupt as error:
+            self._warn("skips the snapshot of its close", error)
+            return None
+        if not notes:
+            return None
+        header = _Header(*notes[0])
+        position = LogPosition(header.last_index, header.last_term)
+        if self._server.snapshots.covers(position.index) or not has_entry(self._server, position):
+            with suppress(StorageError, StorageFull):
+                place.notes.replace([])
+            return None
+        place.header = header
+        meta = attrs.evolve(
+            meta_at(self._server, self._server.host.machine, position.index),
+            state_version=header.state_version,
+            version_in_force=header.version_in_force,
+            time=header.time,
+            has_sessions=header.has_sessions,
+        )
+        return ClosingSnapshot(meta, f"{place.name}.notes", notes[1:])
+
+    def _require_readable(self, snapshot: ClosingSnapshot) -> None:
+        """Raises ValueError and IncompatibleVersion."""
+        self._server.versions.code.require_readable(snapshot.meta)
+        pieces: Iterator[bytes] = iter(snapshot.pieces)
+        if snapshot.meta.has_sessions:
+            _, pieces = take_sessions(pieces)
+        self._server.host.require_restorable(pieces)
+
+    async def take(self, index: LogIndex, history: MachineHistory) -> None:
+        """The machine has the state of this entry, and no task runs any more.  Cancelled: it may still be saved."""
+        server = self._server
+        if index <= self._restored or server.snapshots.covers(index):
+            return
+        try:
+            await self._take(index, history)
+        except RaftError as error:
+            self._warn("closes without a snapshot", error)
+
+    async def _take(self, index: LogIndex, history: MachineHistory) -> None:
+        server = self._server
+        run_blocking = server.environment.run_blocking
+        thread = server.machine_thread
+        meta = meta_at(server, server.host.machine, index)
+        capture = partial(capture_pieces, server, server.host.machine)
+        pieces = capture() if thread is None else await thread.run("snapshot", capture)
+        code = server.host.code_key()
+        versions = meta.state_version, meta.version_in_force
+        header = _Header(index, meta.position.term, code, *versions, meta.time, meta.has_sessions)
+        notes: list[object] = [header]
+        while step := await run_blocking(Worker.SNAPSHOT, next_step, pieces, server.environment.clock.stopwatch):
+            notes += step
+        await run_blocking(Worker.SNAPSHOT, history.saver(index))
+        place = min(self._places, key=partial(_worth, code))
+        await run_blocking(Worker.SNAPSHOT, place.notes.replace, notes)
+
+    def _warn(self, what: str, error: Exception) -> None:
+        logging.getLogger("trio_raft").warning("%s %s: %s", self._server.node_id, what, log_text(error))
+
+
+def _worth(code: int, place: _Place) -> tuple[bool, int]:
+    """Lowest for the place of this code, then for a free one, and then for the older."""
+    header = place.header
+    return (True, 0) if header is None else (header.code != code, header.last_index)

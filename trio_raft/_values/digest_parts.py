@@ -1,0 +1,286 @@
+"""A digest in parts, for a state whose classes may differ between the members, as they do during a deploy.
+
+One hash cannot serve there.  With the fields that have their defaults, it tells apart a class that has gained a field.
+Without them, it misses a default that has changed.  So each attribute and each field has a hash of its own:
+
+    the part                            hashes                             one side may lack it
+    an attribute                        its values, each with its place    if it has its default
+    a field of a class in that          the same                           if all its values are the default
+    the name of such a class            the places of its instances        always, because it may be renamed
+    the name of a member of an enum     its value                          always
+
+A field's key does not depend on the name of its class, but on the places of the instances.
+
+House rule: members compare these hashes, so any change to them needs a new ``RULES``.
+"""
+
+import enum
+import struct
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
+from hashlib import blake2b
+from typing import Any, NamedTuple, TypeVar
+
+import attrs
+
+from trio_raft._values.classes import are_alike, is_record
+from trio_raft._values.defaults import constant_defaults
+from trio_raft._values.digest import Hasher, record_parts, require_depth
+
+K = TypeVar("K")
+
+RULES = "p1"
+"""Unlike any ``StateOnDisk.rules``."""
+
+MOST_MEMBERS = 64
+"""Of an enum whose names count."""
+
+_LONGEST_PLACE = 64
+
+_PACKED = struct.Struct("6s6s?")
+
+
+class Part(NamedTuple):
+    hash: bytes
+    is_optional: bool
+    """May an equal state lack it?"""
+    attribute: str = ""
+    """To which it belongs.  Empty if that is not known."""
+
+
+Parts = Mapping[bytes, Part]
+
+
+@attrs.frozen
+class StateInParts:
+    """A captured state."""
+
+    attributes: Mapping[str, object]
+    at_default: Collection[str]
+    """The names of some attributes."""
+    rivals: Mapping[type, Collection[str]]
+    """For a class, the names of those that share a union with it."""
+
+
+def parts_of(state: StateInParts) -> Generator[None, None, Parts]:
+    """Yields now and then.  Raises as ``digest_of``."""
+    walker = _Walker()
+    columns = [_Column(name, name, is_default=name in state.at_default) for name in state.attributes]
+    for column, value in zip(columns, state.attributes.values(), strict=True):
+        yield from walker.walk(value, b"", column, 0)
+    return dict(_Summary(state.rivals, walker.kinds).parts(columns))
+
+
+def packed(parts: Parts) -> bytes:
+    return b"".join(_PACKED.pack(key, part.hash, part.is_optional) for key, part in sorted(parts.items()))
+
+
+def unpacked(data: bytes) -> Parts:
+    whole = data[: len(data) - len(data) % _PACKED.size]
+    return {key: Part(value, is_optional) for key, value, is_optional in _PACKED.iter_unpack(whole)}
+
+
+def totals(states: Mapping[K, Parts]) -> dict[K, str]:
+    """One hash for each state.  It leaves out an optional part that some lack, if the others agree on it."""
+    everywhere: dict[bytes, list[Part]] = {}
+    for parts in states.values():
+        for key, part in parts.items():
+            everywhere.setdefault(key, []).append(part)
+    ignored = {
+        key
+        for key, found in everywhere.items()
+        if len(found) < len(states) and all(each.is_optional and each.hash == found[0].hash for each in found)
+    }
+    return {
+        owner: _hash(*(key + part.hash for key, part in sorted(parts.items()) if key not in ignored)).hex()
+        for owner, parts in states.items()
+    }
+
+
+def changed_attributes(before: Parts, now: Parts) -> list[str]:
+    """By the parts that both have."""
+    return sorted({part.attribute for key, part in now.items() if key in before and before[key].hash != part.hash})
+
+
+# ---------------------------------------------------------------------------------------------- walking a state
+
+
+@attrs.define(eq=False)
+class _Column:
+    """All values of one attribute, or of one field at one path."""
+
+    name: str
+    attribute: str
+    is_default: bool = True
+    """Are they all?"""
+    total: int = 0
+    exact_keys: int | None = None
+    """Of the sets and dicts whose keys have records, because a record is no part of a place."""
+    kinds: "dict[type, _Kind]" = attrs.field(factory=dict[type, Any])
+    above: "Mapping[type, _Kind]" = attrs.field(factory=dict[type, Any])
+    """The records on the path.  Those inside them share their columns, or a tree would have some for each node."""
+
+
+@attrs.define(eq=False)
+class _Kind:
+    """All instances of one record class or enum in one column."""
+
+    places: int = 0
+    values_of: Callable[[Any], list[object]] = list
+    fields: list[_Column] = attrs.field(factory=list[_Column])
+    rest: _Column | None = None
+    """What a record has beside its fields."""
+
+
+class _Walker:
+    def __init__(self) -> None:
+        self._hasher = Hasher(omits_defaults=False)
+        self.kinds: set[type] = set()
+        """The records and enums that the state has."""
+
+    def walk(self, value: Any, place: bytes, column: _Column, depth: int) -> Generator[None, None, None]:
+        if self._add_leaf(value, place, column):
+            return
+        require_depth(depth)
+        if len(place) > _LONGEST_PLACE:
+            place = _hash(place)
+        if is_record(value.__class__):
+            yield from self._walk_record(value, place, column, depth + 1)
+        elif self._hasher.is_opaque(value):
+            column.total += _number(place + (yield from Hasher(omits_defaults=True).of(value, depth)))
+        else:
+            yield from self._walk_collection(value, place, column, depth + 1)
+
+    def _add_leaf(self, value: Any, place: bytes, column: _Column) -> bool:
+        """False if the value has parts."""
+        data = self._leaf(value)
+        if data is None:
+            return False
+        column.total += int.from_bytes(blake2b(place + data, digest_size=16).digest())
+        if isinstance(value, enum.Enum):
+            self._kind_of(value, column).places += _number(place)
+        return True
+
+    def _leaf(self, value: Any) -> bytes | None:
+        """An enum is stored by its value, so its names may change."""
+        if isinstance(value, enum.Enum):
+            return self._hasher.leaf(value.value) or self._hasher.leaf(value.name)
+        return self._hasher.leaf(value)
+
+    def _walk_record(self, record: Any, place: bytes, column: _Column, depth: int) -> Generator[None, None, None]:
+        kind = self._kind_of(record, column)
+        number = _number(place + b"r")
+        column.total += number
+        kind.places += number
+        values = kind.values_of(record)
+        for field, value in zip(kind.fields, values, strict=False):
+            if field.is_default:
+                field.is_default = _is_default(record.__class__, field.name, value)
+            if not self._add_leaf(value, place, field):
+                yield from self.walk(value, place + b"." + field.name.encode() + b";", field, depth)
+        rest = values[len(kind.fields) :]
+        if kind.rest is not None and any(rest):
+            kind.rest.is_default = False
+            yield from self.walk(rest, place + b"+", kind.rest, depth)
+
+    def _walk_collection(self, value: Any, place: bytes, column: _Column, depth: int) -> Generator[None, None, None]:
+        hasher = self._hasher
+        layout = hasher.layout_of(value)
+        column.total += _number(place + layout.label)
+        has_records = False
+        for number, item in enumerate(layout.parts(value)):
+            if layout.is_ordered:
+                inner = b"%s@%x;" % (place, number)
+            else:
+                key, item = item  # noqa: PLW2901
+                kinds: list[type] = []
+                inner = place + self._key(key, kinds)
+                if kinds:
+                    has_records |= any(map(is_record, kinds))
+                    yield from self.walk(key, inner + b"k", column, depth)
+            if not self._add_leaf(item, inner, column):
+                yield from self.walk(item, inner, column, depth)
+            if hasher.is_pause_due():
+                yield
+        if has_records:
+            column.exact_keys = (column.exact_keys or 0) + _number(place + (yield from hasher.of(value, depth)))
+
+    def _key(self, key: Any, kinds: list[type]) -> bytes:
+        """Without the records, whose fields may change.  Appends their classes, and those of enums."""
+        if isinstance(key, enum.Enum) or is_record(key.__class__):
+            kinds.append(key.__class__)
+        data = self._leaf(key)
+        if data is not None or is_record(key.__class__):
+            return data or b"r"
+        layout = self._hasher.layout_of(key)
+        items = [self._key(each, kinds) for each in layout.parts(key)]
+        return b"(%s)" % b"".join(items if layout.is_ordered else sorted(items))
+
+    def _kind_of(self, value: Any, column: _Column) -> _Kind:
+        cls = value.__class__
+        kind = column.kinds.get(cls) or column.above.get(cls)
+        if kind is None:
+            self.kinds.add(cls)
+            kind = column.kinds[cls] = _Kind()
+            if not isinstance(value, enum.Enum):
+                names, kind.values_of = record_parts(cls)
+                above = {**column.above, cls: kind}
+                kind.fields = [_Column(name, column.attribute, above=above) for name in names]
+                kind.rest = _Column("", column.attribute, above=above)
+        return kind
+
+
+def _is_default(kind: type, name: str, value: object) -> bool:
+    defaults = constant_defaults(kind)
+    return name in defaults and are_alike(value, defaults[name])
+
+
+# ---------------------------------------------------------------------------------------------- from sums to parts
+
+
+class _Summary:
+    def __init__(self, rivals: Mapping[type, Collection[str]], kinds: Iterable[type]) -> None:
+        self._rivals = rivals
+        self._names = _hash(*sorted(repr(_names_in(kind)).encode() for kind in kinds))
+        """Of all classes and their fields.  Only with the same, records have the same plain hash."""
+
+    def parts(
+        self, columns: Iterable[_Column], above: bytes = b"", *, is_optional: bool = False
+    ) -> Iterator[tuple[bytes, Part]]:
+        for column in columns:
+            key = _hash(above, b".", column.name.encode())
+            may_lack = is_optional or column.is_default
+            yield _part(key, column.total, column, is_optional=may_lack)
+            if column.exact_keys is not None:
+                yield _part(_hash(key, b"keys", self._names), column.exact_keys, column)
+            yield from self._of_names(key, column)
+            for kind in column.kinds.values():
+                rest = [] if kind.rest is None or kind.rest.is_default else [kind.rest]
+                yield from self.parts([*kind.fields, *rest], _hash(key, b"%x" % kind.places), is_optional=may_lack)
+
+    def _of_names(self, key: bytes, column: _Column) -> Iterator[tuple[bytes, Part]]:
+        """A class without instances counts too.  That tells a class that was renamed from one that was not chosen."""
+        places = {name: 0 for cls in column.kinds for name in self._rivals.get(cls, ())}
+        for cls, kind in column.kinds.items():
+            places[cls.__name__] = places.get(cls.__name__, 0) + kind.places
+            if issubclass(cls, enum.Enum) and len(cls.__members__) <= MOST_MEMBERS:
+                for name, member in cls.__members__.items():
+                    value = _number(Hasher(omits_defaults=False).leaf(member.value) or b"")
+                    yield _part(_hash(key, f"{cls.__name__}.{name}".encode()), value, column)
+        for name, total in places.items():
+            yield _part(_hash(key, b"class", name.encode()), total, column)
+
+
+def _names_in(kind: type) -> list[str]:
+    return [kind.__qualname__, *(kind.__members__ if issubclass(kind, enum.Enum) else record_parts(kind)[0])]
+
+
+def _part(key: bytes, total: int, column: _Column, *, is_optional: bool = True) -> tuple[bytes, Part]:
+    return key[:6], Part(_hash(b"%x" % total)[:6], is_optional, column.attribute)
+
+
+def _hash(*pieces: bytes) -> bytes:
+    return blake2b(b"".join(pieces), digest_size=16).digest()
+
+
+def _number(data: bytes) -> int:
+    return int.from_bytes(blake2b(data, digest_size=16).digest())
