@@ -13,6 +13,7 @@
 * ``defaults.py``: the defaults of the fields and parameters in a type.
 * ``snapshots.py``: the state as bytes, and back.
 * ``evolution.py``: defaults that must stay, because stored data relies on them.
+* ``enums.py``: enums whose names and values have shifted.
 
 ``_values/method_calls.py`` has the encoding of calls, and ``_calls/method_results.py`` that of results.
 """

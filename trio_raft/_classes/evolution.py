@@ -1,7 +1,8 @@
-"""Defaults that must stay, because stored data relies on them without containing them.
+"""What must stay in a class, because stored data relies on it without containing it.
 
 * An attribute's default is the state before the first entry, from which a member may replay the log.
 * The default of a parameter or a field that was added later is what the older calls and records mean.
+* The names of an enum's members are what their stored values mean (``enums.py``).
 
 So a node keeps an *outline* of the class that last opened its directory (``host.py``).
 """
@@ -13,11 +14,15 @@ import msgpack
 from trio_raft._classes import snapshots
 from trio_raft._classes.declaration import Declaration
 from trio_raft._classes.defaults import Group, GroupedShapes, unpacked
+from trio_raft._classes.enums import StoredEnums
 from trio_raft._values.classes import are_alike
 from trio_raft._values.vocabulary import Vocabulary
 
 _Names = dict[str, bytes | None]
 """Those of one ``Group``.  Each that was added after the group has its packed default."""
+
+_ENUMS = "(enums)"
+"""They are kept like a group with one name, because release 0.6.0 reads exactly three items."""
 
 
 class _Outline(NamedTuple):
@@ -31,24 +36,34 @@ def _outline_in(data: bytes) -> _Outline:
     return _Outline(*cast("list[Any]", msgpack.unpackb(data)))
 
 
-def _stored_types(declaration: Declaration) -> list[Any]:
-    return [declaration.command_type, *(each.kind for each in declaration.attributes.values())]
+def _stored_types(declaration: Declaration) -> dict[str, Any]:
+    return {
+        "(commands)": declaration.command_type,
+        **{name: each.kind for name, each in declaration.attributes.items()},
+    }
 
 
 def _groups(declaration: Declaration) -> list[Group]:
-    return [group for kind in _stored_types(declaration) for group in GroupedShapes(kind).groups]
+    return [group for kind in _stored_types(declaration).values() for group in GroupedShapes(kind).groups]
+
+
+def _enums(declaration: Declaration, earlier: bytes) -> StoredEnums:
+    known = _outline_in(earlier).groups if earlier else {}
+    return StoredEnums(_stored_types(declaration), known.get(_ENUMS, {}).get(_ENUMS))
 
 
 def outline_of(declaration: Declaration, earlier: bytes) -> bytes:
     """``earlier``: the outline before this one; empty if there is none."""
     attributes = declaration.attributes
-    types = msgpack.packb([Vocabulary.of(kind).terms for kind in _stored_types(declaration)])
+    types = msgpack.packb([Vocabulary.of(kind).terms for kind in _stored_types(declaration).values()])
     first_state = b"".join(snapshots.capture(attributes, {name: each.default for name, each in attributes.items()}))
     known = _outline_in(earlier).groups if earlier else {}
     groups: dict[str, _Names] = {}
     for group in _groups(declaration):
         # Two records may have one name.
         groups.setdefault(group.name, {}).update(_names(group, known.get(group.name)))
+    if enums := _enums(declaration, earlier).packed():
+        groups[_ENUMS] = {_ENUMS: enums}
     return msgpack.packb(list(_Outline(types, first_state, groups)))
 
 
@@ -61,8 +76,15 @@ def _names(group: Group, earlier: _Names | None) -> _Names:
     return names
 
 
+def shift_of_enums(declaration: Declaration, earlier: bytes) -> str:
+    """What has shifted since the outline ``earlier``, and the way on.  Empty if nothing has."""
+    return _enums(declaration, earlier).shift()
+
+
 def require_same_defaults(declaration: Declaration, earlier: bytes) -> None:
-    """Raises ValueError."""
+    """And the same values of enums.  Raises ValueError."""
+    if shift := shift_of_enums(declaration, earlier):
+        raise ValueError(shift)
     outline = _outline_in(earlier)
     for name, value in snapshots.read(declaration.name, declaration.attributes, [outline.first_state]).items():
         attribute = declaration.attributes[name]

@@ -56,7 +56,9 @@ class ClassHost(MachineHost):
             elif earlier:
                 evolution.require_same_defaults(self._declaration, earlier)
         except ValueError as error:
-            problem = f"{type(self.machine).__name__} does not fit the stored data, which was left as it is: {error}"
+            # A shift may also leave a stored value without a member.
+            cause = evolution.shift_of_enums(self._declaration, earlier) or error
+            problem = f"{type(self.machine).__name__} does not fit the stored data, which was left as it is: {cause}"
             raise ConfigurationError("", problem) from None
         with suppress(RaftError):  # Then the next start checks again.
             await stored.run_blocking(Worker.JOURNAL, notes.replace, [outline])

@@ -47,7 +47,7 @@ class Vocabulary:
     @classmethod
     def of(cls, kind: Any) -> "Vocabulary":
         """That of a type of commands."""
-        return cls(_Describer(kind).terms)
+        return cls(Describer(kind).terms)
 
     def lack(self, plain: Any) -> str:
         """Why the type cannot decode this command, as the text of a ``Lack``; empty if nothing is found."""
@@ -139,7 +139,7 @@ def _shown(name: str) -> str:
     return repr(name[:200])
 
 
-class _Describer(Resolver):
+class Describer(Resolver):
     """Makes the terms of a type.  It takes the same turns as ``Shapes``."""
 
     def __init__(self, kind: Any) -> None:
