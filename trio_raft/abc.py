@@ -16,7 +16,9 @@ Ids such as (S2) or (N1) name the rules of correctness in ``docs/rules.md``.
 import abc
 import math
 from collections.abc import Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
+from random import Random  # noqa: TID251  # Only as a type.
 from typing import Any, ClassVar, Generic, TypeVar
+from uuid import UUID
 
 import attrs
 import trio
@@ -25,6 +27,7 @@ from trio_raft._errors import SnapshotCorrupt
 from trio_raft._runtime.environment import DurableWrite
 from trio_raft._runtime.topics import applying, listeners
 from trio_raft._types.configuration import Configuration
+from trio_raft._types.draws import HasDraws, draws_of
 from trio_raft._types.entry import NO_TIME, Entry, LogIndex, LogPosition, LogTime, Term
 from trio_raft._types.figure import Figure
 from trio_raft._types.messages import Incarnation, ServerId
@@ -282,7 +285,7 @@ class StateMachine(abc.ABC, Generic[CommandT, ResultT]):
 
 
 @attrs.define(eq=False)
-class Committed(Generic[CommandT]):
+class Committed(HasDraws, Generic[CommandT]):
     """A committed command, as ``StateMachine.apply`` gets it."""
 
     index: LogIndex
@@ -302,6 +305,8 @@ class Committed(Generic[CommandT]):
     """The ``StateMachine.state_version`` that the cluster had agreed on at this entry; 1 before its first switch.
 
     It is the same on every server, and in every replay.  Let it decide where ``apply`` has changed."""
+    _seed: str = attrs.field(default="", alias="_seed", repr=False, eq=False)
+    """Sets this cluster's random values apart (``_types/draws.py``)."""
 
     @property
     def token(self) -> tuple[int, int]:
@@ -310,6 +315,28 @@ class Committed(Generic[CommandT]):
         Give it to the holder of a lock.  The protected resource must refuse a token that is lower than one it has seen.
         """
         return self.term, self.index
+
+    def uuid(self) -> UUID:
+        """A new UUID of version 4 with each call.  Every server and every replay gets the same ones, in the same order.
+
+        They differ between entries, and between clusters.  They are no secret: they follow from the entry's position
+        and time, and from a number that clients learn.  So make passwords and tokens outside, and pass them in.
+
+        A copy of the entry begins with the first UUID again.
+        """
+        return draws_of(self).uuid(self._name())
+
+    @property
+    def random(self) -> Random:
+        """This entry's ``random.Random``.  Like ``uuid``, it is the same on every server, and no secret.
+
+        Each use continues one sequence.  Do not keep it for a later command.  Python promises only that its method
+        ``random`` gives the same numbers in later versions.
+        """
+        return draws_of(self).random(self._name())
+
+    def _name(self) -> str:
+        return f"{self._seed} {self.term:d} {self.index:d} {float(self.time).hex()} {self.version:d}"
 
 
 @attrs.frozen
@@ -630,6 +657,16 @@ class SnapshotReceiver(abc.ABC):
         """The header in the received bytes.  None if that is not known.
 
         The node refuses a snapshot that its machine cannot read.  Without this, it installs that one, and stops.
+        """
+        return None
+
+    def received_state(self) -> Iterator[bytes] | None:
+        """The state in the received bytes, as ``SnapshotReader.state`` gives it.  None if the store cannot tell.
+
+        Called after the last ``write``, and before ``finish``.  The node refuses a state that its replicated class
+        cannot read.  Without this, it installs that one, and stops.
+
+        The iterator raises what ``finish`` raises, for damaged bytes before its first chunk.  It may be left unread.
         """
         return None
 

@@ -1,7 +1,7 @@
 """``Replicated``: the state machine that applies a call by calling its method."""
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, ClassVar, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
 from trio_raft._calls.method_results import ResultCodec
 from trio_raft._classes import snapshots
@@ -13,7 +13,8 @@ from trio_raft._classes.host import ClassHost
 from trio_raft._classes.methods import HasMethods
 from trio_raft._classes.query_guard import QueryGuard
 from trio_raft._errors import NotYet
-from trio_raft._runtime.topics import is_off_limits, is_run_by_node
+from trio_raft._runtime.topics import is_applying, is_off_limits, is_run_by_node
+from trio_raft._types.draws import Draws, set_draws
 from trio_raft._types.entry import LogIndex, Term
 from trio_raft._values.digest import WithoutDefaults
 from trio_raft._values.method_calls import Command, Query, wrong_call
@@ -63,7 +64,9 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     without an annotation raises AttributeError.
     """
 
-    __slots__ = ("_raft_entry", "_raft_guard")
+    __slots__ = ("_raft_draws", "_raft_entry", "_raft_guard")
+    _raft_draws: Draws
+    """Of all entries in a unit test.  These may be equal, but two commands need different ids."""
     _raft_entry: Committed[Any] | None
     _raft_guard: QueryGuard
     # The simulator takes all data of a class for state, except under such names.
@@ -94,24 +97,33 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
         vars(self).update({name: each.new_default() for name, each in declaration.attributes.items()})
         for name in cls.__raft_slots__:
             object.__setattr__(self, name, None)
+        object.__setattr__(self, "_raft_draws", Draws())
         _set_guard(self, QueryGuard(declaration.name, declaration.attributes))
         return self
 
     @property
     def entry(self) -> Committed[Any]:
-        """The log entry of the running command, with its ``time``, ``version`` and ``token``.
+        """The log entry of the running command, with its ``time``, ``version``, ``token``, ``uuid()`` and ``random``.
+
+        The last two are the same on every server and in every replay.  They are no secret.
 
         ``expire`` and ``switch_version`` have it too; elsewhere it raises RuntimeError.  On an instance that no node
-        has, the time is 0, and the version is that of the class; a unit test may assign another ``Committed``.
+        has, the time is 0, and the version is that of the class; a unit test may assign another ``Committed``.  There,
+        the random values of all entries continue one sequence, which is the same in each run of the test.
         """
         if self._raft_entry is not None:
             return self._raft_entry
         if is_run_by_node(self):
             raise RuntimeError(f"{type(self).__name__}.entry is known only in a command: pass on what you need of it")
-        return Committed(LogIndex(0), Term(0), None, 0.0, self.state_version)
+        entry = Committed(LogIndex(0), Term(0), None, 0.0, self.state_version)
+        set_draws(entry, self._raft_draws)
+        return entry
 
     @entry.setter
     def entry(self, entry: Committed[Any]) -> None:
+        # A test may also assign None, or a stand-in.
+        if isinstance(cast("object", entry), Committed) and not is_run_by_node(self) and not is_applying():
+            set_draws(entry, self._raft_draws)
         _set_entry(self, entry)
 
     if not TYPE_CHECKING:  # With these, a type checker would permit any attribute.

@@ -226,7 +226,7 @@ class Database:
         """Raises what ``call`` raises, and MethodFailed."""
         kept = _kept(entry)
         try:
-            result = self.writer.command(entry, partial(call, entry), lambda: call(_kept(kept)))
+            result = self.writer.command(entry, partial(call, entry), lambda: call(_anew(kept)))
         except sqlite3.Error as error:
             raise MethodFailed(type(entry.command).__name__, type(error).__name__, str(error)) from error
         self._note_tables()
@@ -333,6 +333,11 @@ def _kept(entry: Committed[Any]) -> Committed[Any]:
     command: object = object.__new__(entry.command.__class__)
     command.__dict__.update(copy_of(arguments))
     return attrs.evolve(entry, command=command)
+
+
+def _anew(kept: Committed[Any]) -> Committed[Any]:
+    """For a repetition.  The random values of a copy begin anew."""
+    return attrs.evolve(_kept(kept))
 
 
 def _label_of(db: Connection) -> own_tables.Label:

@@ -353,7 +353,17 @@ class _Receiver(SnapshotReceiver):
         _check(self._session)
         self._data += data
 
+    def received_state(self) -> Iterator[bytes]:
+        yield from _Reader(_check(self._session), self._whole()).state()
+
     def finish(self) -> StoredSnapshot:
+        stored = self._whole()
+        _check(self._session).keep(stored.snapshot, stored.data)
+        self.abort()
+        return stored.snapshot
+
+    def _whole(self) -> _Stored:
+        """Raises if the bytes are not the announced ones."""
         session, parser, data = _check(self._session), SnapshotParser(), bytes(self._data)
         with snapshot_errors(_NOWHERE):
             parser.feed(data)
@@ -361,10 +371,7 @@ class _Receiver(SnapshotReceiver):
         require_cluster(_NOWHERE, found.meta, session.cluster_id)
         if found.size != self._size or found.digest != self._digest:
             raise SnapshotCorrupt(_NOWHERE, offset=found.size, problem=not_announced(found, self._size, self._digest))
-        snapshot = attrs.evolve(found, name=_name(found.position))
-        session.keep(snapshot, data)
-        self.abort()
-        return snapshot
+        return _Stored(attrs.evolve(found, name=_name(found.position)), data)
 
     def abort(self) -> None:
         self._session = None

@@ -325,7 +325,17 @@ class _Receiver(SnapshotReceiver):
                 self._file.put(data, needed=self._size - self._received)
         self._received += len(data)
 
+    def received_state(self) -> Iterator[bytes]:
+        self._whole()
+        yield from _Reader(self._file).state()
+
     def finish(self) -> StoredSnapshot:
+        snapshot = self._whole()
+        self._publish(self._file, snapshot)
+        return snapshot
+
+    def _whole(self) -> StoredSnapshot:
+        """What ``finish`` will publish.  Raises if the bytes are not the announced ones."""
         if self._problem:
             raise self._problem
         partial = self._file.path
@@ -335,9 +345,7 @@ class _Receiver(SnapshotReceiver):
             problem = not_announced(snapshot, self._size, self._digest)
             raise SnapshotCorrupt(partial, offset=self._received, problem=problem)
         path = snapshot_path(partial.parent, snapshot.position)
-        snapshot = StoredSnapshot(snapshot.meta, snapshot.size, snapshot.digest, str(path))
-        self._publish(self._file, snapshot)
-        return snapshot
+        return StoredSnapshot(snapshot.meta, snapshot.size, snapshot.digest, str(path))
 
     def abort(self) -> None:
         self._file.discard()

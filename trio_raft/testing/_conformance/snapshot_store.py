@@ -14,6 +14,7 @@ House rule: the tests use only this contract, and nothing else of a store.
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 import trio
 
@@ -133,6 +134,24 @@ class SnapshotStoreConformance:
         received = receiver.finish()
         expect("header, size, digest", _outline(received), _outline(taken))
         expect("bytes", _bytes(store, received) == data, True)
+        store.close()
+
+    def test_received_state(self, make_snapshot_store: MakeSnapshotStore) -> None:
+        """A receiver that gives its state before ``finish`` gives all of it, and only that of the announced bytes."""
+        state = divide(3, CLUSTER).randbytes(self.largest_state)
+        store, _ = _open(make_snapshot_store)
+        taken = _take(store, _meta(5, 1), [state])
+        data = _bytes(store, taken)
+        receiver = store.receive(size=taken.size, digest=taken.digest)
+        receiver.write(data)
+        pieces = receiver.received_state()
+        expect("state", pieces is None or b"".join(pieces) == state, True)
+        expect("header, size, digest", _outline(receiver.finish()), _outline(taken))
+        other = store.receive(size=taken.size, digest="00" * 32)
+        with suppress(SnapshotCorrupt):
+            other.write(data)
+            expect("a chunk of another snapshot", next(other.received_state() or iter(()), None) is None, True)
+        other.abort()
         store.close()
 
     def test_receive_refuses_other_bytes(self, make_snapshot_store: MakeSnapshotStore) -> None:

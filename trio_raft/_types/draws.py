@@ -1,0 +1,49 @@
+"""The random values of one log entry: ``Committed.uuid`` and ``Committed.random``.
+
+They follow from a text that names the entry.  Its *seed* is the cluster's family (``lineage.py``), which a recovery
+keeps.  The name of a hook follows where that has the index of a command.
+
+House rule: how they follow is a stored format.  A replay must give the values that an earlier release gave.
+"""
+
+import hashlib
+from random import Random  # noqa: TID251  # The entry seeds it.
+from uuid import UUID
+
+
+class Draws:
+    """How far the values of an entry are used.  Its UUIDs and its generator do not affect each other."""
+
+    def __init__(self) -> None:
+        self._uuids = 0
+        self._random: Random | None = None
+
+    def uuid(self, entry: str) -> UUID:
+        self._uuids += 1
+        return UUID(bytes=_hash(f"{entry} uuid {self._uuids}")[:16], version=4)
+
+    def random(self, entry: str) -> Random:
+        if self._random is None:
+            self._random = Random(int.from_bytes(_hash(f"{entry} random")))
+        return self._random
+
+
+class HasDraws:
+    """The slot is no field, and is empty until its first use.  So it costs nothing, and a copy begins anew."""
+
+    __slots__ = ("_draws",)
+    _draws: Draws
+
+
+def draws_of(entry: HasDraws) -> Draws:
+    if not hasattr(entry, "_draws"):
+        set_draws(entry, Draws())
+    return entry._draws  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+
+
+def set_draws(entry: HasDraws, draws: Draws) -> None:
+    entry._draws = draws  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+
+
+def _hash(text: str) -> bytes:
+    return hashlib.sha256(text.encode()).digest()
