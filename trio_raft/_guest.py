@@ -27,6 +27,7 @@ from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._calls.versions import FIRST_VERSION, Code
 from trio_raft._client.client import Client, take_command, take_question
 from trio_raft._errors import ConfigurationError
+from trio_raft._log_text import with_log_text
 from trio_raft._server.machine.hooks import defines_expiry, hooks_of
 from trio_raft._server.machine.host import ExtraTask, MachineHost, Propose, check_state_version, host_of
 from trio_raft._server.machine.lifetime import defines_check, defines_digest, migrate, next_expiry_of
@@ -54,6 +55,7 @@ __all__ = [
     "declarations",
     "latest_state_version",
     "seconds_of",
+    "with_log_text",
 ]
 
 GuestT = TypeVar("GuestT")

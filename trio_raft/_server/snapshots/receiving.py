@@ -2,8 +2,8 @@
 
 1. The leader asks for the status, with a message without data.  The reply says from which byte to send.
 2. The leader sends chunks.  Each is written to a file before it is acknowledged.
-3. After the last byte, ``run`` installs the snapshot.  First the file is checked and made durable.  Then, in one
-   synchronous step, the snapshot replaces the log in memory, and a marker for the log on disk is queued (N8).
+3. After the last byte, ``run`` installs the snapshot.  First file and state are checked, and made durable.  Then, in
+   one synchronous step, the snapshot replaces the log in memory, and a marker for the log on disk is queued (N8).
    Meanwhile, status requests are answered FINISHING.
 4. Once the marker is durable, status requests are answered INSTALLED.
 
@@ -11,8 +11,8 @@ A server receives one snapshot at a time, over any connection.  If a connection 
 are kept.  When a leader offers the same snapshot again (same index, term, digest and size), the transfer continues
 (N3).
 
-A snapshot that the machine cannot read is refused as soon as its header has arrived.  The server then keeps its data
-and its vote, and stays behind until it is upgraded (C7).
+A snapshot that the machine cannot read is refused: as soon as its header shows that, or else after its last byte.  It
+never becomes visible.  The server then keeps its data and its vote, and stays behind until it is upgraded (C7).
 
 The term may change before the install.  That is safe: a snapshot covers only committed entries, and those never change.
 The install step itself checks that this server is a follower, what it has committed (N2), and what its log holds (N1).
@@ -21,10 +21,14 @@ House rules: after every await, check again everything that the message says.  A
 the reason for the failure.
 """
 
+from collections.abc import Iterator
+
 import attrs
 import trio
 
+from trio_raft._calls.session_table import take_sessions
 from trio_raft._errors import IncompatibleVersion, ProtocolError, RaftError, RaftInternalError
+from trio_raft._log_text import foreign_log_text
 from trio_raft._rules import install_snapshot
 from trio_raft._rules.state import Role
 from trio_raft._runtime.environment import Worker
@@ -36,7 +40,7 @@ from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._transport.frames import Frame
 from trio_raft._types.entry import LogIndex, LogPosition, Term
 from trio_raft._types.messages import InstallSnapshot, InstallSnapshotReply, SnapshotStatus
-from trio_raft.abc import SnapshotReceiver
+from trio_raft.abc import SnapshotReceiver, StoredSnapshot
 from trio_raft.events import SnapshotFailed, SnapshotReceiving
 
 CHUNKS_READ_AHEAD = 1
@@ -51,6 +55,10 @@ class _SnapshotKey:
     term: Term
     digest: str
     size: int
+
+
+class _Unreadable(RaftError):
+    """The machine's ``restore`` would fail on a state.  The text has none of the program's data."""
 
 
 class SnapshotInstaller:
@@ -69,11 +77,13 @@ class SnapshotInstaller:
         """Id of the transfer that asked for the status last.  Chunks of older transfers are refused."""
         self._receiver: SnapshotReceiver | None = None
         self._finishing_since: float | None = None
-        """When the last byte was written; None while bytes are missing."""
+        """When the last byte was written, or the check of the state last advanced; None while bytes are missing."""
+        self._check_has_advanced = False
+        """Set by the thread that checks the state."""
         self._problem = ""
         """Why receiving this snapshot failed.  The next status request for it is answered with this, once."""
         self._unreadable: _SnapshotKey | None = None
-        """The last snapshot that was too new.  It is refused without its bytes from then on."""
+        """The last snapshot that the machine cannot read.  It is refused without its bytes from then on."""
         self._is_readable = False
         """Has the header of the one that is being received shown that?"""
         self._install_lot = trio.lowlevel.ParkingLot()
@@ -167,6 +177,9 @@ class SnapshotInstaller:
 
     def _reply_finishing(self, key: _SnapshotKey) -> InstallSnapshotReply:
         """All bytes are here, and the snapshot is being installed.  Refuse if that takes too long (R14)."""
+        if self._check_has_advanced:
+            self._check_has_advanced = False
+            self._finishing_since = self._clock.now()
         since, timeout = self._finishing_since, self._server.config.timeouts.replication_stall_timeout
         if key != self._key:
             return self._reply(SnapshotStatus.REFUSED, reason="another snapshot is being installed")
@@ -222,10 +235,13 @@ class SnapshotInstaller:
         try:
             self._server.versions.code.require_readable(meta)
         except IncompatibleVersion as error:
-            self._unreadable = key
-            self._server.versions.refused = key.index, str(error)
+            self._note_unreadable(key, error)
             raise
         self._is_readable = True
+
+    def _note_unreadable(self, key: _SnapshotKey, error: RaftError) -> None:
+        self._unreadable = key
+        self._server.versions.refused = key.index, str(error)
 
     async def _discard_received(self) -> None:
         self.abandon()
@@ -301,7 +317,7 @@ class SnapshotInstaller:
                 # The announced position was checked, not this one.  And on the disk it would count at the next start.
                 raise ProtocolError("the leader", f"it announced a snapshot up to index {key.index}, but sent {found}")
             snapshots.is_installing = True
-            stored = await self._io.run(Worker.SNAPSHOT, receiver.finish)
+            stored = await self._io.run(Worker.SNAPSHOT, self._check_and_finish, receiver)
             # A candidate or leader must not replace its log.  Wait until it follows, or has committed these entries.
             while self._server.state.role is not Role.FOLLOWER and not self._is_covered():
                 await self._server.change_lot.park()
@@ -310,6 +326,8 @@ class SnapshotInstaller:
         except RaftInternalError:
             raise
         except RaftError as error:
+            if isinstance(error, _Unreadable | IncompatibleVersion):
+                self._note_unreadable(key, error)
             await self._discard_received()
             self._note_problem(key, error)
         finally:
@@ -317,6 +335,25 @@ class SnapshotInstaller:
             self._finishing_since = None
         await self._free_discarded_entries()
         await snapshots.retain()
+
+    def _check_and_finish(self, receiver: SnapshotReceiver) -> StoredSnapshot:
+        """Runs in a thread.  Raises _Unreadable, and what ``finish`` raises."""
+        meta = receiver.received_meta()
+        state = receiver.received_state()
+        if meta is not None and state is not None:
+            try:
+                self._server.host.require_restorable(self._machine_part(state, has_sessions=meta.has_sessions))
+            except ValueError as error:
+                raise _Unreadable(foreign_log_text(error).removeprefix("ValueError: ")) from None
+        return receiver.finish()
+
+    def _machine_part(self, state: Iterator[bytes], *, has_sessions: bool) -> Iterator[bytes]:
+        """Reads nothing for a host that checks nothing."""
+        if has_sessions:
+            _, state = take_sessions(state)
+        for piece in state:
+            self._check_has_advanced = True
+            yield piece
 
     async def _free_discarded_entries(self) -> None:
         """Free the memory of the replaced log in steps, one per turn of the event loop (K1)."""

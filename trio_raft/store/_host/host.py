@@ -1,12 +1,13 @@
 """The hosts of a store, without and with a machine of the program beside it (``_server/machine/host.py``)."""
 
 import math
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 import attrs
 
 from trio_raft import Committed, Figure, Problem, ServerId, StateMachine
-from trio_raft._guest import FIRST_VERSION, Code, ExtraTask, MachineHost, Propose, latest_state_version
+from trio_raft._guest import FIRST_VERSION, Code, ExtraTask, MachineHost, Propose, latest_state_version, with_log_text
 from trio_raft._types.figure import amount_text
 from trio_raft.store._format import commands_v4 as v4
 from trio_raft.store._format.commands_v1 import StoreWatchV1
@@ -14,6 +15,7 @@ from trio_raft.store._host.blocks import Blocks
 from trio_raft.store._host.housekeeping import Housekeeping
 from trio_raft.store._machine.apply import PlainStore
 from trio_raft.store._machine.snapshot_timing import replay_seconds
+from trio_raft.store._machine.state import OWN, unpacked
 from trio_raft.store._machine.with_own import StoreWithOwn
 
 if TYPE_CHECKING:
@@ -54,6 +56,11 @@ class StoreHost(MachineHost):
 
     def code(self) -> Code:
         return Code(type(self.machine).__name__, FIRST_VERSION, math.inf, latest_state_version(self.machine))
+
+    def require_restorable(self, pieces: Iterable[bytes]) -> None:
+        kind, name, _ = next(unpacked(pieces))
+        if kind == OWN:
+            raise with_log_text(ValueError(f"it also holds the state of {name}. Open the store with machine={name}()"))
 
     def digest_version(self) -> int:
         return DIGEST_VERSION
@@ -111,6 +118,13 @@ class StoreWithOwnHost(StoreHost):
 
     def code(self) -> Code:
         return attrs.evolve(self._own.code(), latest_format=PlainStore.state_version)
+
+    def require_restorable(self, pieces: Iterable[bytes]) -> None:
+        self._with_own.require_restorable(pieces)
+
+    def set_seed(self, seed: str) -> None:
+        super().set_seed(seed)
+        self._own.set_seed(seed)
 
     def set_version(self, version: int) -> None:
         self._with_own.note_version(version)

@@ -13,7 +13,7 @@ import attrs
 import msgpack
 
 from trio_raft import Committed, ConfigurationError, Figure, IncompatibleVersion, NotYet, SavedState
-from trio_raft._guest import Guest, HasGuest
+from trio_raft._guest import Guest, HasGuest, with_log_text
 from trio_raft.store._format.commands_v1 import Result
 from trio_raft.store._format.own import LocalQuery, OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.apply import PlainStore
@@ -59,12 +59,13 @@ class StoreWithOwn(PlainStore, HasGuest):
         self._upgrade(2)
         if envelope.holding:
             self._check_holding(envelope.holding)
+        seed = entry._seed  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
         if not self._has_begun:
             self._has_begun = True
             if entry.version > 1:
-                self._guest.catch_up(Committed(entry.index, entry.term, None, entry.time, entry.version))
+                self._guest.catch_up(attrs.evolve(entry, command=None, _seed=f"{seed} switch"))
             self._expire_own(entry.time, entry.index - 1, entry.term)
-        result = self.own.apply(Committed(entry.index, entry.term, envelope.command, entry.time, entry.version))
+        result = self.own.apply(Committed(entry.index, entry.term, envelope.command, entry.time, entry.version, seed))
         return [self._guest.results.encode(result)]
 
     def query(self, question: Any) -> Any:
@@ -153,6 +154,16 @@ class StoreWithOwn(PlainStore, HasGuest):
         items = (item for _, _, items in takewhile(_is_own, unpacked(pieces)) for item in items)
         has_version = next(items, None) is not None
         return items if has_version else None
+
+    def require_restorable(self, pieces: Iterable[bytes]) -> None:
+        """Raises ValueError if the own machine cannot restore its part of a snapshot."""
+        part = self.guest_state(pieces)
+        if part is None:
+            return
+        if not self._guest.has_snapshots:
+            name = type(self.own).__name__
+            raise with_log_text(ValueError(f"it holds the state of the store's own machine, but {name} has no restore"))
+        self._guest.host.require_restorable(part)
 
     def _restore_own(self, state: SavedState, items: Iterator[Any]) -> None:
         name = type(self.own).__name__
