@@ -392,7 +392,8 @@ def _check_states(cluster: AnyCluster, contents: Mapping[str, DiskContents]) -> 
             # The machine keeps its state on a disk of its own, or is in use: a new one does not start empty.
             return
         equality = equality_of(cluster.make_machine, reference)
-        replay = Replay(reference.machine, cluster.invariants.truth.committed)
+        truth = cluster.invariants.truth
+        replay = Replay(reference.machine, truth.committed, truth.family)
         for snapshot, node_id, store in sorted(found, key=lambda each: (each[0].position.index, each[1])):
             with spare(cluster.make_machine) as restored:
                 machine, position = restored.machine, snapshot.position

@@ -67,6 +67,7 @@ from trio_raft._types.entry import (
     session_command_in,
     times_in,
 )
+from trio_raft._types.lineage import Lineage
 from trio_raft.abc import Committed, StateMachine
 from trio_raft.events import StateRestored
 
@@ -290,6 +291,7 @@ class Applier(Generic[CommandT, ResultT]):
         snapshot = closing if is_from_close else server.snapshots.newest
         if snapshot is None:
             raise RaftInternalError(f"there is no snapshot {server.snapshots.restore_index} to restore")
+        self._learn_seed()
         await self._switches.prepare_restore(snapshot.meta)
         work = server.snapshots.io
         began = server.environment.clock.now()
@@ -403,7 +405,14 @@ class Applier(Generic[CommandT, ResultT]):
                         self._apply_in_session(index, term, record, wanted=ticket is not None or bool(links))
                         if data is None
                         else apply(
-                            Committed(index, term, data if decode is None else decode(data), self._seconds, version)
+                            Committed(
+                                index,
+                                term,
+                                data if decode is None else decode(data),
+                                self._seconds,
+                                version,
+                                self._host.seed,
+                            )
                         )
                     )
                 except Exception as error:
@@ -476,7 +485,9 @@ class Applier(Generic[CommandT, ResultT]):
                     break
                 if data is not None:
                     command: Any = data if self._decode is None else self._decode(data)
-                    entry = Committed(LogIndex(index), term, command, self._seconds, self._switches.version)
+                    entry = Committed(
+                        LogIndex(index), term, command, self._seconds, self._switches.version, self._host.seed
+                    )
                     result = self._apply(entry)
                 elif is_in_session(record):
                     result = self._apply_in_session(LogIndex(index), term, record, wanted=True)
@@ -518,7 +529,7 @@ class Applier(Generic[CommandT, ResultT]):
             self._host.check_record(record)
             self._capture_at_mark(index, record, time)
             return True
-        if not self._switches.apply(Committed(index, term, None, self._seconds, version)):
+        if not self._switches.apply(Committed(index, term, None, self._seconds, version, self._host.seed)):
             return False
         if self._expiry is not None and index > self._stored_through:
             self._expiry.note_restored(LogPosition(index, term))
@@ -533,7 +544,13 @@ class Applier(Generic[CommandT, ResultT]):
             if now and now - seconds_of(time) < FRESH_SECONDS:
                 self._server.digests.captured.append((index, capture_state(self._server)))
 
+    def _learn_seed(self) -> None:
+        """A server has entries or a snapshot only once its first configuration is settled."""
+        if not self._host.seed:
+            self._host.set_seed(Lineage.of(self._server.standing.bootstrap.incarnations).family)
+
     def _begin_batch(self, records: list[bytes], term: Term) -> None:
+        self._learn_seed()
         state = self._server.state
         self._batch_began = self._stopwatch()
         _check_positions(records, state.last_applied, term)
@@ -621,7 +638,9 @@ class Applier(Generic[CommandT, ResultT]):
             result = None
             of_none = self._outcomes.of_none
             try:
-                result = self._apply(Committed(index, term, value, self._seconds, self._switches.version))
+                result = self._apply(
+                    Committed(index, term, value, self._seconds, self._switches.version, self._host.seed)
+                )
             except Rejected as error:
                 outcome = self._outcomes.encode_rejection(error)
             else:

@@ -132,7 +132,8 @@ class ChangeFeed(Generic[ChangeT]):
             try:
                 if data is not None and was_applied:
                     time, version = seconds_of(time_in(record)), self._server.versions.at(index)
-                    self._found.append(Committed(index, term, self._decode(data), time, version))
+                    seed = self._server.host.seed
+                    self._found.append(Committed(index, term, self._decode(data), time, version, seed))
             finally:
                 # A command that cannot be decoded raises once, so that the reader can go on.
                 self._found.extend(after)

@@ -109,6 +109,13 @@ class MachineHost:
     notes_changes = False
     """Does each command call ``server.outcomes.note_change`` before its changes are kept?"""
 
+    seed = ""
+    """Of the entries' random values (``_types/draws.py``)."""
+
+    def set_seed(self, seed: str) -> None:
+        """Called before the first entry is applied."""
+        self.seed = seed
+
     def batch(self) -> AbstractContextManager[None]:
         """The machine's thread applies entries in the block.  Its end raises StorageError."""
         return nullcontext()
@@ -125,7 +132,7 @@ class MachineHost:
 
     def expire(self, time: float, index: LogIndex, term: Term) -> None:
         """Runs where the machine is called.  Raises what the machine raises."""
-        with self.during(Committed(index, term, None, time, self.machine.state_version)):
+        with self.during(Committed(index, term, None, time, self.machine.state_version, f"{self.seed} expiry")):
             self._expire(time, index, term)
 
     @cached_property

@@ -20,6 +20,7 @@ from trio_raft._calls.versions import FIRST_VERSION, switch_in
 from trio_raft._server.core.server import Server
 from trio_raft._types.configuration import Configuration, decode_configuration
 from trio_raft._types.entry import Entry, EntryKind, seconds_of, time_in
+from trio_raft._types.lineage import Lineage
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import SaveBootstrap, StateMachine
 from trio_raft.testing._checks.result_comparison import SeenResult
@@ -251,6 +252,11 @@ class GroundTruth:
     def was_member(self, identity: Identity) -> bool:
         """Whether a committed configuration, or the first one, has named this server."""
         return identity in self.committed[-1].named or identity in self._first_members()
+
+    @property
+    def family(self) -> str:
+        """It seeds the random values of the entries."""
+        return Lineage.of(dict(self._first_members())).family
 
     def _first_members(self) -> list[Identity]:
         return [identity for _, settled in self.settled for identity in settled.incarnations.items()]

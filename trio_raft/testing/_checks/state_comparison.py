@@ -150,14 +150,16 @@ def late_difference(make_machine: MakeMachine, captured: CapturedState, committe
 class Replay:
     """A state machine that receives the committed commands and switches of the version, starting with the first one."""
 
-    def __init__(self, machine: AnyMachine, committed: Sequence[Slot]) -> None:
-        """``committed``: all committed entries by index, with the root at index 0."""
+    def __init__(self, machine: AnyMachine, committed: Sequence[Slot], seed: str = "") -> None:
+        """``committed``: all committed entries by index, with the root at index 0.  ``seed``: that of the members."""
+        self._host = host_of(machine)
+        self._host.set_seed(seed)
         self.machine = machine
         self._committed = committed
         self._decode = CommandCodec[Any](command_type(machine)).decode
         self._reached = 0
         self._version = FIRST_VERSION
-        host_of(machine).set_version(FIRST_VERSION)
+        self._host.set_version(FIRST_VERSION)
 
     def advance(self, index: int) -> AnyMachine:
         """Apply commands up to ``index``, which must not decrease from call to call, and return the machine."""
@@ -190,14 +192,14 @@ class Replay:
             index, term = LogIndex(slot.index), Term(slot.term)
             if slot.version > self._version:
                 self._version = slot.version
-                host_of(self.machine).switch_version(Committed(index, term, None, slot.time, self._version))
+                self._host.switch_version(Committed(index, term, None, slot.time, self._version, self._host.seed))
                 self._expire(slot.time, covered=slot)
             if slot.is_applied:
                 command = self._decode(command_in(slot.record))
                 with contextlib.suppress(Rejected):
-                    self.machine.apply(Committed(index, term, command, slot.time, self._version))
+                    self.machine.apply(Committed(index, term, command, slot.time, self._version, self._host.seed))
                 self._expire(slot.time, covered=slot)
 
     def _expire(self, time: float, *, covered: Slot) -> None:
         if next_expiry_of(self.machine) <= time:
-            host_of(self.machine).expire(time, LogIndex(covered.index), Term(covered.term))
+            self._host.expire(time, LogIndex(covered.index), Term(covered.term))
