@@ -108,8 +108,6 @@ async def recover_guard(
     replay = ReplayCheck(server, earlier, begins_after=begins_after)
     server.outcomes.begin_after(begins_after)
     server.outcomes.check_replay(replay.last, replay.check_change)
-    # Only committed entries reach the machine.
-    server.start_index = max(server.start_index, snapshots.restore_index, replay.last)
-    server.state.raise_commit(server.start_index)
+    server.raise_start_index(max(snapshots.restore_index, replay.last))
     recorder = record.Recorder(server, record_notes, earlier, has_digests=stored is None)
     return Guard(server, history, recorder, closing, replay, begins_after, snapshot)

@@ -205,9 +205,7 @@ async def recover_notes(
     notes = MachineNotes(Notes(stores.log, "machine", state.incarnation, stores.directory), server, history)
     next_expiry = await ask_next_expiry(server.host, server.versions.at(machine.applied_index), server.environment)
     affected_by = await run_blocking(Worker.JOURNAL, notes.load, machine.applied_index, next_expiry)
-    # Only committed entries reach the machine.
-    server.start_index = max(server.start_index, min(affected_by, state.log.last_index))
-    state.raise_commit(server.start_index)
+    server.raise_start_index(min(affected_by, state.log.last_index))
     return history, notes
 
 

@@ -39,7 +39,7 @@ What a test can do to the cluster:
 ``await cluster.start("n1")``                      start a member that is down
 ``await cluster.restart("n1", disk="wiped")``      crash, then start with an empty disk, an old copy, or the same disk
 ``await cluster.start_new()``                      one more server, which joins when a leader calls ``add_member``
-``await cluster.deploy(NewCounter, "n1")``         restart some members, or all, with another class, one at a time
+``await cluster.deploy(NewCounter, "n1")``         kill and start members with another class, in turn; or ``orderly``
 ``cluster.pause("n1")``, ``resume``                SIGSTOP and SIGCONT
 ``cluster.partition(["n1"], ["n2"])``, ``heal``    cut links between groups; ``one_way=True`` cuts one direction
 ``cluster.network``                                slow, narrow, blocked, reset and half-open links: ``MemoryNetwork``
@@ -65,6 +65,7 @@ What every run checks:
 
 * The safety properties of Raft, after each change on any node (``Invariants``).
 * No node fails, unless an injected fault explains the failure, or ``cluster.expect_failure`` permits it.
+* No member is fenced or refuses a replay, unless ``cluster.expect_divergence`` permits it.
 * At the end of the block all faults are repaired.  Then the cluster must elect a leader, finish all membership changes,
   serve a write and a read, keep its term, and hold every acknowledged write on every disk.
 * Each command must have the same result on every member, and so must ``state_digest`` where the members compare it.

@@ -110,6 +110,7 @@ class Cluster(Generic[MachineT_co]):
         self._nursery = nursery
         self._deployed: dict[str, MachineFactory[Any]] = {}
         """Since the first ``deploy``: what each member uses in place of ``make_machine``."""
+        self._has_deployed_in_order = False
         self._last_machines: dict[str, StateMachine[Any, Any]] = {}
         """Of each member whose files the simulation has made."""
         self._clients = 0
@@ -302,12 +303,13 @@ class Cluster(Generic[MachineT_co]):
                 member.disk_damage = "its disk was replaced by an old copy"
         await self.start(*ids)
 
-    async def deploy(self, machine: MakeMachine, *ids: str) -> None:
+    async def deploy(self, machine: MakeMachine, *ids: str, orderly: bool = False) -> None:
         """A rolling upgrade or rollback: restart these members (default: all) with another state machine, in turn.
 
-        ``machine`` is as for ``running_cluster``.  Each member is killed, and started on its disk and its
-        own storage.  One that is down stays down, and gets the machine at its next start.  Servers and clients that
-        are created from now on get it, too.
+        ``machine`` is as for ``running_cluster``.  Each member is killed, or with ``orderly`` closed as by
+        ``Node.aclose`` unless it is paused or still starts.  Then it is started on its disk and its own storage.  One
+        that is down stays down, and gets the machine at its next start.  Servers and clients that are created from now
+        on get it, too.
 
         After each member, this waits until all have caught up, and have switched to a version that all can run.  Faults
         may prevent that, so it goes on after 10 virtual seconds in any case.
@@ -328,12 +330,24 @@ class Cluster(Generic[MachineT_co]):
             self._deployed[member.id] = machine
             life = member.life
             if life is not None and not life.is_ending:
-                await self.kill(member.id)
                 # A fault that struck meanwhile may still change the disk, and decides when the member starts.
-                if life.times_ended == 1:
+                if await self._stop_for_deploy(member, life, orderly=orderly):
                     await self.start(member.id)
                 await self._wait_deployed()
         await trio.lowlevel.checkpoint()
+
+    async def _stop_for_deploy(self, member: SimulatedMember[MachineT_co], life: Life[Any], *, orderly: bool) -> bool:
+        """False if a crash or another kill has struck meanwhile."""
+        if not orderly or member.paused or life.node is None:
+            await self.kill(member.id)
+            return life.times_ended == 1
+        self.trace.note(member.id, "is closed in order")
+        self._has_deployed_in_order = True
+        with self.clock.move_on_after(START_SECONDS):
+            await life.node.aclose()
+            await life.ended.wait()
+            return life.times_ended == 0
+        raise self.too_slow(f"{member.id} did not close within {START_SECONDS:g} s")
 
     async def _wait_deployed(self) -> None:
         committed, interval = self.invariants.truth.committed[-1].index, self.settings.timeouts.heartbeat_interval
@@ -346,7 +360,7 @@ class Cluster(Generic[MachineT_co]):
     def _have_reached(self, index: int) -> bool:
         """Whether the running members follow a leader, and have applied this entry and any switch that is due."""
         leader, members = self.leader(), self.configuration.members
-        servers = [server for server in self.servers() if server.node_id in members]
+        servers = [server for server in self.servers() if server.node_id in members and not server.fence.reason]
         if leader is None or any(server.state.leader != leader.node_id for server in servers):
             return False
         due = min(server.versions.code.announced for server in servers) if len(servers) == len(members) else 0
@@ -376,7 +390,12 @@ class Cluster(Generic[MachineT_co]):
         expected[node_id] = expected.get(node_id, ()) + kinds
 
     def expect_divergence(self) -> None:
-        """From now on the event ``ReplicaDiverged`` does not fail the run.  Different results or snapshots still do."""
+        """From now on the event ``ReplicaDiverged`` does not fail the run.  Different results or snapshots still do.
+
+        But the members of a machine that guards its state, such as a ``Replicated``, must contain those themselves.  So
+        they may differ, be fenced, and refuse a replay; then ``failures`` has the error.  The final check needs a
+        majority that runs, and a member that is not fenced.
+        """
         self.checker.may_diverge = True
 
     # ------------------------------------------------------------------------------------ faults
@@ -550,7 +569,7 @@ class Cluster(Generic[MachineT_co]):
         """The leader that can serve now, or None.
 
         A majority must follow it in its term, and their links must work in both directions.  A leader that was cut off
-        does not count, even if it does not know yet.
+        does not count, even if it does not know yet.  Nor does one that is fenced.
         """
         server = _serving_leader(self.members, self.network)
         return None if server is None else self.nodes[server.node_id]
@@ -754,7 +773,8 @@ def _running_servers(members: Members) -> Iterator[Server]:
 def _serving_leader(members: Members, network: MemoryNetwork) -> Server | None:
     """The leader that has committed in its term, and that a majority follows over links that work both ways."""
     for leader in _running_servers(members):
-        if leader.leadership is not None and leader.state.commit_index >= leader.leadership.no_op_index:
+        leadership = leader.leadership
+        if leadership is not None and leader.state.commit_index >= leadership.no_op_index and not leader.fence.reason:
             following = [server for server in _running_servers(members) if _follows(server, leader, members, network)]
             identities = [(server.node_id, server.state.incarnation) for server in following]
             if is_majority(leader.state.configuration, identities) and not members[leader.node_id].paused:
@@ -789,6 +809,7 @@ def _describe_member(member: SimulatedMember[Any], members: Members, network: Me
         f"committed {state.commit_index}, applied {state.last_applied}",
         "paused" if member.paused else "",
         "" if server.standing.ready else "not ready",
+        "fenced" if server.fence.reason else "",
         "lost data" if server.standing.lost_data else "",
         f"receives nothing from {' '.join(unheard)}" if unheard else "",
         member.disk_damage,

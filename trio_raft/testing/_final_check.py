@@ -12,11 +12,13 @@
    one, and compares the two.
 6. Compare the rows in the SQLite databases of the members.
 
+If the test expects divergence, a member may be fenced or refuse its replay, and then states are not compared.
+
 A member may refuse to take part if its disk was damaged.  One with an empty disk must be readmitted by the others, and
 one with an old copy must be repaired.  If too few are left for a majority, the run is inconclusive: the cluster is not
 at fault.
 
-House rules: only an injected fault excuses a member.  The check of the disks takes nothing from the memory of a node,
+House rules: only a fault or the test excuses a member.  The check of the disks takes nothing from the memory of a node,
 and changes nothing on the disks.
 """
 
@@ -25,7 +27,15 @@ from typing import Any, NoReturn, cast
 
 import attrs
 
-from trio_raft._errors import IncompatibleVersion, LogCorrupt, RaftError, Removed, SnapshotCorrupt, error_text
+from trio_raft._errors import (
+    IncompatibleVersion,
+    LogCorrupt,
+    RaftError,
+    Removed,
+    ReplayDiffers,
+    SnapshotCorrupt,
+    error_text,
+)
 from trio_raft._node import Node
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.host import host_of
@@ -94,7 +104,16 @@ async def repair_and_check(cluster: AnyCluster) -> None:
     await _converge(cluster)
     await _wait_for_outcomes(cluster)
     check_disks(cluster, required_members(cluster))
-    _check_rows(cluster)
+    if not _may_differ(cluster):
+        _check_rows(cluster)
+
+
+def _may_differ(cluster: AnyCluster) -> bool:
+    return cluster.checker.may_diverge and _guards_state(cluster)
+
+
+def _guards_state(cluster: AnyCluster) -> bool:
+    return any(server.host.guards_state for server in cluster.servers())
 
 
 async def _end_programs(cluster: AnyCluster) -> None:
@@ -127,6 +146,7 @@ async def _converge(cluster: AnyCluster) -> Node[Any]:
                 f"seconds{change}",
                 check=CHANGES_END if change else "A repaired cluster agrees",
             )
+        _require_majority_that_starts(cluster)
         await _return_removed(cluster)
         # A disk error from before the repair may reach its node only now, when the slow call returns.
         down = [node_id for node_id in required_members(cluster) if cluster.members[node_id].life is None]
@@ -143,6 +163,16 @@ async def _converge(cluster: AnyCluster) -> Node[Any]:
         failure.conclusive = False
         raise failure
     return cast("Node[Any]", cluster.leader())
+
+
+def _require_majority_that_starts(cluster: AnyCluster) -> None:
+    refusals = {node_id: error for node_id, error in cluster.failures.items() if isinstance(error, ReplayDiffers)}
+    for voters in voter_sets(cluster.configuration):
+        refusing = [node_id for node_id in voters if node_id in refusals]
+        if refusing and 2 * len(refusing) >= len(voters):
+            problem = f"no majority is left, because the replay of {' and '.join(refusing)} is refused"
+            advice = "Deploy the earlier class again before the block ends, or pass ClusterSettings(heals=False)."
+            raise SimulationFailed(cluster.seed, f"{problem}: {refusals[refusing[0]]}\n{advice}", check=SERVES)
 
 
 async def _wait_for_outcomes(cluster: AnyCluster) -> None:
@@ -173,12 +203,15 @@ def _required_servers(cluster: AnyCluster) -> list[Server]:
 
 
 def required_members(cluster: AnyCluster) -> list[str]:
-    """All members, except those that may refuse to take part because an injected fault damaged their disk."""
-    return [
-        node_id
-        for node_id in cluster.configuration.members
-        if cluster.members[node_id].disk_damage in ("", WIPED) or not _does_not_take_part(cluster.members[node_id])
-    ]
+    """All members, except those that may refuse to take part: their disk was damaged, or their state differs."""
+    return [node_id for node_id in cluster.configuration.members if not _is_excused(cluster.members[node_id])]
+
+
+def _is_excused(member: AnyMember) -> bool:
+    server = member.life.server if member.life else None
+    if isinstance(member.failure, ReplayDiffers) or (server is not None and server.fence.reason):
+        return True
+    return member.disk_damage not in ("", WIPED) and _does_not_take_part(member)
 
 
 def unfinished_change(cluster: AnyCluster) -> str:
@@ -291,7 +324,10 @@ def check_disks(cluster: AnyCluster, ids: Sequence[str]) -> None:
     for node_id, each in contents.items():
         _check_base(cluster, node_id, each)
         _check_acknowledged(cluster, node_id, each)
-    _check_states(cluster, contents)
+    # After an orderly close, new code does not run the old commands, so it need not reach the same state.
+    has_kept_past = cluster._has_deployed_in_order and _guards_state(cluster)  # noqa: SLF001
+    if not has_kept_past and not _may_differ(cluster):
+        _check_states(cluster, contents)
 
 
 def _read_disk(cluster: AnyCluster, member: AnyMember) -> DiskContents | None:

@@ -6,6 +6,7 @@ and ends pauses, stalls and disk errors.  It starts no server, and replaces no d
 The cluster *owes progress* if the servers that run with intact data are a majority of every configuration that may be
 in force: the newest committed one, and each later one in the log of a running server.  Earlier configurations do not
 matter, because such a majority includes a server that has the committed one, and the others cannot win against it.
+Fenced servers count, but one voter must be able to serve.
 
 House rule: whether progress is owed is decided again at each look.  A message that was held up may bring a later
 configuration, and a disk error from before may stop its node only now.
@@ -83,8 +84,20 @@ def _configurations(cluster: Cluster[Any]) -> list[Configuration]:
 
 
 def _owes_progress(cluster: Cluster[Any]) -> bool:
-    intact = [(server.node_id, server.state.incarnation) for server in cluster.servers() if _is_intact(cluster, server)]
-    return all(is_majority(configuration, intact) for configuration in _configurations(cluster))
+    intact = [server for server in cluster.servers() if _is_intact(cluster, server)]
+    able = [server for server in intact if not server.fence.reason]
+    fenced = [server for server in intact if server.fence.reason and all(_have_no_gap(server, each) for each in able)]
+    identities = [(server.node_id, server.state.incarnation) for server in (*able, *fenced)]
+    return all(
+        is_majority(configuration, identities) and any(configuration.is_voter(server.node_id) for server in able)
+        for configuration in _configurations(cluster)
+    )
+
+
+def _have_no_gap(one: Server, other: Server) -> bool:
+    """Can each catch up from the other's log?  A fenced member neither gives nor takes a snapshot."""
+    starts = max(one.state.log.base_index, other.state.log.base_index)
+    return starts <= min(one.state.commit_index, other.state.commit_index)
 
 
 def _is_intact(cluster: Cluster[Any], server: Server) -> bool:

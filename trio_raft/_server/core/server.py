@@ -558,6 +558,11 @@ class Server:
             self.apply_lot.unpark_all()
             self.change_lot.unpark_all()
 
+    def raise_start_index(self, index: LogIndex) -> None:
+        """During the start.  This entry has reached the machine before, so it is committed."""
+        self.start_index = max(self.start_index, index)
+        self.state.raise_commit(self.start_index)
+
     def note_restored(self, index: LogIndex) -> None:
         """The state machine now holds the snapshot whose last entry is ``index``."""
         self.state.restored(index)

@@ -62,7 +62,7 @@ class CommitChecks(LifeChecks):
                     seen=f"its log on disk ends at {observed.durable_end if observed else 'nothing'}",
                 )
 
-    def after_commit_or_disk_moved(self, _: None) -> None:
+    def after_commit_or_disk_moved(self, *_: object) -> None:
         new, old = self._state.commit_index, self._life.commit_index
         if new == old:
             return
@@ -112,9 +112,6 @@ class CommitChecks(LifeChecks):
 
     def before_apply(self, entry: Committed[object], command_type: object) -> None:
         """The state machine is about to receive this command."""
-        if self._life.received_before:
-            # The notes about a stored machine may have raised the commit index during the start.  Check that, too.
-            self.after_commit_or_disk_moved(None)
         if self._last_result is not None:
             self._result_before = parts(self._last_result[1], "result")
         slot = self._life.slots[entry.index] if 0 < entry.index < len(self._life.slots) else ROOT
@@ -167,7 +164,7 @@ class CommitChecks(LifeChecks):
             slot.outcomes += (outcome,)
 
     def _compare_results(self, slot: Slot, outcome: SeenResult, first: SeenResult) -> None:
-        difference = result_difference(outcome, first)
+        difference = "" if self._life.may_differ else result_difference(outcome, first)
         if difference:
             self._fail(
                 "A command has the same result on every member (State Machine Safety, paper 5.4.3)",

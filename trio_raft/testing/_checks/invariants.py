@@ -8,7 +8,7 @@ decrease.  Only committed and durable commands are applied.  A message leaves on
 durable.  Pre-votes change nothing.  A server uses the last configuration in its log.  Every proposal gets an outcome.
 A leader without a majority steps down.  A leader that wants to hand over asks a voter that has its whole log, and
 accepts commands again if that fails.  Members change in safe steps, and a majority is one of each set of voters.
-Queues and tasks are bounded.  Users can add their own invariants.
+A fenced member serves nothing from its state.  Queues and tasks are bounded.  Users can add their own invariants.
 
 **What counts as true.**  The checks do not trust what a server says about itself.  What is durable comes from the bytes
 on its disk (``durable_state``).  What an entry contains was decided by the leader that created it (``ground_truth``).
@@ -35,6 +35,7 @@ import trio
 
 from trio_raft._calls.machine_types import declared_command_type
 from trio_raft._errors import Rejected, error_text
+from trio_raft._node import Node
 from trio_raft._runtime.environment import TrioClock
 from trio_raft._server.core.server import Server
 from trio_raft._types.configuration import Configuration
@@ -45,6 +46,7 @@ from trio_raft.testing._checks.commit_checks import CommitChecks
 from trio_raft.testing._checks.durable_state import DurableSource, DurableState
 from trio_raft.testing._checks.election_checks import ElectionChecks
 from trio_raft.testing._checks.equality import ask_new
+from trio_raft.testing._checks.fence_checks import FenceChecks
 from trio_raft.testing._checks.ground_truth import GroundTruth
 from trio_raft.testing._checks.log_checks import LogChecks
 from trio_raft.testing._checks.membership_checks import MembershipChecks
@@ -81,6 +83,7 @@ class MachineChecks:
 
     commit: CommitChecks
     snapshots: SnapshotChecks
+    fence: FenceChecks
 
 
 class Invariants:
@@ -200,6 +203,14 @@ class Invariants:
         check_recovered(life, before)
         self._checks[node_id] = attach(life)
 
+    def _watch_node(self, node_id: str, node: Node[Any]) -> None:
+        """This server's node has started."""
+        life = self.observed(node_id).life
+        if self.violation is None and life is not None and life.server.host.guards_state:
+            fence = self._checks[node_id].fence
+            life.run(fence.after_start)
+            _around(node, "_call_reader", fence.around_read)
+
     def observed(self, node_id: str) -> ObservedServer:
         """What is known about this server, across all its lives."""
         return self._shared.servers.setdefault(ServerId(node_id), ObservedServer(ServerId(node_id)))
@@ -243,6 +254,7 @@ class Invariants:
             self.trace.note(node_id, f"sends {describe(message)}{f' to {receiver}' if receiver else ''}")
             self._violations.guard(node_id, partial(check_sent, observed, life, message))
             if isinstance(message, InstallSnapshot):
+                life.run(lambda: self._checks[node_id].fence.before_send(message))
                 note_offered_snapshot(self.observed(receiver), message)
             elif isinstance(message, TimeoutNow):
                 self._violations.guard(node_id, partial(check_order, life, self.observed(receiver), message))
@@ -393,7 +405,7 @@ def attach(life: ObservedLife) -> MachineChecks:
     """Wrap the methods of a server through which all its changes pass.  Returns the checks of its state machine."""
     server, journal, events, snapshots = life.server, life.server.journal, life.server.events, life.server.snapshots
     elections, log, commit = ElectionChecks(life), LogChecks(life), CommitChecks(life)
-    snapshot, membership = SnapshotChecks(life), MembershipChecks(life)
+    snapshot, membership, fence = SnapshotChecks(life), MembershipChecks(life), FenceChecks(life)
     _around(server, "transition", elections.around_transition)
     _after(life, server, "transition", membership.after_transition)
     _around(server, "append_configuration", membership.around_append_configuration)
@@ -402,6 +414,7 @@ def attach(life: ObservedLife) -> MachineChecks:
     _around(server, "answer_append", log.around_answer_append)
     _before(life, server, "advance_commit", commit.before_advance_commit)
     _after(life, server, "_commit_or_disk_moved", commit.after_commit_or_disk_moved)
+    _after(life, server, "raise_start_index", commit.after_commit_or_disk_moved)
     _after(life, server, "note_applied", commit.after_note_applied)
     _after(life, server.proposals, "submit_if_possible", life.after_submit)
     _after(life, journal, "append", log.after_append)
@@ -414,7 +427,12 @@ def attach(life: ObservedLife) -> MachineChecks:
     _after(life, snapshots, "install", snapshot.after_install)
     _after(life, snapshots, "note_taken", snapshot.after_note_taken)
     _after(life, events, "publish", life.after_publish)
-    return MachineChecks(commit, snapshot)
+    if server.host.guards_state:
+        _after(life, server.host, "reach", snapshot.after_reach)
+        _after(life, events, "publish", fence.after_publish)
+        _after(life, server.proposals, "submit_if_possible", fence.after_submit)
+        _after(life, server, "note_applied", fence.after_note_applied)
+    return MachineChecks(commit, snapshot, fence)
 
 
 def _around(owner: object, name: str, wrap: Callable[[AnyCall], AnyCall]) -> None:

@@ -20,13 +20,22 @@ from trio_raft._calls.tickets import Ticket
 from trio_raft._server.core.server import Server
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import Incarnation, ServerId
-from trio_raft.events import Event, LeaderGone, MemberContradicts, PeerLostData, ReplicaDiverged, ReplicationRestarted
+from trio_raft.events import (
+    Event,
+    Fenced,
+    LeaderGone,
+    MemberContradicts,
+    PeerLostData,
+    ReplicaDiverged,
+    ReplicationRestarted,
+)
 from trio_raft.testing._checks.durable_state import DurableState
 from trio_raft.testing._checks.ground_truth import CapturedState, GroundTruth, Identity, Slot
 from trio_raft.testing._checks.majorities import majority_value
 from trio_raft.testing._checks.state_comparison import difference, late_difference, reader_of
 from trio_raft.testing._checks.violations import TEST_ALONE, ViolationRecorder
 from trio_raft.testing._world.environment import SimulatedClock
+from trio_raft.testing._world.errors import IF_INTENDED
 from trio_raft.testing._world.own_storage import MakeMachine
 from trio_raft.testing._world.trace import Trace
 
@@ -65,6 +74,8 @@ class ObservedServer:
     """Size of a snapshot that was offered to it → its last index; the lowest, if several have this size."""
     ended_at: dict[Incarnation, float] = attrs.field(factory=dict[Incarnation, float])
     """Data directory → when its last process ended, in virtual seconds."""
+    has_saved_fence: bool = False
+    """Has it announced a fence that lasts beyond its life?"""
     life: "ObservedLife | None" = None
     """The current life."""
 
@@ -76,6 +87,7 @@ class ObservedServer:
     def mark_replaced(self) -> None:
         """A fault replaced its disk."""
         self.replaced = len(self.durable_states)
+        self.has_saved_fence = False
         for durable in self.durable_states:
             durable.replaced = True
 
@@ -194,10 +206,15 @@ class ObservedLife:
         """Whether an injected fault explains this event."""
         return self._shared.explains(self.id, event)
 
+    @property
+    def may_differ(self) -> bool:
+        """Does the test expect other results and states, and must the members contain that themselves?"""
+        return self.server.host.guards_state and self.explained(Fenced("", ""))
+
     def difference(self, slot: Slot, one: CapturedState, other: CapturedState) -> str:
         """Describe how two states that were captured after ``slot`` differ; empty if no difference is known."""
         make_machine = self._maker_of(reader_of(one, other))
-        return "" if make_machine is None else difference(make_machine, slot, one, other)
+        return "" if make_machine is None or self.may_differ else difference(make_machine, slot, one, other)
 
     def late_difference(self, index: int, captured: CapturedState) -> str:
         """Describe how a snapshot changes if it is read late; empty if it does not.  Tries only the first snapshots."""
@@ -291,7 +308,7 @@ class ObservedLife:
                 "All members have the same state after the same entry (V1)",
                 expected="equal results of state_digest",
                 seen=f"that of {event.member} differs at index {event.index}",
-                advice=TEST_ALONE,
+                advice=f"{TEST_ALONE} {IF_INTENDED}" if self.server.host.guards_state else TEST_ALONE,
             )
         if isinstance(event, MemberContradicts) and not self.explained(event):
             self.fail(

@@ -11,13 +11,14 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from trio_raft._errors import LogCorrupt, Removed, SnapshotCorrupt, StorageError, StorageFull, error_text
+from trio_raft._errors import LogCorrupt, Removed, ReplayDiffers, SnapshotCorrupt, StorageError, StorageFull, error_text
+from trio_raft._node import Node
 from trio_raft._runtime.environment import Clock
 from trio_raft._server.core.server import Server
 from trio_raft._settings.config import MAX_SEGMENT_HEADER_BYTES
 from trio_raft._storage.snapshot_format import MAX_META_BYTES, PIECE_BYTES
 from trio_raft._types.messages import Message
-from trio_raft.events import Event, LeaderGone, MemberContradicts, ReplicaDiverged, SnapshotIgnored
+from trio_raft.events import Event, Fenced, LeaderGone, MemberContradicts, ReplicaDiverged, SnapshotIgnored
 from trio_raft.testing._checks.durable_state import DurableLog
 from trio_raft.testing._checks.invariants import Invariants
 from trio_raft.testing._world.errors import InvariantViolation, NodeFailed, SimulationFailed
@@ -120,6 +121,10 @@ class RunChecker:
         for observer in self.observers:
             observer(member.id, life, server)
 
+    def life_started(self, member: SimulatedMember[Any], node: Node[Any]) -> None:
+        """See ``LifeObserver``."""
+        self.invariants._watch_node(member.id, node)  # noqa: SLF001
+
     def life_failed(self, member: SimulatedMember[Any], error: BaseException) -> None:
         """See ``LifeObserver``."""
         self.trace.note(member.id, f"fails: {error_text(error)}")
@@ -143,6 +148,8 @@ class RunChecker:
         if isinstance(error, Removed):
             identity = self.invariants.observed(member.id).identity
             return identity is not None and self.invariants.truth.was_removed(identity)
+        if isinstance(error, ReplayDiffers) and self.may_diverge:
+            return True
         expected = isinstance(error, self.expected.get(member.id, ()))
         if isinstance(error, LogCorrupt | SnapshotCorrupt) and (expected or flip_explains(member, error)):
             member.disk_damage = member.disk_damage or "its disk was damaged"
@@ -158,7 +165,7 @@ class RunChecker:
         """
         if isinstance(event, LeaderGone):
             return self.refuses(node_id, event.leader)
-        if isinstance(event, ReplicaDiverged):
+        if isinstance(event, ReplicaDiverged | Fenced):
             return self.may_diverge
         if isinstance(event, SnapshotIgnored):
             path = DIRECTORY / Path(event.path).name

@@ -32,6 +32,7 @@ class SnapshotChecks(LifeChecks):
         super().__init__(life)
         self._installs = (0, 0)
         """(term, number of installs without an appended entry in between)."""
+        self._thread_reached = 0
 
     # ------------------------------------------------------------------------------------ installing
 
@@ -165,9 +166,13 @@ class SnapshotChecks(LifeChecks):
 
     # ------------------------------------------------------------------------------------ captured and restored states
 
+    def after_reach(self, _: None, index: int) -> None:
+        """The machine's thread has applied a batch.  If the node closes meanwhile, ``last_applied`` stays behind."""
+        self._thread_reached = index
+
     def capture(self, machine: type[StateMachine[Any, Any]], pieces: Iterable[bytes], version: int) -> Iterator[bytes]:
         """A state machine writes its state: pass the pieces on, and record the state when it is complete."""
-        command = self._last_change(machine, self._state.last_applied)
+        command = self._last_change(machine, max(self._state.last_applied, self._thread_reached))
         self._note(f"captures its state after the command at {command}")
         return self._record_state(machine, pieces, command, version)
 

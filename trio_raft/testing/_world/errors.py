@@ -6,11 +6,13 @@ block ``running_cluster`` raises the recorded failure, whatever the block did me
 
 from types import TracebackType
 
-from trio_raft._errors import RaftError, RaftInternalError, StateMachineError, error_text, leaves
+from trio_raft._errors import RaftError, RaftInternalError, ReplayDiffers, StateMachineError, error_text, leaves
 
 NO_NODE_FAILS = "No node fails without a reason"
 """Name of the check that fails if a node fails for no injected reason."""
 
+IF_INTENDED = "To test that such a mistake is contained, call cluster.expect_divergence()."
+"""Advice for a machine that guards its state."""
 
 LIBRARIES = frozenset({"trio_raft", "trio", "pytest_trio", "outcome", "contextlib"})
 """``without_libraries`` leaves out their lines."""
@@ -44,7 +46,10 @@ class NodeFailed(SimulationFailed):
         self.node_id = node_id
         self.error = error
         self.index: int | None = None
-        if isinstance(error, StateMachineError):
+        if isinstance(error, ReplayDiffers):
+            self.index = error.index
+            problem = f"{node_id} refuses to start: {error} {IF_INTENDED}"
+        elif isinstance(error, StateMachineError):
             self.index = error.index
             raised = _raised_by_machine(error)
             problem = (

@@ -184,6 +184,10 @@ class LifeObserver(Protocol[MachineT]):
         """Called when the node has read its log, before any of its tasks runs."""
         ...
 
+    def life_started(self, member: SimulatedMember[MachineT], node: Node[MachineT]) -> None:
+        """Called when the node runs, before any program gets it."""
+        ...
+
     def life_failed(self, member: SimulatedMember[MachineT], error: BaseException) -> None:
         """Called when the node stops with an error, or cannot start."""
         ...
@@ -255,7 +259,7 @@ async def serve_life(
                 snapshot_store=member.snapshot_store(log=log),
                 transport=transport,
                 environment=environment,
-                task_status=_Started(life, task_status),
+                task_status=_Started(life, task_status, partial(observer.life_started, member)),
             )
     # The disk raises PowerCut, which is no Exception, when the machine is off.
     except (Exception, PowerCut) as error:
@@ -292,7 +296,10 @@ class _Started(trio.TaskStatus[Node[MachineT]], Generic[MachineT]):
 
     life: Life[MachineT]
     task_status: trio.TaskStatus[None]
+    observe: Callable[[Node[MachineT]], None]
 
     def started(self, value: Node[MachineT] | None = None) -> None:
         self.life.node = value
+        if value is not None:
+            self.observe(value)
         self.task_status.started()

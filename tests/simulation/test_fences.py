@@ -1,0 +1,98 @@
+"""A wrong deploy fails a run, unless the test expects it.  Then the members must contain it."""
+
+import pytest
+import trio
+
+from tests.replicated.hotels import WRONG, hotel
+from trio_raft import NoLeader, Snapshots, StateMachineError
+from trio_raft._server.core.fence import Fence
+from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, SimulationFailed
+from trio_raft.testing._mutants.mutant import replaced, returning
+
+Hotel = hotel()
+Dearer = hotel(*WRONG["an amount without a result"])
+
+WITH_LOG = ClusterSettings(snapshots=Snapshots())
+
+
+async def walk_in(cluster, number):
+    await cluster.client(session_lifetime=60).propose(Hotel.walk_in(number, 1))
+
+
+async def fence_n1(cluster):
+    await cluster.deploy(Dearer, "n1", orderly=True)
+    await walk_in(cluster, 1)
+    await cluster.nodes["n2"].verify()
+
+
+async def test_a_fix_after_an_orderly_close_keeps_the_past(raft_cluster):
+    async with raft_cluster(Hotel, size=1) as cluster:
+        await walk_in(cluster, 0)
+        await cluster.deploy(Dearer, orderly=True)
+        for number in range(1, 7):
+            await walk_in(cluster, number)
+        prices = {number: each.price for number, each in cluster.machines["n1"].bookings.items()}
+        assert prices == {0: 70} | dict.fromkeys(range(1, 7), 75)
+
+
+async def kill_for_wrong_deploy(cluster):
+    await walk_in(cluster, 0)
+    await trio.sleep(2)
+    await cluster.deploy(Dearer)
+
+
+async def test_a_refused_replay_fails_the_run(raft_cluster):
+    with pytest.raises(NodeFailed, match=r"n1 refuses to start: .*Hotel\.bookings is not what.*expect_divergence"):
+        async with raft_cluster(Hotel, WITH_LOG, size=1) as cluster:
+            await kill_for_wrong_deploy(cluster)
+
+
+async def test_a_refused_replay_may_be_expected(raft_cluster):
+    async with raft_cluster(Hotel, WITH_LOG, size=1) as cluster:
+        cluster.expect_divergence()
+        await kill_for_wrong_deploy(cluster)
+        assert isinstance(cluster.failures["n1"], StateMachineError)
+        await cluster.deploy(Hotel)
+
+
+async def test_the_final_check_needs_a_majority_that_starts(raft_cluster):
+    with pytest.raises(SimulationFailed, match=r"(?s)the replay of n1 is refused.*Deploy the earlier class again"):
+        async with raft_cluster(Hotel, WITH_LOG, size=1) as cluster:
+            cluster.expect_divergence()
+            await kill_for_wrong_deploy(cluster)
+
+
+async def test_a_wrong_rolling_deploy_fails_the_run(raft_cluster):
+    with pytest.raises(InvariantViolation, match=r"(?s)\(V[14]\).*n1 (is fenced|differs).*expect_divergence"):
+        async with raft_cluster(Hotel) as cluster:
+            await fence_n1(cluster)
+
+
+async def test_a_fence_may_be_expected(raft_cluster):
+    async with raft_cluster(Hotel) as cluster:
+        cluster.expect_divergence()
+        await fence_n1(cluster)
+        await cluster.restart("n1")
+        with pytest.raises(NoLeader, match="n1 is fenced"):
+            await cluster.nodes["n1"].query(Hotel.ledger())
+        await walk_in(cluster, 2)
+        await cluster.crash("n3")
+
+
+async def test_a_fence_that_is_not_saved_fails_the_run(raft_cluster):
+    async def save_nothing(_):
+        await trio.lowlevel.checkpoint()
+
+    with pytest.raises(InvariantViolation, match="A fence survives a restart"), replaced(Fence, "_save", save_nothing):
+        async with raft_cluster(Hotel) as cluster:
+            cluster.expect_divergence()
+            await fence_n1(cluster)
+            await cluster.restart("n1")
+
+
+async def test_a_fenced_member_that_answers_fails_the_run(raft_cluster):
+    with pytest.raises(InvariantViolation, match="it answers a read"), replaced(Fence, "require_none", returning(None)):
+        async with raft_cluster(Hotel) as cluster:
+            cluster.expect_divergence()
+            await fence_n1(cluster)
+            await cluster.nodes["n1"].query(Hotel.ledger())

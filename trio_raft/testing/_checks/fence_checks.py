@@ -1,0 +1,83 @@
+"""Checks of the fence: a fenced member serves nothing from its state, also after a restart (V4).
+
+House rule: a member is fenced from its event ``Fenced`` until its event ``FenceLifted``, whatever its ``Fence`` says.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from trio_raft._calls.tickets import Ticket
+from trio_raft._errors import Rejected
+from trio_raft._types.messages import InstallSnapshot
+from trio_raft.events import Event, Fenced, FenceLifted
+from trio_raft.testing._checks.observed_server import LifeChecks, ObservedLife
+from trio_raft.testing._world.errors import IF_INTENDED
+from trio_raft.testing._world.trace import describe
+
+Read = Callable[[Callable[[Any], Any]], Awaitable[Any]]
+
+
+class FenceChecks(LifeChecks):
+    """Of one life."""
+
+    def __init__(self, life: ObservedLife) -> None:
+        super().__init__(life)
+        self._observed = life.servers[life.id]
+        self._is_fenced = self._observed.has_saved_fence
+        self._waiting: list[Ticket[object]] = []
+        """Accepted before the fence, and without an outcome so far."""
+
+    def after_publish(self, _: None, event: Event) -> None:
+        if isinstance(event, FenceLifted):
+            self._is_fenced = False
+            self._observed.has_saved_fence = False
+            self._waiting = []
+        elif isinstance(event, Fenced):
+            self._is_fenced = True
+            self._observed.has_saved_fence |= not self._server.fence.is_halted
+            self._waiting = self._life.waiting_tickets()
+            if not self._life.explained(event):
+                self._fail(
+                    "No member is fenced (V4)",
+                    expected="that all members can apply each entry, and have the same state after it",
+                    seen=f"{self._id} is fenced: {event.reason}",
+                    advice=f"{self._probable_cause(event)}. {IF_INTENDED}",
+                )
+
+    def _probable_cause(self, event: Fenced) -> str:
+        if self._server.fence.is_halted:
+            return event.remedy
+        return "Probably a command is not deterministic, or a deploy has changed one without asking entry.version"
+
+    def after_start(self) -> None:
+        if self._is_fenced and not self._server.fence.reason:
+            self._fail("A fence survives a restart (V4)", expected="the fence that it has announced", seen="no fence")
+
+    def after_submit(self, ticket: Ticket[object] | None, *_: Any, **__: Any) -> None:
+        if ticket is not None and self._is_fenced:
+            self._fail_to_refuse("it accepts a command")
+
+    def after_note_applied(self, *_: object) -> None:
+        for ticket in self._waiting:
+            if ticket.settled and isinstance(ticket._error, Rejected | None):  # noqa: SLF001
+                self._fail_to_refuse(f"it gives the outcome of entry {ticket.index}")
+        self._waiting = [ticket for ticket in self._waiting if not ticket.settled]
+
+    def before_send(self, message: InstallSnapshot) -> None:
+        if self._is_fenced:
+            self._fail_to_refuse(f"it sends {describe(message)}")
+
+    def around_read(self, original: Read) -> Read:
+        """All reads and queries pass here, also those of clients."""
+
+        async def read(function: Callable[[Any], Any]) -> Any:
+            was_fenced = self._is_fenced
+            value = await original(function)
+            if was_fenced and self._is_fenced:
+                self._life.run(self._fail_to_refuse, "it answers a read")
+            return value
+
+        return read
+
+    def _fail_to_refuse(self, seen: str) -> None:
+        self._fail("A fenced member serves nothing from its state (V4)", expected="a refusal", seen=seen)
