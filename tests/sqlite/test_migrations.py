@@ -100,13 +100,6 @@ async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
         await cluster.restart("n3", disk="wiped")
 
 
-async def test_no_snapshot_follows_a_migration(one_node, path, stored):
-    async with one_node(with_migrations(FIRST, SECOND)(path)) as node:
-        await node.read(lambda machine: machine.state_version == 3 or not_yet())
-        await node.propose(Sql.run("select 1"))
-        assert node.statistics().snapshots.taken == 0  # It would keep a script that the leader has not run.
-
-
 def test_a_migration_may_be_appended_after_the_class_statement():
     class Growing(Sql):
         migrations = [FIRST]

@@ -7,9 +7,12 @@
 * ``owned_file.py``: its lock, its checkpoints, and the proof that it is whole.
 * ``writer.py``: commands as savepoints in a shared transaction.
 * ``results.py`` and ``result_codec.py``: a result must fit its annotation.
+* ``changes.py``: the checksum of the rows that a command changes.
 * ``descriptors.py``: waits when SQLite cannot open a temporary file.
 * ``migrations.py``: runs the new ones, and refuses edited ones.
 * ``switching.py``: a switch of the version, and its trial.
+* ``guards.py`` and ``new_commands.py``: a command that needs a later migration.
+* ``runtimes.py``: an upgrade of SQLite or Python.
 * ``probes.py``: ``next_expiry`` and ``status_figures``.
 * ``readers.py``: the connections of queries, beside the commands.
 * ``reads.py`` and ``client_queries.py``: the threads and tasks that use them.

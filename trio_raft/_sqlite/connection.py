@@ -13,8 +13,8 @@ import errno
 import sqlite3
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from functools import partial, wraps
+from contextlib import contextmanager
+from functools import lru_cache, partial, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, Self
 
@@ -22,7 +22,7 @@ from trio_raft._classes.failures import is_of_this_host
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.callbacks import reporting, reporting_aggregate
 from trio_raft._sqlite.descriptors import lacks_descriptors
-from trio_raft._sqlite.refused_sql import NO_SETTINGS, NO_TRANSACTIONS
+from trio_raft._sqlite.refused_sql import NO_SETTINGS, NO_TRANSACTIONS, OWN_PREFIX
 from trio_raft._sqlite.scripts import statements_in
 
 BUSY_SECONDS = 5.0
@@ -81,6 +81,12 @@ def host_error(error: sqlite3.Error, path: Path) -> OSError:
     return failure
 
 
+@lru_cache(maxsize=64)
+def _marked(sql: str) -> str:
+    """With the comment, no method finds our ``commit`` in Python's cache of statements."""
+    return f"/* trio_raft */ {sql}"
+
+
 class Connection(sqlite3.Connection):
     """Its subclasses say what is refused."""
 
@@ -98,7 +104,7 @@ class Connection(sqlite3.Connection):
         self.has_second_format = True
         """False while the entries keep the rules of release 0.6.0."""
         self.is_in_method = False
-        self.failure: Exception | None = None
+        self.failure: BaseException | None = None
         """The running method must fail with it."""
         self.collation_error: Exception | None = None
         """SQLite cannot be told of it, and goes on with a wrong order.  The method gets it in place of the rows."""
@@ -109,7 +115,7 @@ class Connection(sqlite3.Connection):
         self._factories = self.row_factory, self.text_factory
         """A method may change them for itself."""
         self._own_cursor = sqlite3.Cursor(self)
-        self._cursors = weakref.WeakSet[Cursor]()
+        self._cursors: set[weakref.ref[Cursor]] = set()
         """Those of the running method.  Left to the garbage collector, one would block any thread that collects it
         until this connection is idle."""
         self._dates: dict[tuple[Any, ...], Any] = {}
@@ -148,7 +154,7 @@ class Connection(sqlite3.Connection):
         """Keep the present cursors and factories, as those of a unit test, from a method that ends in the block."""
         cursors = self._cursors
         factories = self.row_factory, self.text_factory
-        self._cursors = weakref.WeakSet[Cursor]()
+        self._cursors = set()
         try:
             yield
         finally:
@@ -166,8 +172,12 @@ class Connection(sqlite3.Connection):
 
     def _close_cursors(self) -> None:
         while self._cursors:
-            with suppress(KeyError):  # The last one was garbage.
-                self._cursors.pop().close()
+            try:
+                cursor = self._cursors.pop()()
+            except KeyError:  # The last one was garbage.
+                return
+            if cursor is not None:
+                cursor.close()
 
     def __del__(self) -> None:
         self.shut()  # A unit test has no node that closes it.
@@ -181,8 +191,7 @@ class Connection(sqlite3.Connection):
         self._is_trusted = True
         self.text_factory = str
         try:
-            # With the comment, no method finds our ``commit`` in Python's cache of statements.
-            return self._own_cursor.execute(f"/* trio_raft */ {sql}", parameters).fetchall()
+            return self._own_cursor.execute(_marked(sql), parameters).fetchall()
         finally:
             self._is_trusted = was_trusted
             self.text_factory = text_factory
@@ -200,8 +209,8 @@ class Connection(sqlite3.Connection):
     # ------------------------------------------------------------------------------------ a method's statements
 
     def cursor(self) -> "Cursor":  # type: ignore[override]
-        cursor = super().cursor(Cursor)
-        self._cursors.add(cursor)
+        cursor = sqlite3.Connection.cursor(self, Cursor)
+        self._cursors.add(weakref.ref(cursor, self._cursors.discard))  # A WeakSet takes several times as long.
         return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> "Cursor":
@@ -276,8 +285,10 @@ class Connection(sqlite3.Connection):
         """SQLite will also prepare again what is in Python's cache."""
         sqlite3.Connection.set_authorizer(self, self._authorize)
 
-    def _authorize(self, action: int, first: str | None, second: str | None, schema: str | None, _: object) -> int:
-        if self._is_trusted:
+    def _authorize(
+        self, action: int, first: str | None, second: str | None, schema: str | None, trigger: str | None
+    ) -> int:
+        if self._is_trusted or (trigger or "").startswith(OWN_PREFIX):
             return sqlite3.SQLITE_OK
         if schema == "temp" and first == "sqlite_master":  # As for ``create table temp.x``.
             first = "sqlite_temp_master"

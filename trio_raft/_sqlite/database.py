@@ -13,9 +13,9 @@ import attrs
 
 from trio_raft._calls.arguments import CONSTANTS, copy_of
 from trio_raft._calls.versions import FIRST_VERSION
-from trio_raft._errors import ConfigurationError, MethodFailed, StorageError, error_text
+from trio_raft._errors import ConfigurationError, MethodFailed, Rejected, StorageError, error_text
 from trio_raft._server.machine.stored_data import Claim
-from trio_raft._sqlite import migrations, own_tables, snapshots
+from trio_raft._sqlite import guards, migrations, own_tables, snapshots
 from trio_raft._sqlite.connection import Connection, host_error
 from trio_raft._sqlite.descriptors import lacks_descriptors, patiently
 from trio_raft._sqlite.digest import DatabaseDigest
@@ -61,6 +61,8 @@ class Database:
         self._calls_without_node = 0
         self.is_blank = True
         """It had no table at the start, or after any command or restore.  Any thread may read this."""
+        self.check_rejection: Callable[[Committed[Any], Exception], object] = lambda _entry, _rejection: None
+        """A node's.  It may raise another error."""
 
     def close(self) -> None:
         """Call this once."""
@@ -211,26 +213,48 @@ class Database:
         logging.getLogger("trio_raft").warning(
             "the new migrations of %s take long, so they were tried only without rows", self._definition.name
         )
+        with self._without_rows() as empty:
+            try:
+                attrs.evolve(switch, writer=empty, hook=None).try_out()
+            except migrations.MigrationFailed as error:
+                if not isinstance(error.__cause__, sqlite3.IntegrityError | None):  # These may need the rows.
+                    raise
+
+    @contextmanager
+    def _without_rows(self) -> Iterator[Writer]:
+        """Of a database in memory with this schema."""
         with closing(Database(self._definition._replace(path=IN_MEMORY))) as empty:
             for (statement,) in self.writer.db.run(_SCHEMA):
                 with suppress(sqlite3.OperationalError):  # It is ours, or SQLite has made it already.
                     empty.writer.db.run(statement)
             empty.writer.db.note_schema_changed()
-            try:
-                attrs.evolve(switch, writer=empty.writer, hook=None).try_out()
-            except migrations.MigrationFailed as error:
-                if not isinstance(error.__cause__, sqlite3.IntegrityError | None):  # These may need the rows.
-                    raise
+            yield empty.writer
 
     def apply(self, entry: Committed[Any], call: Callable[[Committed[Any]], Any]) -> Any:
-        """Raises what ``call`` raises, and MethodFailed."""
+        """Raises what ``call`` and ``check_rejection`` raise, and MethodFailed."""
         kept = _kept(entry)
         try:
             result = self.writer.command(entry, partial(call, entry), lambda: call(_anew(kept)))
         except sqlite3.Error as error:
             raise MethodFailed(type(entry.command).__name__, type(error).__name__, str(error)) from error
+        except Rejected as rejection:
+            self.check_rejection(entry, rejection)
+            raise
         self._note_tables()
         return result
+
+    def missing_guard(self, entry: Committed[Any], rejection: Exception) -> guards.MissingGuard | None:
+        """For the command that has just failed."""
+        scripts = self._definition.migrations
+        if entry.version >= FIRST_VERSION + len(scripts) or not self.has_tables():
+            return None
+        with reporting_faults(self._definition.path):
+            need = guards.need_of(self.writer.db, entry, rejection)
+            if need is None:
+                return None
+            with self._without_rows() as empty:
+                version = guards.version_with(need, empty.db, scripts, entry.version)
+        return None if version is None else guards.MissingGuard(need.problem, version)
 
     @contextmanager
     def hook(self, entry: Committed[None]) -> Iterator[None]:
@@ -286,6 +310,7 @@ class Database:
         contents = contents_of(state, name, scripts)
         label = writer.label._replace(format=contents.format, applied=state.index)
         with reporting_faults(path):
+            writer.db.changes.unwatch()  # The snapshot may have other tables.
             snapshots.restore(writer.db, contents.file, label)
             writer.continue_from(label)
             if writer.file is not None:

@@ -12,7 +12,15 @@ import msgpack
 
 from trio_raft._sqlite.connection import Connection
 from trio_raft._sqlite.readers import Pin
-from trio_raft._sqlite.schema import RTREE_MODULES, RTREE_SUFFIXES, SchemaRow, rowid_name, schema_rows
+from trio_raft._sqlite.schema import (
+    RTREE_MODULES,
+    RTREE_SUFFIXES,
+    SchemaRow,
+    rowid_name,
+    schema_rows,
+    stored_columns,
+    stored_order,
+)
 from trio_raft._sqlite.scripts import quoted
 from trio_raft._values.digest import StateOnDisk, Steps
 
@@ -75,21 +83,15 @@ def _packed_rows(db: Connection) -> Generator[bytes, None, None]:
 
 
 def _queries_of(db: Connection, item: SchemaRow) -> list[str]:
-    """They read its replicated rows in the order in which they are stored, so SQLite sorts nothing."""
+    """They read its replicated rows."""
     if item.module in RTREE_MODULES:
         return [_query_of_rtree(db, item)]
     if not item.is_stored_table or item.name == "_trio_raft":
         return []
-    columns = _stored_columns(db, item.name)
-    if not item.has_rowid:
-        key = db.run('select name, coll, "desc" from pragma_index_xinfo(?) where key order by seqno', [item.name])
-        terms = [f"{quoted(name)} collate {quoted(order)} {'desc' if falls else 'asc'}" for name, order, falls in key]
-        clause = f"order by {', '.join(terms)}"
-    elif rowid := rowid_name(db, item.name):
+    columns = stored_columns(db, item.name)
+    if item.has_rowid and (rowid := rowid_name(db, item.name)):
         columns.insert(0, rowid)
-        clause = f"order by {rowid}"
-    else:
-        clause = "not indexed"
+    clause = stored_order(db, item)
     parts = [columns[start : start + MOST_COLUMNS] for start in range(0, len(columns), MOST_COLUMNS)]
     return [f"select {', '.join(part)} from {quoted(item.name)} {clause}" for part in parts]
 
@@ -97,13 +99,8 @@ def _queries_of(db: Connection, item: SchemaRow) -> list[str]:
 def _query_of_rtree(db: Connection, tree: SchemaRow) -> str:
     rowids = f"{tree.name}_rowid"
     if tree.module == "geopoly":  # That table has its shapes, too.
-        rowid, _node, *values = _stored_columns(db, rowids)
+        rowid, _node, *values = stored_columns(db, rowids)
         return f"select {', '.join([rowid, *values])} from {quoted(rowids)} order by 1"
-    key = _stored_columns(db, tree.name)[0]
+    key = stored_columns(db, tree.name)[0]
     tables = f"{quoted(rowids)} as ids cross join {quoted(tree.name)} as tree on tree.{key} = ids.rowid"
     return f"select tree.* from {tables} order by ids.rowid"
-
-
-def _stored_columns(db: Connection, table: str) -> list[str]:
-    """Quoted.  Without generated columns, which may call the functions of the program."""
-    return [quoted(name) for (name,) in db.run("select name from pragma_table_info(?) order by cid", [table])]

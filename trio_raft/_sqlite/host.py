@@ -1,6 +1,7 @@
 """What a node does for a database: it claims the file, applies entries in transactions, and reads beside them.
 
 After a switch, the leader logs the hash of the migrations that it has run.  A member with edited ones stops there.
+The others take a snapshot, so that new code need not replay entries on the old tables.
 """
 
 import hashlib
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from trio_raft._calls.versions import FIRST_VERSION
 from trio_raft._classes.host import ClassHost
-from trio_raft._errors import StorageError
+from trio_raft._errors import CannotApply, StorageError
 from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
 from trio_raft._types.entry import LogIndex, Term, no_op_data_in
@@ -21,7 +22,7 @@ from trio_raft.abc import Committed
 if TYPE_CHECKING:
     from trio_raft._server.core.machine_thread import MachineThread
     from trio_raft._server.core.server import Server
-    from trio_raft._server.machine.stored_data import Claim
+    from trio_raft._server.machine.stored_data import Claim, StoredData
     from trio_raft._sqlite.machine import ReplicatedSQLite
 
 T = TypeVar("T")
@@ -41,10 +42,24 @@ class DatabaseHost(ClassHost):
     needs_snapshot_after_switch = False
     """No release that passes over a switch has a database.  And the hash of the migrations must be checked first."""
     knows_second_format = True
+    notes_changes = True
 
     def __init__(self, machine: "ReplicatedSQLite", *, has_own_digest: bool) -> None:
         super().__init__(machine, machine.__raft_declaration__, has_own_digest=has_own_digest)
         self._machine = machine
+        self._first_versions: dict[str, int] = {}
+        """See ``new_commands.py``."""
+        self._accepts_replay: Callable[[LogIndex], bool] = lambda _index: False
+        self._snapshot_due = LogIndex(0)
+        """A snapshot should cover this entry.  The machine's thread raises it."""
+        self._snapshot_wanted = LogIndex(0)
+        self._has_migrated_tables = False
+
+    @property
+    def sqlite_version(self) -> str:  # type: ignore[override]
+        import sqlite3
+
+        return sqlite3.sqlite_version
 
     # ------------------------------------------------------------------------------------ the start and the end
 
@@ -55,6 +70,18 @@ class DatabaseHost(ClassHost):
     def _claim(self, claim: "Claim") -> None:
         tried = self._migration_hash(type(self._machine).state_version)
         self._machine._raft_open().claim(claim, tried, self._call_switch_version)
+
+    async def require_readable(self, stored: "StoredData") -> None:
+        """Also refuses to build the database again with another SQLite or Python."""
+        from trio_raft._sqlite import new_commands, runtimes
+
+        version = type(self._machine).state_version
+        commands = [each.method.name for each in self._declaration.commands.values()]
+        self._first_versions = await new_commands.first_versions(stored, commands, version)
+        await super().require_readable(stored)
+        await new_commands.note_first_versions(stored, self._first_versions)
+        self._snapshot_due = await runtimes.note_start(stored)
+        self._accepts_replay = stored.accepts_replay
 
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         from trio_raft._sqlite.database import contents_of
@@ -68,6 +95,11 @@ class DatabaseHost(ClassHost):
         self._reads = DatabaseReads(server, self._machine._raft_read)
         self.client_queries = partial(DatabaseQueries, server, self._reads)
         server.snapshots.timing.spaces_small_snapshots = True
+        self._server = server
+        database = self._machine._raft_open()
+        if self.guards_state:
+            database.writer.note_change = server.outcomes.note_change
+        database.check_rejection = self._require_guard
 
     def detach(self) -> None:
         self._reads.close()
@@ -85,16 +117,34 @@ class DatabaseHost(ClassHost):
     def reach(self, index: LogIndex) -> None:
         self._machine._raft_open().writer.reach(index)
 
+    def note_applied(self) -> None:
+        due = self._snapshot_due
+        if due > self._snapshot_wanted:
+            self._snapshot_wanted = due
+            settings = self._server.snapshots.settings
+            if settings.threshold_entries or settings.threshold_bytes or settings.interval:
+                self._server.snapshots.want(due)
+
+    def _require_guard(self, entry: Committed[Any], rejection: Exception) -> None:
+        """Raises CannotApply if an earlier class may have accepted the command."""
+        missing = self._machine._raft_open().missing_guard(entry, rejection)
+        if missing is None or self._accepts_replay(entry.index):
+            return
+        method = self._declaration.commands[type(entry.command)].method
+        if self._first_versions[method.name] < missing.version:
+            raise CannotApply(
+                f"{method.title} needs version {missing.version} ({missing.problem}), but entry {entry.index} is of "
+                f"version {entry.version}, and an earlier class may have accepted it",
+                f"{missing.advice(method.title)}. If no member has accepted it, accept_replay={entry.index} rejects it",
+            )
+
     @contextmanager
     def during(self, entry: Committed[None]) -> Iterator[None]:
         with super().during(entry), self._machine._raft_open().hook(entry):
             yield
 
     def expire(self, time: float, index: LogIndex, term: Term) -> None:
-        """Repeated while it lacks file descriptors."""
-        from trio_raft._sqlite.descriptors import patiently
-
-        patiently(partial(super().expire, time, index, term))
+        self._machine._raft_open().writer.persist(partial(super().expire, time, index, term))
 
     def capture_for_digest(self) -> object:
         return self._machine.state_digest()
@@ -110,7 +160,9 @@ class DatabaseHost(ClassHost):
 
     def switch_version(self, entry: Committed[None]) -> None:
         """Run the migrations up to the entry's version, and the program's ``switch_version``."""
-        self._machine._raft_open().switch(entry, self._call_switch_version)
+        database = self._machine._raft_open()
+        self._has_migrated_tables |= database.has_tables()
+        database.switch(entry, self._call_switch_version)
         self.set_version(entry.version)
 
     def _call_switch_version(self, before: int, entry: Committed[None]) -> None:
@@ -144,6 +196,9 @@ class DatabaseHost(ClassHost):
             problem = f"one of the first {version - FIRST_VERSION} migrations of {name} was edited"
             advice = "Put back the text that the leader has run, and move this member's database away"
             raise with_log_text(ValueError(f"{problem}. {advice}"))
+        switches = [each for each in self._server.versions.switches if each.version <= version]
+        if len(switches) > 1 or (switches and self._has_migrated_tables):  # The founding one follows no rows.
+            self._snapshot_due = max(self._snapshot_due, switches[-1].index)
 
     def _migration_hash(self, version: int) -> str:
         scripts = self._machine.migrations[: version - FIRST_VERSION]

@@ -70,6 +70,21 @@ def rowid_name(db: Connection, table: str) -> str | None:
     return next((quoted(name) for name, is_key in columns if is_key), None)
 
 
+def stored_columns(db: Connection, table: str) -> list[str]:
+    """Quoted.  Without generated columns, which may call the functions of the program."""
+    return [quoted(name) for (name,) in db.run("select name from pragma_table_info(?) order by cid", [table])]
+
+
+def stored_order(db: Connection, table: SchemaRow) -> str:
+    """A clause that reads its rows in the order in which they are stored, so that SQLite sorts nothing."""
+    if table.has_rowid:
+        rowid = rowid_name(db, table.name)
+        return f"order by {rowid}" if rowid else "not indexed"
+    key = db.run('select name, coll, "desc" from pragma_index_xinfo(?) where key order by seqno', [table.name])
+    terms = [f"{quoted(name)} collate {quoted(order)} {'desc' if falls else 'asc'}" for name, order, falls in key]
+    return f"order by {', '.join(terms)}"
+
+
 class Schema:
     """Names are in lower case.  It may take a table for more delicate than it is; that is the same on every member."""
 

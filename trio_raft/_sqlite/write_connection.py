@@ -21,6 +21,7 @@ from typing import Any, NoReturn, TypeVar
 
 from trio_raft._errors import text_of
 from trio_raft._sqlite import functions
+from trio_raft._sqlite.changes import MOST_HASHES, MOST_HASHES_OF_MANY, RowChanges, Unwatched, meets_triggers
 from trio_raft._sqlite.connection import Connection, code_of, host_error, is_from_module
 from trio_raft._sqlite.own_tables import time_of_state
 from trio_raft._sqlite.refused_sql import WRITES, refusal_in_command, refusal_in_probe
@@ -65,6 +66,15 @@ class WriteConnection(Connection):
         self._recorded: set[int] | None = None
         self._builds_index = False
         self._changes_before = 0
+        self.changes = RowChanges(self)
+        self._total_before = 0
+        """That of ``changes``, before the running statement."""
+        self._written: set[str] = set()
+        """The tables that the running method may have written."""
+        self.sql = ""
+        """The statement that has begun last."""
+        self.mistake: tuple[sqlite3.Error, str] | None = None
+        """The last error of the method that a missing table or column may have caused, and its statement."""
         sqlite3.Connection.create_function(self, "random", 0, self._random)
         sqlite3.Connection.create_function(self, "randomblob", 1, self._random_blob)
 
@@ -80,6 +90,18 @@ class WriteConnection(Connection):
         self.defers_all_keys = False
         self._draws = draws
         self._changes_before = super().total_changes
+        self.changes.total = 0
+        self.changes.room = MOST_HASHES
+        self._written.clear()
+        self.mistake = None
+
+    def checksum(self) -> int:
+        """Of what the method has changed (``changes.py``).  Raises sqlite3.Error."""
+        if not self.changes.is_watching:
+            if not self.current_schema().has_virtual_tables:  # The upkeep of their indexes would count, too.
+                self.changes.total += self.total_changes
+            self.changes.add_sample(self._written)
+        return self.changes.checksum
 
     def finish_method(self) -> None:
         super().finish_method()
@@ -162,6 +184,9 @@ class WriteConnection(Connection):
             self._recorded.add(self.statement)
         self.current_schema()
         self._builds_index = False
+        self.sql = sql
+        self._total_before = self.changes.total
+        self.changes.room = MOST_HASHES
         return sql
 
     @contextmanager
@@ -175,6 +200,7 @@ class WriteConnection(Connection):
 
     def check_before_rows(self, sql: str) -> None:
         """Without a row, SQLite would not notice that the table of a cached statement is gone."""
+        self.changes.room = MOST_HASHES_OF_MANY
         if self.has_second_format and self.statement not in self._checked_statements:
             self.prepare(sql)
             if len(self._checked_statements) < MOST_STATEMENTS:
@@ -196,11 +222,14 @@ class WriteConnection(Connection):
             raise self.failure
 
     def fail(self, error: sqlite3.Error | MemoryError) -> NoReturn:
+        self.changes.total = self._total_before  # How far the statement has come depends on the order of its rows.
         if code_of(error) == sqlite3.SQLITE_FULL and self.run("select last_insert_rowid()") == [(HIGHEST_ROWID,)]:
             self.failure = sqlite3.DataError(_NO_HIGHEST_ROWID)
         try:
             super().fail(error)
         except sqlite3.Error as mistake:
+            if getattr(mistake, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR:
+                self.mistake = mistake, self.sql
             if self.is_in_method and not self._is_in_probe and not self.in_transaction:
                 self.failure = mistake
             elif self.failure is None:
@@ -209,14 +238,18 @@ class WriteConnection(Connection):
 
     def _check_tables(self) -> None:
         """Those that the statement may have written."""
-        tables = list(self._tables_of_statement())
-        if any(table.startswith("sqlite_stat") for table in tables):
-            self.needs_reload = True
-            self._has_new_statistics = True
+        tables = self._tables_by_statement.get(self.statement)
+        if not tables:
+            return
+        self._written |= tables
         try:
-            checks = self.current_schema().rowid_checks[self.has_second_format] if tables else {}
-            if any(self.run(checks[table]) for table in tables if table in checks):
-                self.failure = sqlite3.DataError(_NO_HIGHEST_ROWID)
+            checks = self.current_schema().rowid_checks[self.has_second_format]
+            for table in tables:
+                if table.startswith("sqlite_stat"):
+                    self.needs_reload = True
+                    self._has_new_statistics = True
+                if table in checks and self.run(checks[table]):
+                    self.failure = sqlite3.DataError(_NO_HIGHEST_ROWID)
         except sqlite3.Error as error:
             super().fail(error)
 
@@ -226,6 +259,9 @@ class WriteConnection(Connection):
     def _judge(self, action: int, first: str, second: str) -> str:
         if self._is_in_probe and (refusal := self._judge_in_probe(action, first, second)):
             return refusal
+        if self.changes.is_watching and not self._is_in_probe and meets_triggers(self.sql, action, first, second):
+            self.failure = Unwatched()
+            return "it must run without triggers"
         if action == sqlite3.SQLITE_ANALYZE:
             self._has_new_statistics = True
         if _changes_schema(action, first):

@@ -6,6 +6,7 @@
     raises                                        its savepoint is rolled back
     has made SQLite roll back the transaction     the commands before it run again, and are committed
     lacks a file descriptor                       the commands before it run again; then it does (``patiently``)
+    must run without triggers (``changes.py``)    its savepoint is rolled back, they are dropped, and it runs again
     meets a fault of this host                    the transaction is rolled back, and StorageError stops the node
 
 House rule: the index is stored, and undone, together with the changes of its entry (S8).  So no commit needs a sync:
@@ -18,10 +19,11 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
-from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, StorageError
+from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
 from trio_raft._sqlite import migrations
+from trio_raft._sqlite.changes import Unwatched
 from trio_raft._sqlite.connection import extended_code_of, host_error
 from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.functions import Draws
@@ -40,6 +42,8 @@ from trio_raft._sqlite.owned_file import OwnedFile
 from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft.abc import Committed
 
+T = TypeVar("T")
+
 
 class Writer:
     """One thread at a time uses it.  Its methods raise StorageError."""
@@ -57,8 +61,11 @@ class Writer:
         self._has_time = False
         """Is it certain that the label has that column?"""
         self._is_in_batch = False
-        self._repeats: list[Callable[[], object]] = []
-        """Each applies a command of the open transaction again."""
+        self._repeats: list[tuple[Committed[Any], Callable[[], object]]] = []
+        """The commands of the open transaction, each with a function that calls it again."""
+        self.note_change: Callable[[int, int], object] | None = None
+        """A node's.  It gets the index and the checksum of each command, which is rolled back if it raises."""
+        self._may_watch = True
         db.run("pragma synchronous = normal")
         migrations.enforce_stored_setting(db)
 
@@ -80,40 +87,61 @@ class Writer:
             try:
                 result = self._call(entry, call)
             except NoTemporaryFile:
-                result = patiently(partial(self._call, entry, repeat))
+                result = self.persist(partial(self._call, entry, repeat))
+            except Unwatched:
+                with self._unwatched():
+                    result = patiently(partial(self._call, entry, repeat))
             if self.db.in_transaction:
-                self._repeats.append(lambda: self._repeat(entry, repeat))
+                self._repeats.append((entry, repeat))
             return result
         finally:
             if not self._is_in_batch:
                 self.commit()
 
+    def persist(self, method: Callable[[], T]) -> T:
+        """Repeat it while it lacks file descriptors, and without triggers if they are in its way."""
+        try:
+            return patiently(method)
+        except Unwatched:
+            with self._unwatched():
+                return patiently(method)
+
+    @contextmanager
+    def _unwatched(self) -> Iterator[None]:
+        may_watch = self._may_watch
+        self._may_watch = False
+        try:
+            yield
+        finally:
+            self._may_watch = may_watch
+
     def _call(self, entry: Committed[Any], call: Callable[[], Any]) -> Any:
-        with self.method(entry, "command"):
-            return call()
+        """As ``method``, which is slower, and notes no change."""
+        self._begin_or_roll_back(entry, "command")
+        try:
+            try:
+                result = call()
+            finally:
+                self._finish_method()
+            self._note_change(entry.index)
+            self._keep_method(entry.index)
+        except BaseException as error:
+            self._undo_after(error)
+            raise
+        return result
 
     @contextmanager
     def method(self, entry: Committed[Any], purpose: str) -> Iterator[None]:
         """Undo the block if it raises.  Raises sqlite3.Error for a mistake that the block has not seen, or caught."""
-        try:
-            self._begin_method(entry, purpose)
-        except BaseException:
-            self._roll_back()  # Or the batch would commit the entry's index, or the table of ``reload``.
-            raise
+        self._begin_or_roll_back(entry, purpose)
         try:
             try:
                 yield
             finally:
                 self._finish_method()
             self._keep_method(entry.index)
-        except NoTemporaryFile:
-            self._repeat_lost_commands()
-            raise
-        except (StorageError, MemoryError):
-            self._roll_back()
-            raise
-        except BaseException:
-            self._undo_method()
+        except BaseException as error:
+            self._undo_after(error)
             raise
 
     def begin(self) -> None:
@@ -162,16 +190,21 @@ class Writer:
 
     # ------------------------------------------------------------------------------------ one method
 
+    def _begin_or_roll_back(self, entry: Committed[Any], purpose: str) -> None:
+        try:
+            self._begin_method(entry, purpose)
+        except BaseException:
+            self._roll_back()  # Or the batch would commit the entry's index, or the table of ``reload``.
+            raise
+
     def _begin_method(self, entry: Committed[Any], purpose: str) -> None:
         if self.db.has_second_format and not self._has_time:
             self.commit()
             with reporting_faults(self.db.path):
                 add_time(self.db)
             self._has_time = True
-        if self.db.needs_reload:
-            self.commit()
-            with reporting_faults(self.db.path):
-                self.db.reload()
+        if self.db.needs_reload or self.db.changes.is_watching != self._must_watch():
+            self._reload()
         self.begin()
         self._run("savepoint _trio_raft")
         if self.db.has_second_format:
@@ -179,6 +212,19 @@ class Writer:
         else:
             self._run(STORE_INDEX, self._row_at(entry.index))
         self.db.begin_entry(entry.time, Draws(entry.index, entry.time, purpose))
+
+    def _must_watch(self) -> bool:
+        """Triggers may change the order of a statement's rows, and release 0.6.0 has none."""
+        return self._may_watch and self.note_change is not None and self.db.has_second_format
+
+    def _reload(self) -> None:
+        self.commit()
+        with reporting_faults(self.db.path):
+            if self._must_watch():
+                self.db.changes.watch()
+            else:
+                self.db.changes.unwatch()
+            self.db.reload()
 
     def _finish_method(self) -> None:
         try:
@@ -205,6 +251,24 @@ class Writer:
                 self.db.run("rollback")
             return passes(self.db, "integrity_check")
 
+    def _note_change(self, index: int) -> None:
+        if self.note_change is None or not self.db.has_second_format:
+            return
+        try:
+            checksum = self.db.checksum()
+        except sqlite3.Error as error:
+            raise _error_of_method(host_error(error, self.db.path)) from error
+        try:
+            self.note_change(index, checksum)
+        except ReplayDiffers:
+            if not self._violates_deferred_key():  # Otherwise the commit rejects it, and the node checks that.
+                raise
+
+    def _violates_deferred_key(self) -> bool:
+        """It reads all rows that have one."""
+        may_violate = self.db.has_foreign_keys and self.db.may_violate_deferred_key()
+        return may_violate and bool(self._run("select 1 from pragma_foreign_key_check limit 1"))
+
     def _keep_method(self, index: int) -> None:
         try:
             if self.db.may_violate_deferred_key():
@@ -216,6 +280,14 @@ class Writer:
             raise
         except sqlite3.Error as error:
             raise _error_of_method(host_error(error, self.db.path)) from error
+
+    def _undo_after(self, error: BaseException) -> None:
+        if isinstance(error, NoTemporaryFile):
+            self._repeat_lost_commands()
+        elif isinstance(error, StorageError | MemoryError):
+            self._roll_back()
+        else:
+            self._undo_method()
 
     def _undo_method(self) -> None:
         if not self.db.in_transaction:
@@ -232,8 +304,8 @@ class Writer:
         repeats = self._repeats
         self._roll_back()
         self._applied = self.committed
-        for repeat in repeats:
-            patiently(repeat)
+        for entry, repeat in repeats:
+            self.persist(partial(self._repeat, entry, repeat))
             self.commit()  # So it is not lost again.
 
     def _repeat(self, entry: Committed[Any], call: Callable[[], object]) -> None:
@@ -251,7 +323,7 @@ class Writer:
         self.commit()
         self._run("pragma foreign_keys = off")
         try:
-            with self.method(entry, "migration"):
+            with self._unwatched(), self.method(entry, "migration"):
                 yield
             self.commit()
         finally:

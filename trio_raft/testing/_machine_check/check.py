@@ -81,6 +81,7 @@ SWITCH_STOPS_CLUSTER = (
     "Every member runs the same migration, so the whole cluster would stop. It must accept every state of the earlier "
     "version, also an empty one."
 )
+OLD_TABLES = "In a deploy, new code runs on the old tables. A member would stop applying entries at this command."
 PROCESS = (
     "Probably apply() uses the order of a set, or hash(), which differ between processes. Use sorted(...), or a dict "
     "in place of the set; and hashlib in place of hash()."
@@ -139,7 +140,8 @@ def check_machine(machine: MakeMachine, commands: Iterable[object]) -> None:
 
     A class whose ``state_version`` is above 1 switches to it before the first command, as in a new cluster.  Further
     runs stay in version 1 for half of the commands, and for all.  They leave out those that raise an exception there.
-    For a ``ReplicatedSQLite``, pass the class.  Its further runs begin with all migrations but the last.
+    For a ``ReplicatedSQLite``, pass the class.  Its further runs begin with all migrations but the last.  There a
+    command must not fail for lack of a table or a column.
 
     A warning names the first result or rejection that would not reach a session or a client unchanged.
 
@@ -292,6 +294,9 @@ class _Check:
         if outcome.failed:
             advice = SWITCH_STOPS_CLUSTER if step.data is None else STOPS_CLUSTER
             raise self._fail(index, f"{step.method} raised {outcome.parts['raised']}", advice) from outcome.value
+        if missing := outcome.missing_guard:
+            problem = f"it needs version {missing.version} ({missing.problem})"
+            raise self._fail(index, problem, OLD_TABLES, f"{missing.advice(type(command).__qualname__)}.")
         return outcome
 
     def _compare_with_leader(self) -> None:

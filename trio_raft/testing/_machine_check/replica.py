@@ -5,7 +5,7 @@ import weakref
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -20,13 +20,16 @@ from trio_raft._values.annotations import signature_of
 from trio_raft.abc import Committed
 from trio_raft.testing._checks.equality import AnyMachine, Compared, Equality, close_machine, find_equality
 from trio_raft.testing._checks.result_comparison import readable
-from trio_raft.testing._checks.sqlite_rows import connections_of
+from trio_raft.testing._checks.sqlite_rows import connections_of, database_of
 from trio_raft.testing._checks.state_comparison import restore_state
 from trio_raft.testing._checks.value_comparison import Parts, parts
 from trio_raft.testing._machine_check.timelines import Step, Timeline, Trial
 from trio_raft.testing._world.machine_files import Directory, Image
 from trio_raft.testing._world.own_storage import MakeMachine, Storage, needs_path
 from trio_raft.testing._world.surroundings import Surroundings, replace_sqlite_clock
+
+if TYPE_CHECKING:
+    from trio_raft._sqlite.guards import MissingGuard
 
 FIRST_TIME = 1_800_000_000.0
 """The log time of the first command.  Each further one comes a second later."""
@@ -43,6 +46,8 @@ class ApplyOutcome:
     """The result or the exception."""
     parts: Parts
     """Its description, made before anything else happened."""
+    missing_guard: "MissingGuard | None" = None
+    """Of a database's command that was refused."""
 
     @property
     def failed(self) -> bool:
@@ -159,11 +164,12 @@ class Replica:
     def apply(self, index: int, step: Step) -> ApplyOutcome:
         """Apply a command or the switch, as a node does."""
         time, version = FIRST_TIME + index, self._replicas.timeline.version_at(index)
+        entry = Committed[Any](LogIndex(index), Term(1), None, time, version)
         self.here.begin()
         with self.here.entered():
             try:
-                command: Any = None if step.data is None else self._replicas.codec.decode(step.data)
-                entry = Committed(LogIndex(index), Term(1), command, time, version)
+                if step.data is not None:
+                    entry = attrs.evolve(entry, command=self._replicas.codec.decode(step.data))
                 self._expire(time, index - 1)
                 result = None
                 if step.data is None:
@@ -173,9 +179,13 @@ class Replica:
                 self._expire(time, index)
             except Exception as error:
                 if isinstance(error, Rejected) and step.data is not None:
-                    return ApplyOutcome(error, {"refused": str(error)})
+                    return ApplyOutcome(error, {"refused": str(error)}, self._missing_guard(entry, error))
                 return ApplyOutcome(error, {"raised": error_text(error)[:SHOWN]})
             return ApplyOutcome(result, parts(readable(result), "result"))
+
+    def _missing_guard(self, entry: Committed[Any], rejection: Rejected) -> "MissingGuard | None":
+        database = database_of(self.machine)
+        return None if database is None else database.missing_guard(entry, rejection)
 
     def pass_time(self, index: int, time: float) -> None:
         """Apply an entry that has no command."""

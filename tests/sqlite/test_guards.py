@@ -1,0 +1,223 @@
+"""New code on old tables: a command that lacks its guard is no rejection."""
+
+import sqlite3
+from contextlib import suppress
+
+import pytest
+import trio
+
+import trio_raft
+from trio_raft.testing import MachineCheckFailed, check_machine
+
+TABLE = """
+    create table posts (id integer primary key, title text);
+    insert into posts values (0, 'first');
+"""
+SLUG = """
+    alter table posts add column slug text;
+    create table tags (name);
+    create unique index by_title on posts (title);
+    create view titles as select title from posts;
+    create trigger kept before delete on posts begin select 1; end;
+"""
+INSERT = "insert into posts (title, slug) values ('a', 'b')"
+
+
+class Old(trio_raft.ReplicatedSQLite):
+    migrations = [TABLE]
+
+    @trio_raft.command
+    def add(self, title: str) -> None:
+        self.db.execute("insert into posts (title) values (?)", (title,))
+
+    @trio_raft.command
+    def run(self, sql: str) -> None:
+        self.db.execute(sql)
+
+    @trio_raft.query
+    def titles(self) -> list[str]:
+        return [title for (title,) in self.db.execute("select title from posts order by id")]
+
+
+def new_class(body, migrations=(TABLE, SLUG)):
+    class New(Old):
+        @trio_raft.command
+        def add(self, title: str) -> None:
+            body(self.db)
+
+    New.migrations = migrations
+    return type("New", (New,), {})
+
+
+class Unguarded(Old):
+    migrations = [TABLE, SLUG]
+
+    @trio_raft.command
+    def add(self, title: str) -> None:
+        self.db.execute("insert into posts (title, slug) values (?, ?)", (title, title.lower()))
+
+
+class Guarded(Unguarded):
+    @trio_raft.command
+    def add(self, title: str) -> None:
+        if self.entry.version < 3:
+            super(Unguarded, self).add(title)
+        else:
+            super().add(title)
+
+
+class WithNewCommand(Old):
+    migrations = [TABLE, SLUG]
+
+    @trio_raft.command
+    def tag(self, name: str) -> None:
+        self.db.execute("insert into tags values (?)", (name,))
+
+
+def guard_for(kind, command):
+    """The version that the command needs, if it fails in version 2."""
+    machine = kind(":memory:")
+    machine._raft_host().switch_version(trio_raft.Committed(1, 1, None, 0.0, 2))
+    entry = trio_raft.Committed(2, 1, command, 0.0, 2)
+    try:
+        with pytest.raises(trio_raft.Rejected) as caught:
+            machine.apply(entry)
+        missing = machine._raft_database.missing_guard(entry, caught.value)
+    finally:
+        machine.node_closed()
+    return missing and missing.version
+
+
+def running(sql):
+    return lambda db: db.execute(sql)
+
+
+def wrapped(db):
+    try:
+        db.execute(INSERT)
+    except sqlite3.Error:
+        raise trio_raft.Rejected("it has failed") from None
+
+
+def wrapped_after_cleaning_up(db):
+    db.execute("savepoint mine")
+    try:
+        db.execute(INSERT)
+    except sqlite3.Error as error:
+        db.execute("rollback to mine")
+        raise ValueError("it has failed") from error
+
+
+def key_of_row(db):
+    db.row_factory = sqlite3.Row
+    return db.execute("select * from posts").fetchone()["slug"]
+
+
+def key_of_dict(db):
+    db.row_factory = sqlite3.Row
+    return dict(db.execute("select * from posts").fetchone())["slug"]
+
+
+def computed_key(db):
+    db.row_factory = sqlite3.Row
+    return db.execute("select * from posts").fetchone()["SLUG".lower()]
+
+
+def falls_back_and_fails(db):
+    try:
+        db.execute(INSERT)
+    except sqlite3.OperationalError:
+        db.execute("insert into posts values (0, 'again')")
+
+
+def goes_on_and_rejects(db):
+    with suppress(sqlite3.OperationalError):
+        db.execute(INSERT)
+    raise trio_raft.Rejected("for a reason of its own")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        running(INSERT),
+        running("insert into tags values (1)"),
+        running("update posts set title = slug"),
+        running("insert into posts values (1, 2, 3)"),
+        running("insert into posts (title) values (1) on conflict (title) do nothing"),
+        running("select * from posts indexed by by_title order by title"),
+        running("select * from titles"),
+        running("drop trigger kept"),
+        lambda db: db.executemany("insert into tags values (?)", [(1,)]),
+        lambda db: db.executescript(f"delete from posts; {INSERT}"),
+        *(wrapped, wrapped_after_cleaning_up, key_of_row, key_of_dict),
+    ],
+)
+def test_a_failure_that_a_later_migration_cures_lacks_a_guard(body):
+    kind = new_class(body, [TABLE, "", SLUG, "drop table tags"])
+    assert guard_for(kind, kind.add("a")) == 4
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        running("insert into posts (title, slag) values (1, 2)"),
+        running("insert into posts (slug, slag) values (1, 2)"),
+        running("select json('{') from posts"),
+        running("insert into posts values (0, 'again')"),
+        lambda _db: {}["title"],
+        *(computed_key, falls_back_and_fails, goes_on_and_rejects),
+    ],
+)
+def test_any_other_failure_stays_a_rejection(body):
+    kind = new_class(body)
+    assert guard_for(kind, kind.add("a")) is None
+
+
+def test_a_statement_that_the_caller_has_sent_stays_a_rejection():
+    assert guard_for(Unguarded, Unguarded.run(INSERT)) is None
+
+
+def test_check_machine_names_the_missing_guard():
+    with pytest.raises(MachineCheckFailed, match=r"has no column named slug(.|\n)*if self.entry.version < 3"):
+        check_machine(Unguarded, [Unguarded.add("a"), Unguarded.add("b")])
+
+
+@pytest.mark.slow
+async def test_a_member_without_the_guard_waits_until_it_has_it(raft_cluster):
+    async with raft_cluster(Old) as cluster:
+        await (await cluster.wait_leader()).propose(Old.add("before"))
+        upgraded = next(name for name, node in cluster.nodes.items() if node is not cluster.leader)
+        await cluster.deploy(Unguarded, upgraded)
+        await (await cluster.wait_leader()).propose(Old.add("during"))
+        with trio.move_on_after(10), pytest.raises(trio_raft.RaftError):
+            await cluster.nodes[upgraded].query(Old.titles())
+        await cluster.deploy(Guarded)
+        for node in cluster.nodes.values():
+            assert await node.query(Old.titles()) == ["first", "before", "during"]
+
+
+@pytest.mark.slow
+async def test_a_new_command_without_a_guard_is_rejected_until_the_switch(raft_cluster):
+    async with raft_cluster(Old) as cluster:
+        await (await cluster.wait_leader()).propose(Old.add("before"))
+        await cluster.deploy(WithNewCommand, "n1", "n2")
+        await (await cluster.wait_leader()).transfer_leadership("n1")
+        await trio.sleep(1)
+        await cluster.kill("n2")
+        await cluster.deploy(WithNewCommand, "n3")
+        with pytest.raises(trio_raft.MethodFailed, match="no such table: tags"):
+            await (await cluster.wait_leader()).propose(WithNewCommand.tag("early"))
+        await cluster.start("n2")
+        await cluster.until(lambda: all(each.state_version == 3 for each in cluster.machines.values()), "the switch")
+        await (await cluster.wait_leader()).propose(WithNewCommand.tag("late"))
+
+
+async def test_a_rebuild_without_the_guard_stops_and_names_it(one_node, config, path):
+    async with one_node(Old(path)) as node:
+        await node.propose(Old.add("before"))
+    path.unlink()
+    with pytest.raises(trio_raft.StateMachineError, match=r"Unguarded.add needs version 3 .*entry.version < 3"):
+        async with one_node(Unguarded(path)):
+            await trio.sleep_forever()
+    async with one_node(Guarded(path)) as node:
+        assert await node.query(Old.titles()) == ["first", "before"]
