@@ -555,16 +555,16 @@ class ReplayDiffers(StateMachineError):
     def __init__(self, code: str, first: int, last: int, term: int, problem: str, *, is_alone: bool) -> None:
         super().__init__(index=last, term=term, problem=problem)
         ways = (
-            "Start the earlier code, with the earlier Python and libraries, and close it in order before you deploy "
-            f"again. Or set accept_replay={last} to accept the new result"
+            "Start the earlier code, with the earlier Python and libraries; before the next deploy, close it in order, "
+            f"or take a snapshot. Or set accept_replay={last} to accept the new result"
         )
         if not is_alone:
-            ways += ". Or move the data directory away, keep it, and start empty to get the leader's state"
-        text = (
+            ways += ". Or start this node again once a member that has passed its own check leads, to take its state"
+        self.finding = (
             f"{code} would change what was acknowledged: in the replay of the entries {first} to {last}, {problem}. "
-            f"So the code has changed, or is not deterministic. The node stopped, and its data is as it was. {ways}."
+            "So the code has changed, or is not deterministic"
         )
-        self.args = (text,)
+        self.args = (f"{self.finding}. The node stopped, and its data is as it was. {ways}.",)
 
 
 class CannotApply(StateMachineError):

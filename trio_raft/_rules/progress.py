@@ -176,9 +176,9 @@ class Progress:
             )
         self.mode = Mode.PIPELINE
 
-    def become_snapshot(self, index: LogIndex) -> None:
-        """The follower needs compacted entries: send it the snapshot that ends at ``index``."""
-        if self.mode is not Mode.PROBE or self.in_flight or index <= self.match_index:
+    def become_snapshot(self, index: LogIndex, *, is_asked_for: bool = False) -> None:
+        """The follower needs compacted entries, or asks for a state: send it the snapshot that ends at ``index``."""
+        if self.mode is not Mode.PROBE or self.in_flight or (index <= self.match_index and not is_asked_for):
             raise AssertionError(
                 f"a snapshot up to {index} must not be sent now: {self.mode.value}, match_index {self.match_index}, "
                 f"{len(self.in_flight)} in flight"

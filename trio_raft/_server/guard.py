@@ -70,7 +70,7 @@ class Guard:
             if server.machine_thread is not None:
                 await server.environment.run_blocking(Worker.MACHINE, no_work)
             index = state_index()
-            if index:
+            if index and server.outcomes.has_state:
                 await self._recorder.at_close(index)
                 await self._take_snapshot(index)
                 await self._recorder.digest_at_close(index)

@@ -362,6 +362,8 @@ class Heartbeat:
     """Has the cluster finished its upgrade (``_server/core/features.py``)?"""
     vocabularies: Mapping[bytes, tuple[ServerId, ...]] = attrs.field(factory=dict[bytes, tuple[ServerId, ...]])
     """Which members have announced which ``HelloReply.vocabulary``.  Empty if this connection has told that before."""
+    gives_snapshot: bool = False
+    """Will the leader send the snapshot for which the receiver asks?"""
 
 
 @attrs.frozen
@@ -382,6 +384,8 @@ class HeartbeatReply:
     """The latest that the cluster may switch to, as far as the sender is concerned (C7)."""
     outcomes: tuple[int, ...] = ()
     """The first and the last entry that it has applied since its last reply, and their checksum (V3); or nothing."""
+    asks_for_snapshot: LogIndex = LogIndex(0)
+    """Its replay has failed the check, so it needs a snapshot that covers this entry, although it has the log (V2)."""
 
 
 @attrs.define

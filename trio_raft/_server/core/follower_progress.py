@@ -193,6 +193,10 @@ class Follower:
     )
     offer: Offer | None = None
     """The snapshot that was last offered to it.  After a failed transfer, the next one continues with it."""
+    is_promised_snapshot: bool = False
+    """Has it asked for the leader's state, and will it get that?"""
+    asks_for_snapshot: LogIndex = LogIndex(0)
+    """The entry that it asks for, once a snapshot covers that."""
     refusals: int = 0
     """Snapshots that it refused since it last connected or accepted one."""
     offer_not_before: float = 0.0

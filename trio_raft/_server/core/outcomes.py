@@ -46,6 +46,8 @@ class Outcomes:
         """The oldest entry that is kept."""
         self._changes = no_checksums()
         self._results = no_checksums()
+        self.has_state = False
+        """Has any command ever reached the machine?  Until then, its class may change freely."""
         self._reported = 0
         self._checked_through = 0
         self._check: Callable[[int, int], None] = lambda _index, _change: None
@@ -59,6 +61,7 @@ class Outcomes:
     def begin_after(self, index: LogIndex) -> None:
         """The machine has the state of this entry, without having applied it."""
         self.first = LogIndex(index + 1)
+        self.has_state = index > 0
         del self._changes[:]
         del self._results[:]
 
@@ -83,6 +86,7 @@ class Outcomes:
 
         def apply_and_note(entry: Committed[Any]) -> T:
             index = entry.index
+            self.has_state = True
             try:
                 result = apply(entry)
             except Rejected as error:

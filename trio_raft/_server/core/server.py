@@ -585,6 +585,8 @@ class Server:
             self.log_clock.follow_leader(request.log_time)
             self.features.follow_leader(request.leader, upgraded=request.upgraded)
             self.save_commit_index()
+            if request.gives_snapshot:
+                self.snapshots.promised_at = self.environment.clock.now()
             if self.is_behind:
                 # Applying waits for the end of a write, but not for a disk that is slow or hangs.
                 self.apply_lot.unpark_all()
@@ -597,8 +599,16 @@ class Server:
         version = FIRST_VERSION if self.fence.reason else self.versions.code.announced
         is_compared = self.host.guards_state and not self.fence.reason and not self.snapshots.restore_due
         span = self.outcomes.next_span(self.state.last_applied) if is_compared else None
-        may_vote = self.standing.may_vote
-        return HeartbeatReply(self.state.current_term, request.round, may_vote, promise, clock, version, span or ())
+        return HeartbeatReply(
+            self.state.current_term,
+            request.round,
+            self.standing.may_vote,
+            promise,
+            clock,
+            version,
+            span or (),
+            self.snapshots.asks_for,
+        )
 
     def answer_confirm(self, request: Confirm, leader: ServerId) -> ConfirmReply:
         """As ``answer_heartbeat``, but it changes nothing, and is no sign of the leader's life."""

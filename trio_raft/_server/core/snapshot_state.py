@@ -118,8 +118,12 @@ class ServerSnapshots:
         """Journal position of the marker that the last install queued, or the start after a crash during an install."""
         self.taken = 0
         """Snapshots taken since the start."""
-        self.failures = 0
-        """Attempts to take one that have failed since the start."""
+        self.has_failed = False
+        """Has the last attempt to take one?"""
+        self.asked_for = LogIndex(0)
+        """This server's replay has failed, and it needs a leader's snapshot that covers this entry."""
+        self.promised_at = 0.0
+        """When a leader has last said that it will send that; seconds on this server's clock."""
         self.installed = 0
         """Snapshots from a leader that were installed since the start."""
         self.pins: dict[ServerId, LogIndex] = {}
@@ -150,6 +154,11 @@ class ServerSnapshots:
         if 0 < self._wanted <= self._state.last_applied and not self.covers(self._wanted):
             return True
         return self.timing.has_enough(0 if self.newest is None else self.newest.size)
+
+    @property
+    def asks_for(self) -> LogIndex:
+        """``asked_for``, until such a snapshot is here.  Otherwise 0."""
+        return LogIndex(0) if self.covers(self.asked_for) else self.asked_for
 
     def covers(self, index: LogIndex) -> bool:
         """Does the newest snapshot cover this entry?"""

@@ -31,6 +31,7 @@ from trio_raft._errors import (
     OutcomeUnknown,
     RaftInternalError,
     Rejected,
+    ReplayDiffers,
     SessionExpired,
     SnapshotCorrupt,
     StateMachineError,
@@ -49,6 +50,7 @@ from trio_raft._server.machine.hashing import capture_state
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import MachineHost
+from trio_raft._server.machine.leaders_state import wait_for_leaders_state
 from trio_raft._server.machine.lifetime import defines_digest, machine_failure
 from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.machine.replay import ReplayCheck
@@ -137,6 +139,7 @@ class Applier(Generic[CommandT, ResultT]):
         self._apply = self._apply_new if notes is None else self._apply_unless_stored
         self._checks_at = LogIndex(0) if replay is None else replay.digest_index
         """A batch ends at this entry, and ``last_applied`` reaches it only after the replay's check.  Or 0."""
+        self._checked_through = LogIndex(0) if replay is None else replay.last
         self._is_check_due = False
         self._thread_reached: LogIndex | None = LogIndex(0)
         """The last entry of the last batch in the machine's thread.  None during a batch, and after a failure."""
@@ -187,11 +190,13 @@ class Applier(Generic[CommandT, ResultT]):
         """
         applying.set(self._server.waiters.notify)
         self._context = trio.lowlevel.current_task().context
-        if self._server.machine_thread is not None:
-            await self._run()
         wake = self._server.apply_now
-        self._server.apply_now = self.apply_now
+        if self._server.machine_thread is None:
+            self._server.apply_now = self.apply_now
         try:
+            await self._run()
+        except ReplayDiffers as error:
+            await wait_for_leaders_state(self._server, error)
             await self._run()
         finally:
             self._server.apply_now = wake
@@ -222,7 +227,9 @@ class Applier(Generic[CommandT, ResultT]):
         first = LogIndex(server.state.last_applied + 1)
         if last - first >= APPLIED_AT_ONCE or self._rest or server.snapshots.restore_due or self._switches.ahead:
             return
-        if self._checks_at or server.fence.is_halted or (self._notes is not None and self._notes.is_rewrite_due):
+        if first <= self._checked_through or server.fence.is_halted:
+            return
+        if self._notes is not None and self._notes.is_rewrite_due:
             return
         term = log.term_at(first)
         records = log.records(first, last, max_bytes=server.config.limits.max_batch_bytes)
@@ -325,6 +332,7 @@ class Applier(Generic[CommandT, ResultT]):
             self._replay.note_restored(index)
             self._checks_at = self._replay.digest_index
             self._is_check_due = False
+            self._thread_reached = index
         server.note_restored(index)
         if index > self._stored_through:
             server.events.publish(StateRestored(index, server.environment.clock.now() - began))

@@ -70,12 +70,12 @@ class Record:
         record = cls()
         try:
             for kind, index, term, *rest in notes.read(appended=True):
-                record._add(kind, LogPosition(index, term), rest)
+                record.add(kind, LogPosition(index, term), rest)
         except LogCorrupt as error:
             logging.getLogger("trio_raft").warning("the replay cannot be checked, because %s is damaged", error.path)
         return record
 
-    def _add(self, kind: int, position: LogPosition, rest: list[Any]) -> None:
+    def add(self, kind: int, position: LogPosition, rest: list[Any]) -> None:
         if kind == _STATE:
             scheme, total, parts, code_version = rest
             self.state = RecordedState(position, Digest(scheme, total, unpacked(parts)), code_version)
@@ -161,7 +161,9 @@ class Recorder:
     def _has_state(self) -> bool:
         server = self._server
         is_checked = server.state.last_applied >= server.start_index
-        return is_checked and not server.snapshots.restore_due and not server.fence.is_halted
+        return (
+            is_checked and server.outcomes.has_state and not server.snapshots.restore_due and not server.fence.is_halted
+        )
 
     async def at_close(self, index: LogIndex) -> None:
         """The machine has the state of this entry, and no task runs any more."""

@@ -5,7 +5,7 @@ from trio_raft._rules.append_entries import ReadFromStore, ReplyOutcome
 from trio_raft._server.core.follower_progress import Follower
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
-from trio_raft._server.snapshots.sending import release_snapshot
+from trio_raft._server.snapshots.sending import forget_older_offer, may_give_state
 from trio_raft._transport.channel import Channel, ChannelBroken
 from trio_raft._types.entry import Entry, LogIndex
 from trio_raft._types.messages import AppendEntries, AppendEntriesReply
@@ -29,8 +29,7 @@ class Exchange:
         self.oversized = LogIndex(0)
         """The last entry that was too large for the follower."""
         is_founder = server.standing.bootstrap.incarnations.get(follower.id) == follower.incarnation
-        may_give = server.host.guards_state and server.snapshots.supported and not server.fence.reason
-        self.prefers_fresh_snapshot = may_give and not is_founder
+        self.prefers_fresh_snapshot = may_give_state(server) and not is_founder
         """If the follower is empty, its code shall not run the old commands (V2).  False once that has failed."""
 
     def leads(self) -> bool:
@@ -38,10 +37,12 @@ class Exchange:
         return self._server.leadership is self._leadership and self._follower.is_member
 
     def needs_snapshot(self) -> bool:
-        """Has the entry before ``next_index`` left the log (R9), or can a snapshot replace an oversized entry?"""
+        """Has the entry before ``next_index`` left the log (R9), or is a snapshot better than the log?"""
         index = self._progress.next_index
         server = self._server
-        if index <= server.state.log.base_index or (index == 1 and self.prefers_fresh_snapshot):
+        if index <= server.state.log.base_index or self._follower.asks_for_snapshot:
+            return True
+        if index == 1 and self.prefers_fresh_snapshot:
             return True
         return index <= self.oversized and server.snapshots.covers(self.oversized)
 
@@ -113,9 +114,7 @@ class Exchange:
         """The follower's limits are too low for an entry that is in the log already.  A snapshot travels in chunks."""
         follower, self.oversized = self._follower, entry.index
         self._server.snapshots.want(entry.index)
-        if follower.offer is not None and follower.offer.snapshot.position.index < entry.index:
-            release_snapshot(self._server, follower)
-            follower.offer = None
+        forget_older_offer(self._server, follower, entry.index)
         return ChannelBroken(
             follower.id,
             f"entry {entry.index} has {len(entry.record)} bytes, but limits.max_frame_body of {follower.id} is "

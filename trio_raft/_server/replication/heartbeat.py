@@ -16,6 +16,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.reads.confirming import note_acknowledged
 from trio_raft._server.reads.lease import note_promise
 from trio_raft._server.replication.heartbeat_link import HeartbeatLink
+from trio_raft._server.snapshots.sending import note_request
 from trio_raft._transport.backoff import Backoff
 from trio_raft._transport.channel import Channel, ChannelBroken, unanswered
 from trio_raft._types.entry import seconds_of
@@ -144,7 +145,14 @@ class HeartbeatTask:
         told, self._shared = self._shared, server.vocabularies.shared(server.state.configuration)
         news: Shared = self._shared if self._shared != told else {}
         request = Heartbeat(
-            leadership.term, server.node_id, leadership.reads.sent(), leadership.needs_lease, time, upgraded, news
+            leadership.term,
+            server.node_id,
+            leadership.reads.sent(),
+            leadership.needs_lease,
+            time,
+            upgraded,
+            news,
+            self._follower.is_promised_snapshot,
         )
         reply = await self._wait_for_answer(link, request, sent_at)
         if not self._leads():
@@ -155,6 +163,7 @@ class HeartbeatTask:
         self._follower.ready = reply.ready
         self._follower.state_version = reply.state_version
         self._compare_outcomes(reply)
+        note_request(server, self._follower, reply.asks_for_snapshot)
         self._offer(link if reply.ready and link.can_confirm and self._is_member() else None)
         if reply.ready:
             self._note_contact(request, reply, sent_at)

@@ -50,7 +50,7 @@ class Pipeline:
                 nursery.start_soon(self._remind, name=f"reminder[{follower.id}]")
                 await self._decode()
                 nursery.cancel_scope.cancel()
-        if follower.pipeline_scope.cancelled_caught:
+        if follower.pipeline_scope.cancelled_caught and not follower.asks_for_snapshot:
             raise ChannelBroken(follower.id, "another process now runs under its id")
 
     # ------------------------------------------------------------------------------------ sender

@@ -21,6 +21,7 @@ from trio_raft._server.replication.data_loss import send_loss_notice
 from trio_raft._server.replication.exchange import Exchange
 from trio_raft._server.replication.pipeline import Pipeline
 from trio_raft._server.snapshots.sending import (
+    forget_older_offer,
     release_if_stalled,
     release_snapshot,
     send_snapshot,
@@ -111,7 +112,9 @@ class ReplicateTask:
         elif exchange.prefers_fresh_snapshot and self._is_empty and self._follower.offer is None:
             exchange.prefers_fresh_snapshot = await wait_for_fresh_snapshot(self._server, self._leadership)
         if exchange.leads() and exchange.needs_snapshot():
+            forget_older_offer(self._server, self._follower, self._follower.asks_for_snapshot)
             await send_snapshot(self._server, self._leadership, self._follower)
+            self._follower.asks_for_snapshot = LogIndex(0)
             exchange.pinned_until = self._server.state.log.last_index
 
     @property

@@ -117,7 +117,9 @@ class SnapshotInstaller:
         if request.term < server.state.current_term:
             return self._reply(SnapshotStatus.REFUSED, reason="the sender's term is over")
         server.accept_leader(request.term, request.leader)
-        if not install_snapshot.is_needed(server.state, request):
+        if not install_snapshot.is_needed(server.state, request) and not self._is_asked_for(
+            request.last_included_index
+        ):
             return await self._acknowledge_covered(request)
         if server.fence.reason:
             return self._reply(SnapshotStatus.REFUSED, reason="it is fenced, and keeps its state")
@@ -298,18 +300,25 @@ class SnapshotInstaller:
                     await self._discard_received()
 
     def _is_obsolete(self) -> bool:
-        return self._finishing_since is None and self._is_covered()
+        return self._finishing_since is None and self._is_needless()
 
     def _is_covered(self) -> bool:
         """Has this server committed all entries that the snapshot covers?"""
         return self._key is not None and self._key.index <= self._server.state.commit_index
+
+    def _is_needless(self) -> bool:
+        return self._key is not None and self._is_covered() and not self._is_asked_for(self._key.index)
+
+    def _is_asked_for(self, index: LogIndex) -> bool:
+        """Then it is kept like one of this server's own, and ``machine/leaders_state.py`` has it restored."""
+        return 0 < self._snapshots.asks_for <= index
 
     async def _install(self) -> None:
         receiver, key, snapshots = self._receiver, self._key, self._snapshots
         if receiver is None or key is None:
             raise AssertionError("a snapshot is to be installed, but none was received")
         try:
-            if self._is_covered():
+            if self._is_needless():
                 await self._discard_received()
                 return
             found = receiver.position

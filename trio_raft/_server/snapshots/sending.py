@@ -32,6 +32,7 @@ from trio_raft._server.core.peers import connected
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_state import SnapshotTransfer
 from trio_raft._transport.channel import Channel, ChannelBroken
+from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import InstallSnapshot, InstallSnapshotReply, Purpose, SnapshotStatus
 from trio_raft.abc import SnapshotReader
 from trio_raft.events import SnapshotFailed, SnapshotSending
@@ -61,12 +62,13 @@ async def send_snapshot(server: Server, leadership: Leadership, follower: Follow
     Raises ChannelBroken, HandshakeRefused, ProtocolError and BadReply.  Then call this again: the transfer continues
     where it stopped.  Raises StorageError and SnapshotCorrupt if this server cannot read its own snapshot.
     """
+    is_asked_for = follower.asks_for_snapshot > 0
     if not await _wait_for_retry_time(server, leadership, follower):
         return
     _require_no_fence(server, follower)
     offer, reader = await _open_snapshot(server, follower)
     try:
-        follower.progress.become_snapshot(offer.snapshot.position.index)
+        follower.progress.become_snapshot(offer.snapshot.position.index, is_asked_for=is_asked_for)
         async with connected(server, follower.id, Purpose.SNAPSHOT, incarnation=follower.incarnation) as channel:
             sender = _SnapshotSender(server, leadership, follower, offer, reader)
             try:
@@ -80,15 +82,42 @@ async def send_snapshot(server: Server, leadership: Leadership, follower: Follow
         follower.progress.become_probe()
 
 
+def may_give_state(server: Server) -> bool:
+    """May this leader send its state to a follower that could also replay the log (V2)?"""
+    is_trusted = not server.fence.reason and not server.snapshots.asks_for
+    return server.host.guards_state and server.snapshots.supported and is_trusted
+
+
+def note_request(server: Server, follower: Follower, index: LogIndex) -> None:
+    """The follower asks for a snapshot that covers this entry; with 0, for none.  The log flows until there is one."""
+    snapshots = server.snapshots
+    can_give = snapshots.covers(index) or not snapshots.has_failed
+    follower.is_promised_snapshot = index > 0 and can_give and may_give_state(server) and not follower.refusals
+    if not follower.is_promised_snapshot:
+        follower.asks_for_snapshot = LogIndex(0)
+    elif not snapshots.covers(index):
+        snapshots.want(index)
+    else:
+        follower.asks_for_snapshot = index
+        if follower.pipeline_scope is not None:
+            follower.pipeline_scope.cancel()
+
+
+def forget_older_offer(server: Server, follower: Follower, index: LogIndex) -> None:
+    """The next snapshot for this follower must cover this entry."""
+    if follower.offer is not None and follower.offer.snapshot.position.index < index:
+        release_snapshot(server, follower)
+        follower.offer = None
+
+
 async def wait_for_fresh_snapshot(server: Server, leadership: Leadership) -> bool:
     """Take a snapshot of all that is committed now.  False if that fails, or takes longer than ``FRESH_SECONDS``."""
     snapshots = server.snapshots
     clock = server.environment.clock
     index = max(server.state.commit_index, leadership.no_op_index)
-    failures = snapshots.failures
     snapshots.want(index)
     with clock.move_on_after(FRESH_SECONDS):
-        while not snapshots.covers(index) and snapshots.failures == failures:
+        while not snapshots.covers(index) and not snapshots.has_failed:
             await server.change_lot.park()
     return snapshots.covers(index)
 

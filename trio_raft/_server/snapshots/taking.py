@@ -133,7 +133,7 @@ class SnapshotTaker:
                 outcome = await self._try_to_take()
             self._requested_scope = None
             failed = isinstance(outcome, SnapshotUnavailable)
-            self._snapshots.failures += failed
+            self._snapshots.has_failed = failed
             pause = min(max(2 * pause, 1.0), LONGEST_RETRY_PAUSE) if failed else 0.0
             self._settle_requests(outcome)
             await self._snapshots.io.remove_abandoned()
