@@ -1,10 +1,17 @@
 """Classes before and after a deploy, and a cluster on real files in which each member has its own."""
 
-from contextlib import suppress
+import shutil
+from contextlib import asynccontextmanager, suppress
+
+import attrs
+import trio
 
 import trio_raft
+from tests.replicated.conftest import SMALL_LOG
+from tests.support.ports import held_ports
+from trio_raft.monitoring._readiness import readiness
 
-QUICK = trio_raft.Timeouts(heartbeat_timeout=0.5, election_timeout=0.5)
+PATIENCE = 60
 
 
 def hotel(*, gap=1, fee=0, **body):
@@ -44,3 +51,80 @@ async def make_past(caller, code=OLD):
         with suppress(trio_raft.Rejected):
             await caller.propose(code.book(*stay))
     await caller.propose(code.pay(10))
+
+
+def lose_closing_snapshot(config):
+    """What is left is that of a crash, a second after the last command."""
+    for path in config.data_directory.glob("closing-*"):
+        path.unlink()
+
+
+class Members:
+    def __init__(self, nursery, configs):
+        self._nursery = nursery
+        self.configs = configs
+        self.nodes = {}
+        self._ended = {}
+
+    def __getitem__(self, name):
+        return self.nodes[name]
+
+    async def start(self, name, code, **settings):
+        self._ended[name] = trio.Event()
+        self.nodes[name] = await self._nursery.start(self._serve, name, code, settings)
+
+    async def _serve(self, name, code, settings, task_status):
+        try:
+            await trio_raft.serve_node(attrs.evolve(self.configs[name], **settings), code(), task_status=task_status)
+        finally:
+            self._ended[name].set()
+
+    async def stop(self, name):
+        await self.nodes.pop(name).aclose()
+        await self._ended[name].wait()
+
+    async def deploy(self, name, code, *, directory="same"):
+        await self.stop(name)
+        if directory == "crashed":
+            lose_closing_snapshot(self.configs[name])
+        elif directory == "empty":
+            shutil.rmtree(self.configs[name].data_directory)
+        await self.start(name, code)
+
+    async def lead(self, name):
+        while await self[name].verify_leader() != name:
+            with suppress(trio_raft.TransferFailed):  # It may still be catching up.
+                await self[name].transfer_leadership(name)
+
+    async def problems(self, name="n1"):
+        return {(each.code, each.member): each for each in (await self[name].status()).problems}
+
+    async def until(self, code, member, *, degrades=True):
+        while True:
+            found = (await self.problems()).get((code, member))
+            if found is not None and found.degrades == degrades:
+                return found
+            await trio.sleep(0.02)
+
+    async def until_voter(self, name):
+        while not (await readiness(self[name], await self[name].status()))[0]:  # noqa: ASYNC110
+            await trio.sleep(0.02)
+
+
+@asynccontextmanager
+async def three_members(directory, code, **settings):
+    """n1 leads."""
+    with held_ports(3) as ports, trio.fail_after(PATIENCE):
+        addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, start=1)}
+        settings = {"cluster_id": "test", "members": addresses, "max_clients": 2, "limits": SMALL_LOG, **settings}
+        configs = {
+            name: trio_raft.Config(node_id=name, data_directory=directory / name, **settings) for name in addresses
+        }
+        async with trio.open_nursery() as nursery:
+            members = Members(nursery, configs)
+            for name in configs:
+                await members.start(name, code)
+            await members["n1"].wait_leader()
+            await members.lead("n1")
+            yield members
+            nursery.cancel_scope.cancel()

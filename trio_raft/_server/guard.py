@@ -103,7 +103,7 @@ async def recover_guard(
         snapshots.restore_index = snapshot.meta.position.index
         await run_blocking(Worker.JOURNAL, history.load)
     record_notes = notes(record.NOTES_NAME)
-    earlier = await run_blocking(Worker.JOURNAL, record.Record.read, record_notes)
+    earlier = await run_blocking(Worker.JOURNAL, record.ReplayRecord.read, record_notes)
     begins_after = max(snapshots.restore_index, LogIndex(0) if stored is None else stored.stored_through)
     replay = ReplayCheck(server, earlier, begins_after=begins_after)
     server.outcomes.begin_after(begins_after)

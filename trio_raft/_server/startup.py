@@ -80,8 +80,7 @@ async def recover(
     bootstrap = _recovered_bootstrap(config, recovered)
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
     configurations = _configurations(stores, bootstrap, found.newest, recovered)
-    if bootstrap.done and not configurations[-1].index:
-        _check_no_new_members(config, configurations[-1])
+    _check_no_new_members(config, bootstrap, configurations[-1])
     stored = StoredData(stores.log, recovered, stores.snapshots, found.newest, run_blocking, codec.decode)
     stored = attrs.evolve(stored, applied_index=machine.applied_index, accept_replay=config.accept_replay)
     await host.require_readable(stored)
@@ -392,14 +391,14 @@ def _check_still_named(config: Config, known: Mapping[ServerId, Incarnation]) ->
         )
 
 
-def _check_no_new_members(config: Config, stored: Configuration) -> None:
+def _check_no_new_members(config: Config, bootstrap: Bootstrap, stored: Configuration) -> None:
     """Raise ConfigurationError if the settings name members that the cluster of this directory does not have.
 
     For example, each of several nodes was tried out alone, and then all got the complete list.  Each would go on to
     lead a cluster of its own, and acknowledge writes that no other has.
     """
     new = sorted(set(config.members) - set(stored.members))
-    if new:
+    if new and bootstrap.done and not stored.index:
         own = ", ".join(sorted(stored.members))
         raise ConfigurationError(
             "members",

@@ -549,6 +549,8 @@ class Applier(Generic[CommandT, ResultT]):
         """At a fresh mark, capture the state for a digest."""
         if self._has_digest and no_op_data_in(record) == MARK and index > self._stored_through:
             now = self._time_in_thread if self._server.machine_thread else sum(self._server.log_clock.last_known())
+            if not now and index > self._server.start_index:
+                now = seconds_of(self._server.log_clock.newest)  # The entry has overtaken the first heartbeat.
             if now and now - seconds_of(time) < FRESH_SECONDS:
                 self._server.digests.captured.append((index, capture_state(self._server)))
 

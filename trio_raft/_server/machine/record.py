@@ -56,7 +56,7 @@ class RecordedState(NamedTuple):
 
 
 @attrs.define
-class Record:
+class ReplayRecord:
     """What the notes say."""
 
     last: LogPosition = LOG_START
@@ -65,7 +65,7 @@ class Record:
     state: RecordedState | None = None
 
     @classmethod
-    def read(cls, notes: Notes) -> "Record":
+    def read(cls, notes: Notes) -> "ReplayRecord":
         """Blocks.  Raises StorageError."""
         record = cls()
         try:
@@ -114,11 +114,11 @@ def _note_of_changes(last: LogPosition, changes: "array[int]") -> object:
 class Recorder:
     """Keeps the record of one server.  A write that fails is left out, so the next replay is checked less."""
 
-    def __init__(self, server: Server, notes: Notes, earlier: Record, *, has_digests: bool) -> None:
+    def __init__(self, server: Server, notes: Notes, earlier: ReplayRecord, *, has_digests: bool) -> None:
         """``earlier``: what is still valid of the notes."""
         self._server = server
         self._notes = notes
-        self._earlier: Record | None = earlier
+        self._earlier: ReplayRecord | None = earlier
         """Until the first write."""
         self._has_digests = has_digests
         self._changes_through = earlier.last.index if earlier.changes else 0
@@ -209,7 +209,7 @@ class Recorder:
         if room > 0:
             self._room = room - self._notes.append(note, sync=True)
             return
-        record = self._earlier or Record.read(self._notes)
+        record = self._earlier or ReplayRecord.read(self._notes)
         record.forget_through(log_base)
         self._room = SPARE_BYTES + self._notes.replace([*record.notes(), note])
         self._earlier = None

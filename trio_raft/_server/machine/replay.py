@@ -14,7 +14,7 @@ from trio_raft._server.core.digests import Digest
 from trio_raft._server.core.outcomes import UNKNOWN
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.hashing import capture_now, hash_state
-from trio_raft._server.machine.record import Record, RecordedState
+from trio_raft._server.machine.record import RecordedState, ReplayRecord
 from trio_raft._types.entry import LogIndex, LogPosition
 from trio_raft._values.digest_parts import changed_attributes
 
@@ -22,7 +22,7 @@ from trio_raft._values.digest_parts import changed_attributes
 class ReplayCheck:
     """Of one start."""
 
-    def __init__(self, server: Server, record: Record, *, begins_after: LogIndex) -> None:
+    def __init__(self, server: Server, record: ReplayRecord, *, begins_after: LogIndex) -> None:
         """``begins_after``: the entry of the snapshot, or of the machine's own storage."""
         self._server = server
         self._record = record
@@ -87,7 +87,7 @@ class ReplayCheck:
         return ReplayDiffers(server.versions.code.name, self._first, self.last, term, problem, is_alone=server.is_alone)
 
 
-def _forget_invalid(server: Server, record: Record) -> None:
+def _forget_invalid(server: Server, record: ReplayRecord) -> None:
     """What the operator has accepted, and what is not about this log.  A repair may have cut it."""
     accepted = server.config.accept_replay
     if record.state is not None and not has_entry(server, record.state.position):

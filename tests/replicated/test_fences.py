@@ -1,0 +1,152 @@
+"""A wrong deploy to some members of a cluster, on real files and sockets (V2, V3, V4)."""
+
+import pytest
+import trio
+
+import trio_raft
+from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, lose_closing_snapshot, make_past, three_members
+from trio_raft.monitoring._readiness import readiness
+
+pytestmark = pytest.mark.slow
+
+
+async def make_differ(members, name):
+    await members.deploy(name, DEARER)
+    await members["n2"].propose(OLD.pay(10))
+    assert (await members["n2"].verify()).diverged == (name,)
+
+
+async def require_fenced(members, name):
+    node = members[name]
+    for call in (
+        lambda: node.query(OLD.show()),
+        lambda: node.read(repr, consistency="stale"),
+        lambda: node.read(repr, consistency="lease"),
+        lambda: node.propose(OLD.pay(1)),
+        node.barrier,
+    ):
+        with pytest.raises(trio_raft.NoLeader, match=f"{name} is fenced"):
+            await call()
+    async with node.session() as session:
+        with pytest.raises(trio_raft.NoLeader, match=f"{name} is fenced"):
+            await session.propose(OLD.pay(1))
+    with pytest.raises(trio_raft.SnapshotUnavailable, match="fenced"):
+        await node.snapshot()
+    assert await readiness(node, await node.status()) == (False, "fenced")
+
+
+async def test_a_wrong_leader_is_found_by_its_outcomes_and_replaced(tmp_path):
+    timeouts = trio_raft.Timeouts(verify_interval=3600)
+    async with three_members(tmp_path, OLD, timeouts=timeouts) as members:
+        await members.deploy("n3", FIXED)
+        await members.lead("n3")
+        async with trio_raft.open_client([members.configs["n3"].members["n3"]], "test", OLD) as client:
+            await make_past(members["n1"])
+            fenced = await members.until("fenced", "n3")
+            assert "keep them" in fenced.remedy
+            assert any(isinstance(each, trio_raft.events.OutcomesDiffer) for _, each in members["n3"].recent_events())
+            await require_fenced(members, "n3")
+            assert await client.query(OLD.show()) == PAST
+            await client.propose(OLD.pay(1))
+            assert await members["n1"].verify_leader() != "n3"
+        with pytest.raises(trio_raft.TransferFailed, match="it is fenced"):
+            await members["n1"].transfer_leadership("n3")
+
+        # Other code alone heals nothing.
+        await members.deploy("n3", OLD)
+        await require_fenced(members, "n3")
+        assert (await members["n3"].verify()).diverged == ("n3",)
+        assert [guest for guest, _, _ in members["n3"].machine.stays] == ["Ann", "Bob"]
+
+        await members.deploy("n3", FIXED, directory="empty")
+        await members.until_voter("n3")
+        assert await members["n3"].query(OLD.show()) == (["Ann", "Cat"], 11)
+
+
+async def test_a_fenced_member_with_the_longer_log_hands_it_over(tmp_path):
+    async with three_members(tmp_path, OLD) as members:
+        await make_differ(members, "n3")
+        await members.lead("n1")
+        await members.stop("n2")
+        await members["n1"].propose(OLD.pay(5))
+        await members.stop("n1")
+        await members.start("n2", OLD)
+        await members["n2"].wait_for(lambda node: node.role == "leader")
+        await members["n2"].propose(OLD.pay(1))
+        assert await members["n2"].query(OLD.show()) == ([], 16)
+        await require_fenced(members, "n3")
+
+
+async def test_the_operator_decides_for_the_minority(tmp_path):
+    async with three_members(tmp_path, OLD) as members:
+        await make_differ(members, "n3")
+        await members["n3"].unfence()
+        await members.deploy("n3", DEARER)
+        assert (await members["n1"].verify()).diverged == ("n3",)
+        assert await members["n3"].query(OLD.show()) == ([], 11)
+        await members.lead("n3")
+        await members.deploy("n1", DEARER, directory="empty")
+        await members.until_voter("n1")
+        assert (await members["n1"].verify()).diverged == ("n2",)
+        await require_fenced(members, "n2")
+
+
+async def test_a_tie_fences_nobody_and_an_equal_comparison_lifts_a_fence(tmp_path):
+    async with three_members(tmp_path, OLD) as members:
+        await members.deploy("n3", DEARER)
+        await members.lead("n1")
+        await members["n2"].barrier()
+        await members.stop("n2")
+        await members["n1"].propose(OLD.pay(10))
+        assert (await members["n1"].verify()).diverged == ("n1", "n3")
+        assert await members["n3"].query(OLD.show()) == ([], 11)
+        await members.start("n2", OLD)
+        await members["n2"].barrier()
+        await members["n1"].verify()
+        await require_fenced(members, "n3")
+
+        await members.deploy("n3", hotel(fee=-1))
+        await members["n1"].propose(OLD.pay(10))
+        assert (await members["n1"].verify()).diverged == ()
+        assert await members["n3"].query(OLD.show()) == ([], 20)
+
+
+async def test_a_member_whose_replay_differs_takes_the_leaders_state(tmp_path):
+    async with three_members(tmp_path, OLD) as members:
+        await make_past(members["n1"])
+        for name in ("n2", "n3"):
+            await members[name].barrier()
+        await members.deploy("n3", FIXED, directory="crashed")
+        assert await members["n3"].read(lambda hotel: hotel.show(), consistency="stale") == PAST
+        await members["n3"].propose(OLD.pay(1))
+        assert (await members["n1"].verify()).diverged == ()
+
+        for name in ("n1", "n2", "n3"):
+            await members[name].barrier()
+        for name in ("n3", "n2", "n1"):
+            await members.stop(name)
+            lose_closing_snapshot(members.configs[name])
+
+        async def is_refused(name):
+            with pytest.raises(trio_raft.StateMachineError, match="would change what was acknowledged"):
+                async with trio_raft.open_node(members.configs[name], DEARER()):
+                    await trio.sleep_forever()
+
+        async with trio.open_nursery() as nursery:
+            for name in ("n1", "n2"):
+                nursery.start_soon(is_refused, name)
+
+
+class Wordy(OLD):
+    @trio_raft.command
+    def book(self, guest: str, arrive: int, leave: int) -> int:
+        return 100 + super().book(guest, arrive, leave)
+
+
+async def test_other_results_of_an_equal_state_are_only_a_notice(tmp_path):
+    async with three_members(tmp_path, OLD) as members:
+        await members.deploy("n3", Wordy)
+        await members["n3"].barrier()
+        await make_past(members["n1"])
+        assert "states were equal" in (await members.until("outcomes_differ", "n3", degrades=False)).text
+        assert await members["n3"].query(OLD.show()) == PAST

@@ -1,0 +1,244 @@
+"""What a lone node has acknowledged stays true through a restart, also with other code (V2)."""
+
+import dataclasses
+import logging
+import threading
+import uuid
+
+import attrs
+import pytest
+import trio
+
+import trio_raft
+from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, lose_closing_snapshot, make_past
+from trio_raft._server.machine import record
+
+
+async def shown(config, code, **settings):
+    async with trio_raft.open_node(attrs.evolve(config, **settings), code()) as node:
+        return await node.query(code.show())
+
+
+async def refusal(config, code):
+    with pytest.raises(trio_raft.StateMachineError) as caught:
+        async with trio_raft.open_node(config, code()):
+            pytest.fail("the block has begun")
+    return caught.value
+
+
+@pytest.fixture
+async def past(one_node):
+    async with one_node(OLD()) as node:
+        await make_past(node)
+
+
+@pytest.mark.parametrize("code", [FIXED, DEARER, hotel(gap=0, runs_in_thread=True)])
+async def test_after_an_orderly_close_new_code_runs_no_old_command(config, past, code):
+    assert await shown(config, code) == PAST
+    assert await shown(config, code) == PAST
+
+
+async def test_a_close_compacts_nothing_and_keeps_sessions(config, one_node):
+    config = attrs.evolve(config, snapshots=trio_raft.Snapshots(trailing_entries=0))
+    async with trio_raft.open_node(config, OLD()) as node, node.session() as session:
+        key = await session.new_key()
+        assert await session.propose(OLD.book("Ann", 1, 3), key=key) == 1
+        for _ in range(2):
+            await session.propose(OLD.pay(1))
+    async with trio_raft.open_node(config, OLD()) as node:
+        await node.barrier()
+        first = await anext(aiter(node.changes(after=0)))
+        assert first.command == OLD.book("Ann", 1, 3)
+        assert not list(config.data_directory.glob("snapshot*"))
+
+
+@pytest.mark.parametrize("in_thread", [False, True])
+@pytest.mark.parametrize(
+    ("change", "finding"),
+    [({"gap": 0}, "Hotel.stays is not what it was, and entry 3 has another outcome"), ({"fee": 1}, "Hotel.income is")],
+)
+async def test_after_a_crash_a_changed_past_is_refused(config, past, change, finding, in_thread):
+    lose_closing_snapshot(config)
+    for _ in range(2):
+        text = str(await refusal(config, hotel(**change, runs_in_thread=in_thread)))
+        assert "entries 1 to 5" in text
+        assert finding in text
+        assert "earlier code" in text
+        assert "accept_replay=5" in text
+    assert await shown(config, OLD) == PAST
+
+
+async def test_an_accepted_replay_is_the_past_from_then_on(config, past):
+    lose_closing_snapshot(config)
+    index = (await refusal(config, FIXED)).index
+    assert await shown(config, FIXED, accept_replay=index) == (["Ann", "Bob"], 10)
+    lose_closing_snapshot(config)
+    assert await shown(config, FIXED) == (["Ann", "Bob"], 10)
+    lose_closing_snapshot(config)
+    await refusal(attrs.evolve(config, accept_replay=index), OLD)
+
+
+async def test_a_replay_begins_at_a_snapshot(config, one_node):
+    async with one_node(OLD()) as node:
+        await make_past(node)
+        index = (await node.snapshot()).position.index
+        await node.propose(OLD.pay(1))
+    lose_closing_snapshot(config)
+    assert f"entries {index + 1} to" in str(await refusal(config, DEARER))
+    assert await shown(config, FIXED) == (["Ann", "Cat"], 11)
+
+
+@pytest.mark.parametrize("has_digests", [True, False], ids=["state", "outcomes"])
+async def test_the_record_is_kept_without_a_close(config, monkeypatch, has_digests):
+    monkeypatch.setattr(record, "RECORD_SECONDS", 0.01)
+    if not has_digests:
+        monkeypatch.setattr(record.Recorder, "run_digests", lambda _: trio.Event().wait())
+    stored = []
+    store = record.Recorder._store
+    monkeypatch.setattr(record.Recorder, "_store", lambda *all: (store(*all), stored.append(all[1][:2])))
+    with trio.CancelScope() as crash:
+        async with trio_raft.open_node(config, OLD()) as node:
+            await make_past(node)
+            while not {(0, node.last_applied), (int(has_digests), node.last_applied)} <= set(stored):  # noqa: ASYNC110
+                await trio.sleep(0.01)
+            crash.cancel()
+            await trio.lowlevel.checkpoint()
+    assert not list(config.data_directory.glob("closing*"))
+    assert "entry 3 has another outcome" in str(await refusal(config, FIXED))
+    if has_digests:
+        await refusal(config, DEARER)
+
+
+async def test_a_command_that_is_not_deterministic_is_found(config, one_node):
+    @dataclasses.dataclass
+    class Order:
+        id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)
+
+    class Shop(trio_raft.Replicated):
+        orders: list[Order] = []
+
+        @trio_raft.command
+        def place(self) -> None:
+            self.orders.append(Order())
+
+        @trio_raft.query
+        def show(self) -> list[Order]:
+            return self.orders
+
+    async with one_node(Shop()) as node:
+        await node.propose(Shop.place())
+        orders = await node.query(Shop.show())
+    assert await shown(config, Shop) == orders
+    lose_closing_snapshot(config)
+    assert "Shop.orders" in str(await refusal(config, Shop))
+
+
+class Counting(hotel(gap=0)):
+    payments: int = 0
+
+    @trio_raft.command
+    def pay(self, amount: int) -> None:
+        self.income += amount
+        self.payments += 1
+
+
+async def test_the_way_back_passes_over_snapshots_that_the_old_class_cannot_read(config, one_node, caplog):
+    async with one_node(OLD()) as node:
+        await make_past(node)
+    # From here on, only a snapshot has the past.
+    assert await shown(config, FIXED) == PAST
+    for _ in range(3):
+        async with one_node(Counting()) as node:
+            await node.propose(Counting.pay(1))
+    with caplog.at_level(logging.WARNING):
+        assert await shown(config, FIXED) == (["Ann", "Cat"], 13)
+    assert "skips the snapshot of its close" in caplog.text
+
+
+async def test_a_new_attribute_changes_no_past(config, one_node):
+    async with one_node(FIXED()) as node:
+        await make_past(node)
+    lose_closing_snapshot(config)
+    assert await shown(config, Counting) == (["Ann", "Bob"], 10)
+
+
+@pytest.mark.parametrize("name", ["closing-1.notes", "replay.notes"])
+async def test_damaged_notes_stop_no_start(config, past, name):
+    path = config.data_directory / name
+    path.write_bytes(path.read_bytes()[:9] + b"damaged" + path.read_bytes()[16:])
+    assert await shown(config, OLD) == PAST
+
+
+async def test_a_snapshot_that_takes_too_long_is_left_out(config, caplog):
+    may_go_on = threading.Event()
+
+    class Slow(trio_raft.StateMachine[int, None]):
+        guards_state = True
+        total = 0
+
+        def apply(self, entry):
+            self.total += entry.command
+
+        def snapshot(self):
+            may_go_on.wait()
+            yield b"0"
+
+        def restore(self, state):
+            pytest.fail("there is no snapshot")
+
+        def state_digest(self):
+            return self.total
+
+    config = attrs.evolve(config, timeouts=trio_raft.Timeouts(close_timeout=0.2))
+    async with trio_raft.open_node(config, Slow()) as node:
+        await node.propose(3)
+    may_go_on.set()
+    assert "Raise timeouts.close_timeout" in caplog.text
+    assert not list(config.data_directory.glob("closing*"))
+
+
+def adding(factor, **body):
+    class Total(trio_raft.StateMachine[int, None]):
+        total = 0
+
+        def apply(self, entry):
+            self.total += factor * entry.command
+
+        def snapshot(self):
+            return [b"%d" % self.total]
+
+        def restore(self, state):
+            self.total = int(b"".join(state))
+
+        def state_digest(self):
+            return self.total
+
+        def query(self, _: None) -> int:
+            return self.total
+
+        show = staticmethod(lambda: None)
+
+    return type("Total", (Total,), body)
+
+
+@pytest.mark.parametrize(("guards_state", "total"), [(False, 6), (True, 3)])
+async def test_a_machine_written_by_hand_chooses_the_guard(config, one_node, guards_state, total):
+    async with one_node(adding(1, guards_state=guards_state)()) as node:
+        await node.propose(3)
+    doubling = adding(2, guards_state=guards_state)
+    assert await shown(config, doubling) == total
+    assert any(config.data_directory.glob("replay*")) == guards_state
+    if guards_state:
+        lose_closing_snapshot(config)
+        assert "the state is not what it was" in str(await refusal(config, doubling))
+
+
+async def test_the_guard_needs_a_digest(config):
+    class Blind(trio_raft.StateMachine[int, None]):
+        guards_state = True
+
+        def apply(self, entry):
+            pass
+
+    with pytest.raises(trio_raft.ConfigurationError, match="must define state_digest"):
+        await shown(config, Blind)
