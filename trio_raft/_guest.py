@@ -33,6 +33,7 @@ from trio_raft._server.machine.host import ExtraTask, MachineHost, Propose, chec
 from trio_raft._server.machine.lifetime import defines_check, defines_digest, migrate, next_expiry_of
 from trio_raft._types.entry import SLEW, seconds_of
 from trio_raft._values import classes
+from trio_raft._values.digest_parts import StateInParts
 from trio_raft._values.hints import Hint, Resolver
 from trio_raft.abc import StateMachine
 
@@ -52,6 +53,7 @@ __all__ = [
     "MachineHost",
     "MachineKind",
     "Propose",
+    "StateInParts",
     "declarations",
     "latest_state_version",
     "seconds_of",

@@ -12,6 +12,7 @@ import trio
 import trio_raft
 from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, lose_closing_snapshot, make_past
 from trio_raft._server.machine import record
+from trio_raft.store import StoreMachine, use_store
 
 
 async def shown(config, code, **settings):
@@ -242,3 +243,17 @@ async def test_the_guard_needs_a_digest(config):
 
     with pytest.raises(trio_raft.ConfigurationError, match="must define state_digest"):
         await shown(config, Blind)
+
+
+async def test_a_class_beside_the_store_is_guarded_too(config):
+    async def shown_beside(code):
+        async with trio_raft.open_node(config, StoreMachine(code())) as node, use_store(node) as store:
+            return await store.query(code.show()), (await store.get("key")).value
+
+    async with trio_raft.open_node(config, StoreMachine(OLD())) as node, use_store(node) as store:
+        await make_past(store)
+        await store.put("key", "value")
+    assert await shown_beside(FIXED) == (PAST, "value")
+    lose_closing_snapshot(config)
+    assert "Hotel.income" in str(await refusal(config, lambda: StoreMachine(DEARER())))
+    assert await shown_beside(OLD) == (PAST, "value")

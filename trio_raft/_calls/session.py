@@ -22,6 +22,7 @@ from trio_raft._calls.method_results import is_large
 from trio_raft._calls.session_table import MOST_IN_FLIGHT, encode_lifetime
 from trio_raft._calls.tickets import ADMITTED_AT_ONCE, Ticket
 from trio_raft._errors import (
+    MemberFenced,
     NoLeader,
     OutcomeUnknown,
     ProposalDropped,
@@ -410,7 +411,7 @@ class Session(Generic[CommandT, ResultT]):
             self._give_up_if_late(call.began, error)
             return
         # The earlier copy may still arrive, also if ``check`` has refused this one.
-        may_pass = isinstance(error, NoLeader | ProposalDropped | StorageFull)
+        may_pass = isinstance(error, NoLeader | ProposalDropped | StorageFull) and not isinstance(error, MemberFenced)
         if not may_pass or self._clock.now() >= call.began + self._lifetime:
             raise call.lost from error
 

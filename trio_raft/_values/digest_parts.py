@@ -24,7 +24,7 @@ import attrs
 
 from trio_raft._values.classes import are_alike, is_record
 from trio_raft._values.defaults import constant_defaults
-from trio_raft._values.digest import Hasher, record_parts, require_depth
+from trio_raft._values.digest import Hasher, digest_of, record_parts, require_depth
 
 K = TypeVar("K")
 
@@ -44,7 +44,7 @@ class Part(NamedTuple):
     is_optional: bool
     """May an equal state lack it?"""
     attribute: str = ""
-    """To which it belongs.  Empty if that is not known."""
+    """To which it belongs.  Empty if there is none, or if that is not known."""
 
 
 Parts = Mapping[bytes, Part]
@@ -59,6 +59,8 @@ class StateInParts:
     """The names of some attributes."""
     rivals: Mapping[type, Collection[str]]
     """For a class, the names of those that share a union with it."""
+    beside: object = None
+    """What else the machine has, for one plain hash."""
 
 
 def parts_of(state: StateInParts) -> Generator[None, None, Parts]:
@@ -67,7 +69,10 @@ def parts_of(state: StateInParts) -> Generator[None, None, Parts]:
     columns = [_Column(name, name, is_default=name in state.at_default) for name in state.attributes]
     for column, value in zip(columns, state.attributes.values(), strict=True):
         yield from walker.walk(value, b"", column, 0)
-    return dict(_Summary(state.rivals, walker.kinds).parts(columns))
+    parts = dict(_Summary(state.rivals, walker.kinds).parts(columns))
+    if state.beside is not None:
+        parts[b"beside"] = Part((yield from digest_of(state.beside))[:6], is_optional=False)
+    return parts
 
 
 def packed(parts: Parts) -> bytes:

@@ -76,7 +76,7 @@ class ReplayCheck:
             return None
         if digest.parts:
             names = changed_attributes(recorded.digest.parts, digest.parts)
-            what = ", ".join(f"{server.versions.code.name}.{name}" for name in names)
+            what = ", ".join(f"{server.versions.code.name}.{name}" if name else "the state" for name in names)
         else:
             what = "" if digest.hash == recorded.digest.hash else "the state"
         return what and f"after entry {recorded.position.index}, {what} is not what it was"

@@ -40,6 +40,7 @@ class _Header(NamedTuple):
     """``MachineHost.code_key``."""
     state_version: int
     version_in_force: int
+    guest_version: int
     time: LogTime
     has_sessions: bool
 
@@ -95,6 +96,7 @@ class ClosingSnapshots:
             meta_at(self._server, self._server.host.machine, position.index),
             state_version=header.state_version,
             version_in_force=header.version_in_force,
+            guest_version=header.guest_version,
             time=header.time,
             has_sessions=header.has_sessions,
         )
@@ -126,7 +128,7 @@ class ClosingSnapshots:
         capture = partial(capture_pieces, server, server.host.machine)
         pieces = capture() if thread is None else await thread.run("snapshot", capture)
         code = server.host.code_key()
-        versions = meta.state_version, meta.version_in_force
+        versions = meta.state_version, meta.version_in_force, meta.guest_version
         header = _Header(index, meta.position.term, code, *versions, meta.time, meta.has_sessions)
         notes: list[object] = [header]
         while step := await run_blocking(Worker.SNAPSHOT, next_step, pieces, server.environment.clock.stopwatch):

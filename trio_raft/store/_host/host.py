@@ -105,6 +105,12 @@ class StoreWithOwnHost(StoreHost):
         self._own = store._guest.host
         # Without snapshots of the own machine, the store still restores those from before it had that machine.
         self.restores_only = not store._guest.has_snapshots
+        self.has_digest_of_all_versions = self._own.has_digest_of_all_versions
+
+    @property
+    def guards_state(self) -> bool:
+        """Then also that of the store, because they share a log."""
+        return self._own.guards_state and self._with_own._guest.has_digest
 
     @property
     def machines(self) -> list[StateMachine[Any, Any]]:
@@ -131,6 +137,12 @@ class StoreWithOwnHost(StoreHost):
 
     def switch_version(self, entry: Committed[None]) -> None:
         self._with_own.switch_guest(entry)
+
+    def code_key(self) -> int:
+        return self._own.code_key()
+
+    def capture_for_digest(self) -> object:
+        return self._with_own.digest_in_parts() if self.has_digest_of_all_versions else super().capture_for_digest()
 
     def guest_version(self) -> int:
         return self._with_own.guest_version

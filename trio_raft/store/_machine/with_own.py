@@ -7,13 +7,13 @@ can begin from such a snapshot: all its commands are in the log after it.
 
 from collections.abc import Hashable, Iterable, Iterator
 from itertools import chain, groupby, takewhile
-from typing import Any
+from typing import Any, cast
 
 import attrs
 import msgpack
 
 from trio_raft import Committed, ConfigurationError, Figure, IncompatibleVersion, NotYet, SavedState
-from trio_raft._guest import Guest, HasGuest, with_log_text
+from trio_raft._guest import Guest, HasGuest, StateInParts, with_log_text
 from trio_raft.store._format.commands_v1 import Result
 from trio_raft.store._format.own import LocalQuery, OwnMachineCommand, OwnMachineQuery
 from trio_raft.store._machine.apply import PlainStore
@@ -131,6 +131,11 @@ class StoreWithOwn(PlainStore, HasGuest):
         if self._has_begun and self._guest.has_digest:
             return super().state_digest(), self.own.state_digest()
         return super().state_digest(), None
+
+    def digest_in_parts(self) -> StateInParts:
+        """``state_digest`` for an own machine that has such a digest."""
+        own = self._guest.host.capture_for_digest() if self._has_begun else StateInParts({}, (), {})
+        return attrs.evolve(cast("StateInParts", own), beside=super().state_digest())
 
     def snapshot(self) -> Iterator[bytes]:
         if not self._has_begun:
