@@ -186,6 +186,7 @@ def test_check_machine_names_the_missing_guard():
 async def test_a_member_without_the_guard_waits_until_it_has_it(raft_cluster):
     async with raft_cluster(Old) as cluster:
         await (await cluster.wait_leader()).propose(Old.add("before"))
+        cluster.expect_divergence()
         upgraded = next(name for name, node in cluster.nodes.items() if node is not cluster.leader)
         await cluster.deploy(Unguarded, upgraded)
         await (await cluster.wait_leader()).propose(Old.add("during"))
@@ -221,3 +222,23 @@ async def test_a_rebuild_without_the_guard_stops_and_names_it(one_node, config, 
             await trio.sleep_forever()
     async with one_node(Guarded(path)) as node:
         assert await node.query(Old.titles()) == ["first", "before"]
+
+
+async def test_a_lone_node_switches_before_its_first_new_command(one_node, config, path):
+    async with one_node(Old(path)) as node:
+        await node.propose(Old.add("before"))
+    async with trio_raft.open_node(config, Unguarded(path)) as node:
+        await node.propose(Unguarded.add("after"))
+        assert await node.query(Old.titles()) == ["first", "before", "after"]
+
+
+@pytest.mark.slow
+async def test_members_that_all_start_with_the_new_class_switch_before_its_first_command(raft_cluster):
+    async with raft_cluster(Old) as cluster:
+        await (await cluster.wait_leader()).propose(Old.add("before"))
+        await trio.sleep(1)  # All have applied it.
+        await cluster.kill(*cluster.ids)
+        await cluster.deploy(Unguarded)
+        await cluster.start(*cluster.ids)
+        await cluster.nodes["n1"].propose(Unguarded.add("after"))
+        assert await cluster.nodes["n1"].query(Old.titles()) == ["first", "before", "after"]

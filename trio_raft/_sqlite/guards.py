@@ -14,6 +14,7 @@ import re
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple, cast
 
 from trio_raft._calls.versions import FIRST_VERSION
@@ -56,15 +57,15 @@ def need_of(db: WriteConnection, entry: Committed[Any], rejection: Exception) ->
         error, sql = db.mistake
         # If further statements have run in its handler, the method may have failed for a reason of its own.
         causes = linked if sql is db.sql else _linked(rejection, with_context=False)
-        if error in causes and not _is_sent(sql, vars(entry.command)):
-            return Need(str(error), lambda other: _can_prepare(other, sql))
+        if error in causes and not _is_sent(sql, entry.command.__dict__):
+            return Need(str(error), partial(_can_prepare, sql))
     keys = [_literal_key(error) for error in linked if isinstance(error, LookupError)]
     key = next(filter(None, keys), "")
     if not key:
         return None
     names = [name for (name,) in db.run("select name from sqlite_master where type in ('table', 'view')")]
     lacking = [name for name in names if not _has_column(db, name, key)]
-    return Need(f"no such column: {key}", lambda other: any(_has_column(other, name, key) for name in lacking))
+    return Need(f"no such column: {key}", partial(_any_has_column, lacking, key))
 
 
 def version_with(need: Need, empty: Connection, scripts: Sequence[str], version: int) -> int | None:
@@ -102,7 +103,7 @@ def _is_sent(sql: str, value: object) -> bool:
     return isinstance(value, list | tuple) and any(_is_sent(sql, each) for each in cast("Sequence[object]", value))
 
 
-def _can_prepare(db: Connection, sql: str) -> bool:
+def _can_prepare(sql: str, db: Connection) -> bool:
     try:
         db.prepare(sql)
     except sqlite3.Error:
@@ -120,6 +121,10 @@ def _literal_key(error: LookupError) -> str:
     before = [each for each in dis.get_instructions(place.tb_frame.f_code) if each.offset < place.tb_lasti]
     is_literal = bool(before) and before[-1].opname == "LOAD_CONST" and isinstance(before[-1].argval, str)
     return str(before[-1].argval) if is_literal else ""
+
+
+def _any_has_column(tables: list[str], column: str, db: Connection) -> bool:
+    return any(_has_column(db, table, column) for table in tables)
 
 
 def _has_column(db: Connection, table: str, column: str) -> bool:
