@@ -242,3 +242,4 @@ async def test_members_that_all_start_with_the_new_class_switch_before_its_first
         await cluster.start(*cluster.ids)
         await cluster.nodes["n1"].propose(Unguarded.add("after"))
         assert await cluster.nodes["n1"].query(Old.titles()) == ["first", "before", "after"]
+        await cluster.deploy(Guarded)  # The simulator ends with a replay of all entries.

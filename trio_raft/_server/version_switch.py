@@ -8,6 +8,7 @@ answer now.  A member of an earlier release announces the first version.
     has these answers                           appends the switch
     and its members know the second format      does the same, with that format in the switch
     knows of no committed entry                 holds commands back until all have answered, or for heartbeat_timeout
+    has a later class that prefers its switch   does the same
     has a machine that needs the first switch   holds commands back until all have answered, however long that takes
     has applied a switch                        appends the record that the machine's host may have of it
 

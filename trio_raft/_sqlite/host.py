@@ -41,6 +41,8 @@ class DatabaseHost(ClassHost):
     """A transaction costs more than a command."""
     needs_snapshot_after_switch = False
     """No release that passes over a switch has a database.  And the hash of the migrations must be checked first."""
+    prefers_switch_first = True
+    """After a deploy that has stopped all members, a command without its guard would otherwise halt them all."""
     knows_second_format = True
     notes_changes = True
 

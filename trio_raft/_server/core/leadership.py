@@ -147,7 +147,7 @@ class Leadership:
     transfer_lot: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot)
     """Where the task for transfers waits for the next one."""
     awaits_versions: bool = False
-    """Do commands wait, because a new cluster may be about to switch its version (``version_switch.py``)?"""
+    """Do commands wait, because the cluster may be about to switch its version (``version_switch.py``)?"""
     needs_switch: bool = False
     """Do they wait for that switch however long it takes, because the machine is of no use before it?"""
     needs_lease: bool = False

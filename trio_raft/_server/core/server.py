@@ -301,7 +301,9 @@ class Server:
     def _begin_leadership(self, term: Term) -> None:
         pace = Pace(self.environment.clock, self.config, PERIOD_OF_LOG)
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
-        leadership.awaits_versions = not self.state.commit_index and self.versions.code.announced > FIRST_VERSION
+        may_switch = self.versions.code.announced > FIRST_VERSION
+        is_ahead = self.host.prefers_switch_first and self.versions.code.announced > self.versions.newest
+        leadership.awaits_versions = is_ahead or (may_switch and not self.state.commit_index)
         leadership.needs_switch = self.needs_first_switch()
         self.logs_agree = {}
         self.counts.leader_changes += 1

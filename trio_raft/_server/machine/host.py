@@ -147,6 +147,8 @@ class MachineHost:
 
     needs_snapshot_after_switch = True
     """If it has migrated: an earlier release passes over the switch, and only a snapshot keeps it from starting."""
+    prefers_switch_first = False
+    """Shall a new leader with a later version hold commands back for a moment, in case all members have that one?"""
     knows_second_format = False
     """Shall the leader put that format into a switch, once all members know it?"""
 
