@@ -116,6 +116,11 @@ async def serve(config: trio_raft.Config, state: type[Numbers | Records]) -> Non
                 case "verify":
                     verification = await node.verify()
                     return {"diverged": verification.diverged, "missing": verification.missing}
+                case "close":
+                    began = time.perf_counter()
+                    await node.aclose()
+                    seconds = time.perf_counter() - began
+                    return {"seconds": seconds, "has_snapshot": any(config.data_directory.glob("closing-*"))}
                 case "catch up":
                     await node.wait_applied(request["index"])
                     keys = await node.read(lambda machine: len(machine.entries), consistency="stale")

@@ -88,6 +88,7 @@ MEASURES = {
         columns=replicated.COLUMNS,
         systems=(SUBJECT, replicated.PYSYNCOBJ),
         loads=replicated.LOADS,
+        takes_baseline=True,
         rounds=3,
         seconds=1.0,
     ),

@@ -12,8 +12,8 @@ import trio
 
 from . import replicated_size
 from .interleaving import Plan, Results, Turn, one_round, warm_up
-from .store import callers_in_words
-from .systems import BENCHMARKS, PEERS, SUBJECT, System
+from .store import LEAST_OF_BASELINE, callers_in_words
+from .systems import BASELINE, BENCHMARKS, PEERS, SUBJECT, System
 from .tables import Row, at_least, by_round, side_by_side, spread, yes_or_no
 from .writes import measure_request
 
@@ -80,13 +80,22 @@ async def measure(plan: Plan, results: Results) -> None:
     loads = plan.loads or LOADS
     for number in range(plan.rounds):
         if SUBJECT in plan.systems and "hand-written" in loads:
-            await one_round(attrs.evolve(plan, systems=[METHODS]), number, results, partial(_measure_pairs, plan))
+            pairs = partial(_measure_pairs, plan, _beside_methods(plan))
+            await one_round(attrs.evolve(plan, systems=[METHODS]), number, results, pairs)
         if "pysyncobj" in loads:
             await one_round(attrs.evolve(plan, systems=_peers(plan)), number, results, partial(_measure_peer, plan))
         for state in STATES:
             if SUBJECT in plan.systems and state in loads:
                 large = attrs.evolve(plan, systems=[_node(SUBJECT.name, "replicated_size_node.py", state)])
                 await one_round(large, number, results, partial(replicated_size.measure_turn, plan, state))
+
+
+def _beside_methods(plan: Plan) -> System:
+    """The class on a baseline's package, or else the hand-written machine."""
+    for system in plan.systems:
+        if system.name == BASELINE:
+            return attrs.evolve(system, program=(*system.python, *METHODS.program[1:]))
+    return HAND_WRITTEN
 
 
 def _peers(plan: Plan) -> list[System]:
@@ -97,11 +106,11 @@ def _peers(plan: Plan) -> list[System]:
     return systems
 
 
-async def _measure_pairs(plan: Plan, turn: Turn) -> None:
+async def _measure_pairs(plan: Plan, other: System, turn: Turn) -> None:
     """Both clusters keep running, because they differ by less than the machine drifts. The order alternates."""
     with TemporaryDirectory(dir=plan.directory) as directory:
-        async with HAND_WRITTEN.start(Path(directory), len(turn.cluster.servers)) as cluster:
-            sides = [turn, attrs.evolve(turn, system=HAND_WRITTEN, cluster=cluster, leader=await cluster.leader())]
+        async with other.start(Path(directory), len(turn.cluster.servers)) as cluster:
+            sides = [turn, attrs.evolve(turn, system=other, cluster=cluster, leader=await cluster.leader())]
             for side in sides:
                 await warm_up(side.cluster, side.leader, seconds=plan.seconds, command_bytes=plan.command_bytes)
             for callers in CALLERS:
@@ -148,7 +157,7 @@ def _ratios(rows: Sequence[Row], *, goal: float) -> list[Row]:
         for peer in peers or [None]:
             names: Row = {"what": f"{what}, plain Python" if system == PLAIN.name else what, "beside": peer}
             figures = side_by_side(rates(system=system, what=what), rates(system=peer, what=what))
-            table.append(at_least(goal, {**names, **figures}))
+            table.append(at_least(LEAST_OF_BASELINE if peer == BASELINE else goal, {**names, **figures}))
     return table
 
 

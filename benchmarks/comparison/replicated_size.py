@@ -69,6 +69,7 @@ async def measure_turn(plan: Plan, state: str, turn: Turn) -> None:
         async with _event(members, "wiped follower"):
             await _restart(members, follower, is_wiped=True)
         await _compare(members)
+        await _close(members, follower)
         members.record(f"in all: {ELECTIONS}", await members.term() - term)
 
 
@@ -103,6 +104,12 @@ async def _compare(members: _Members) -> None:
     found = await members.ask(members.turn.leader, "verify")
     if found["diverged"] or found["missing"]:
         raise BenchmarkFailed(f"the states are not known to be equal: {found}")
+
+
+async def _close(members: _Members, server: str) -> None:
+    """An orderly close takes a snapshot if that fits into ``close_timeout``."""
+    found = await members.ask(server, "close")
+    members.record(f"close {'with' if found['has_snapshot'] else 'without'} a snapshot: seconds", found["seconds"])
 
 
 async def _restart(members: _Members, server: str, *, is_wiped: bool) -> None:

@@ -49,6 +49,10 @@ EQUAL = {
         state("", "dict[str, int]", "dict(b=2, a=1)"),
     ),
     "the order of a set": (state("", "set[int]", "{0, 8, 16}"), state("", "set[int]", "{16, 8, 0}")),
+    "that with two classes": tuple(
+        state(A + B + f"A.__hash__ = lambda _: {first}\nB.__hash__ = lambda _: 1\n", "set[A | B]", "{A(1), B(2)}")
+        for first in (0, 2)
+    ),
     "a new attribute": (state(A, "A", "A(1)"), state(A, "A", "A(1)", "y: A = A(5)")),
     "a new field": (state(A, "list[A]", "[A(1)]"), state(GROWN, "list[A]", "[A(1)]")),
     "a new field in a set": (state(A, "set[A]", "{A(1), A(2)}"), state(GROWN, "set[A]", "{A(1), A(2)}")),

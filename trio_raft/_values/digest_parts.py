@@ -16,9 +16,12 @@ House rule: members compare these hashes, so any change to them needs a new ``RU
 
 import enum
 import struct
+from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
+from functools import partial
 from hashlib import blake2b
 from typing import Any, NamedTuple, TypeVar
+from zlib import crc32
 
 import attrs
 
@@ -34,7 +37,11 @@ RULES = "p1"
 MOST_MEMBERS = 64
 """Of an enum whose names count."""
 
-_LONGEST_PLACE = 64
+_NO_DEFAULT = object()
+
+_PLAIN = frozenset({str, int, bytes})
+
+_LEAVES = Hasher(omits_defaults=False)
 
 _PACKED = struct.Struct("6s6s?")
 
@@ -68,7 +75,7 @@ def parts_of(state: StateInParts) -> Generator[None, None, Parts]:
     walker = _Walker()
     columns = [_Column(name, name, is_default=name in state.at_default) for name in state.attributes]
     for column, value in zip(columns, state.attributes.values(), strict=True):
-        yield from walker.walk(value, b"", column, 0)
+        yield from walker.walk(value, 0, column, 0)
     parts = dict(_Summary(state.rivals, walker.kinds).parts(columns))
     if state.beside is not None:
         parts[b"beside"] = Part((yield from digest_of(state.beside))[:6], is_optional=False)
@@ -117,6 +124,8 @@ class _Column:
     attribute: str
     is_default: bool = True
     """Are they all?"""
+    default: object = _NO_DEFAULT
+    """Of a field."""
     total: int = 0
     exact_keys: int | None = None
     """Of the sets and dicts whose keys have records, because a record is no part of a place."""
@@ -137,85 +146,81 @@ class _Kind:
 
 
 class _Walker:
+    """A *place* is the CRC-32 of the path to a value."""
+
     def __init__(self) -> None:
         self._hasher = Hasher(omits_defaults=False)
         self.kinds: set[type] = set()
         """The records and enums that the state has."""
 
-    def walk(self, value: Any, place: bytes, column: _Column, depth: int) -> Generator[None, None, None]:
+    def walk(self, value: Any, place: int, column: _Column, depth: int) -> Generator[None, None, None]:
         if self._add_leaf(value, place, column):
             return
         require_depth(depth)
-        if len(place) > _LONGEST_PLACE:
-            place = _hash(place)
-        if is_record(value.__class__):
+        if value.__class__ in self.kinds or is_record(value.__class__):
             yield from self._walk_record(value, place, column, depth + 1)
         elif self._hasher.is_opaque(value):
-            column.total += _number(place + (yield from Hasher(omits_defaults=True).of(value, depth)))
+            column.total += _term((yield from Hasher(omits_defaults=True).of(value, depth)), place)
         else:
             yield from self._walk_collection(value, place, column, depth + 1)
 
-    def _add_leaf(self, value: Any, place: bytes, column: _Column) -> bool:
+    def _add_leaf(self, value: Any, place: int, column: _Column) -> bool:
         """False if the value has parts."""
-        data = self._leaf(value)
-        if data is None:
+        if value.__class__.__class__ is not type and isinstance(value, enum.Enum):  # The first test is quicker.
+            self._kind_of(value, column).places += _term(b"m", place)
+            data = _stored_form(value)
+        elif (found := self._hasher.leaf(value)) is None:
             return False
-        column.total += int.from_bytes(blake2b(place + data, digest_size=16).digest())
-        if isinstance(value, enum.Enum):
-            self._kind_of(value, column).places += _number(place)
+        else:
+            data = found
+        column.total += crc32(data, place) ** 2
         return True
 
-    def _leaf(self, value: Any) -> bytes | None:
-        """An enum is stored by its value, so its names may change."""
-        if isinstance(value, enum.Enum):
-            return self._hasher.leaf(value.value) or self._hasher.leaf(value.name)
-        return self._hasher.leaf(value)
-
-    def _walk_record(self, record: Any, place: bytes, column: _Column, depth: int) -> Generator[None, None, None]:
-        kind = self._kind_of(record, column)
-        number = _number(place + b"r")
-        column.total += number
-        kind.places += number
+    def _walk_record(self, record: Any, place: int, column: _Column, depth: int) -> Generator[None, None, None]:
+        kind = column.kinds.get(record.__class__) or self._kind_of(record, column)
+        term = _term(b"r", place)
+        column.total += term
+        kind.places += term
         values = kind.values_of(record)
         for field, value in zip(kind.fields, values, strict=False):
             if field.is_default:
-                field.is_default = _is_default(record.__class__, field.name, value)
+                field.is_default = are_alike(value, field.default)
             if not self._add_leaf(value, place, field):
-                yield from self.walk(value, place + b"." + field.name.encode() + b";", field, depth)
+                yield from self.walk(value, crc32(b".%s;" % field.name.encode(), place), field, depth)
         rest = values[len(kind.fields) :]
         if kind.rest is not None and any(rest):
             kind.rest.is_default = False
-            yield from self.walk(rest, place + b"+", kind.rest, depth)
+            yield from self.walk(rest, crc32(b"+", place), kind.rest, depth)
 
-    def _walk_collection(self, value: Any, place: bytes, column: _Column, depth: int) -> Generator[None, None, None]:
+    def _walk_collection(self, value: Any, place: int, column: _Column, depth: int) -> Generator[None, None, None]:
         hasher = self._hasher
         layout = hasher.layout_of(value)
-        column.total += _number(place + layout.label)
+        column.total += _term(layout.label, place)
         has_records = False
         for number, item in enumerate(layout.parts(value)):
             if layout.is_ordered:
-                inner = b"%s@%x;" % (place, number)
+                inner = crc32(b"@%x;" % number, place)
             else:
                 key, item = item  # noqa: PLW2901
                 kinds: list[type] = []
-                inner = place + self._key(key, kinds)
+                inner = crc32(self._key(key, kinds), place)
                 if kinds:
                     has_records |= any(map(is_record, kinds))
-                    yield from self.walk(key, inner + b"k", column, depth)
+                    yield from self.walk(key, crc32(b"k", inner), column, depth)
             if not self._add_leaf(item, inner, column):
                 yield from self.walk(item, inner, column, depth)
             if hasher.is_pause_due():
                 yield
         if has_records:
-            column.exact_keys = (column.exact_keys or 0) + _number(place + (yield from hasher.of(value, depth)))
+            column.exact_keys = (column.exact_keys or 0) + _term((yield from hasher.of(value, depth)), place)
 
     def _key(self, key: Any, kinds: list[type]) -> bytes:
         """Without the records, whose fields may change.  Appends their classes, and those of enums."""
-        if isinstance(key, enum.Enum) or is_record(key.__class__):
+        if key.__class__ not in _PLAIN and (isinstance(key, enum.Enum) or is_record(key.__class__)):
             kinds.append(key.__class__)
-        data = self._leaf(key)
-        if data is not None or is_record(key.__class__):
-            return data or b"r"
+            return _stored_form(key) if isinstance(key, enum.Enum) else b"r"
+        if (data := self._hasher.leaf(key)) is not None:
+            return data
         layout = self._hasher.layout_of(key)
         items = [self._key(each, kinds) for each in layout.parts(key)]
         return b"(%s)" % b"".join(items if layout.is_ordered else sorted(items))
@@ -228,15 +233,21 @@ class _Walker:
             kind = column.kinds[cls] = _Kind()
             if not isinstance(value, enum.Enum):
                 names, kind.values_of = record_parts(cls)
-                above = {**column.above, cls: kind}
-                kind.fields = [_Column(name, column.attribute, above=above) for name in names]
-                kind.rest = _Column("", column.attribute, above=above)
+                new_column = partial(_Column, attribute=column.attribute, above={**column.above, cls: kind})
+                defaults = constant_defaults(cls)
+                kind.fields = [new_column(name, default=defaults.get(name, _NO_DEFAULT)) for name in names]
+                kind.rest = new_column("")
         return kind
 
 
-def _is_default(kind: type, name: str, value: object) -> bool:
-    defaults = constant_defaults(kind)
-    return name in defaults and are_alike(value, defaults[name])
+def _stored_form(member: enum.Enum) -> bytes:
+    """An enum is stored by its value, so its names may change."""
+    return _LEAVES.leaf(member.value) or member.name.encode()
+
+
+def _term(data: bytes, place: int) -> int:
+    """Sums do not depend on the order.  The square keeps two differences from cancelling, as CRCs would."""
+    return crc32(data, place) ** 2
 
 
 # ---------------------------------------------------------------------------------------------- from sums to parts
@@ -258,9 +269,13 @@ class _Summary:
             if column.exact_keys is not None:
                 yield _part(_hash(key, b"keys", self._names), column.exact_keys, column)
             yield from self._of_names(key, column)
-            for kind in column.kinds.values():
+            places = Counter(kind.places for kind in column.kinds.values())
+            for cls, kind in column.kinds.items():
+                # In a set, all records have one place.
+                name = cls.__name__.encode() if places[kind.places] > 1 else b""
                 rest = [] if kind.rest is None or kind.rest.is_default else [kind.rest]
-                yield from self.parts([*kind.fields, *rest], _hash(key, b"%x" % kind.places), is_optional=may_lack)
+                inner = _hash(key, b"%x;" % kind.places, name)
+                yield from self.parts([*kind.fields, *rest], inner, is_optional=may_lack)
 
     def _of_names(self, key: bytes, column: _Column) -> Iterator[tuple[bytes, Part]]:
         """A class without instances counts too.  That tells a class that was renamed from one that was not chosen."""
@@ -269,7 +284,7 @@ class _Summary:
             places[cls.__name__] = places.get(cls.__name__, 0) + kind.places
             if issubclass(cls, enum.Enum) and len(cls.__members__) <= MOST_MEMBERS:
                 for name, member in cls.__members__.items():
-                    value = _number(Hasher(omits_defaults=False).leaf(member.value) or b"")
+                    value = crc32(_stored_form(member))
                     yield _part(_hash(key, f"{cls.__name__}.{name}".encode()), value, column)
         for name, total in places.items():
             yield _part(_hash(key, b"class", name.encode()), total, column)
@@ -285,7 +300,3 @@ def _part(key: bytes, total: int, column: _Column, *, is_optional: bool = True) 
 
 def _hash(*pieces: bytes) -> bytes:
     return blake2b(b"".join(pieces), digest_size=16).digest()
-
-
-def _number(data: bytes) -> int:
-    return int.from_bytes(blake2b(data, digest_size=16).digest())
