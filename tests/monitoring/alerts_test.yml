@@ -133,6 +133,22 @@ tests:
         exp_alerts:
           - exp_labels: {cluster_id: c, member: n3, severity: critical}
             exp_annotations: {summary: "n3 has diverged: its state differs at log index 12345678."}
+  # n1 is busy, n2 is idle, and n3 halts after 2m.
+  - interval: 1m
+    input_series:
+      - {series: 'trio_raft_commit_index{cluster_id="c", node_id="n1"}', values: 5+100x10}
+      - {series: 'trio_raft_applied_index{cluster_id="c", node_id="n1"}', values: 0+100x10}
+      - {series: 'trio_raft_commit_index{cluster_id="d", node_id="n2"}', values: 5x10}
+      - {series: 'trio_raft_applied_index{cluster_id="d", node_id="n2"}', values: 5x10}
+      - {series: 'trio_raft_commit_index{cluster_id="c", node_id="n3"}', values: 5+100x10}
+      - {series: 'trio_raft_applied_index{cluster_id="c", node_id="n3"}', values: 0 100 200x8}
+    alert_rule_test:
+      - {alertname: TrioRaftMemberNotApplying, eval_time: 4m}
+      - alertname: TrioRaftMemberNotApplying
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {cluster_id: c, node_id: n3, severity: critical}
+            exp_annotations: {summary: "n3 applies no entries. Run trio-raft status for the cause."}
   # In these, n1 leads until it dies after 5m, n2 leads from 7m, and n3 has an old state.
   - interval: 1m
     input_series:

@@ -14,6 +14,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 import trio_raft
 from tests.aio import support as with_asyncio
 from tests.monitoring.support import Notes, client_of, needs_prometheus, samples_of, web_of
+from tests.replicated.deploys import DEARER, OLD
 from trio_raft import monitoring
 from trio_raft.monitoring import _access
 from trio_raft.store import StoreMachine, use_store
@@ -120,6 +121,20 @@ async def test_diverged_member(raft_cluster):
         index = (await leader.verify()).index
         assert value_of(registry, "diverged_members", leader) == 1
         assert value_of(registry, "diverged_index", leader, member=member) == index
+
+
+async def test_a_new_leader_reports_a_fenced_member(raft_cluster):
+    async with raft_cluster(OLD) as cluster:
+        cluster.expect_divergence()
+        await cluster.deploy(DEARER, "n1", orderly=True)
+        await cluster.client(session_lifetime=60).propose(OLD.pay(1))
+        await cluster.nodes["n2"].verify()
+        await cluster.restart("n2")
+        await cluster.restart("n3")
+        await trio.sleep(30)
+        leader = await cluster.wait_leader()
+        assert ("fenced", "n1") in [(each.code, each.member) for each in (await leader.status()).problems]
+        assert value_of(registry_of(leader), "diverged_index", leader, member="n1") > 0
 
 
 async def test_scrape_from_another_thread_with_markup(tmp_path):

@@ -92,6 +92,15 @@ groups:
             The {{ $labels.resource }} of {{ $labels.node_id }} have reached their limit.
             Run trio-raft status for the largest user and the remedy.
 
+      # A halted member still stores entries, so it does not count as lagging.
+      - alert: TrioRaftMemberNotApplying
+        expr: trio_raft_commit_index > trio_raft_applied_index and changes(trio_raft_applied_index[2m]) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} applies no entries. Run trio-raft status for the cause."
+
+      # This includes a member that is fenced for its state.
       # The range bridges a failover, after which the new leader must compare again.
       - alert: TrioRaftReplicaDiverged
         expr: max by (cluster_id, member) (max_over_time(trio_raft_diverged_index[5m]))

@@ -29,6 +29,7 @@ def status_lines(status: Plain) -> Iterator[str]:
     if users := [*_user_rows(status)]:
         yield from _table([("RESOURCE", "MEMBER", "VALUE", "LIMIT", "LARGEST NAMESPACES"), *users])
         yield ""
+    yield from _runtime_lines(status["members"])
     yield from _version_lines(status)
     if status["health"] != "unavailable":
         count = status["tolerates"]
@@ -38,6 +39,21 @@ def status_lines(status: Plain) -> Iterator[str]:
         word, colour = ("problem", RED) if each["degrades"] else ("notice", YELLOW)
         yield coloured("", word, colour, f" [{each['code']}] {who}{each['text']}")
         yield f"  remedy: {each['remedy']}"
+
+
+def _runtime_lines(members: Sequence[Plain]) -> Iterator[str]:
+    """One line for the members that run the same.  Programs read the table, so these are not columns of it."""
+    names = {"Python": "python_version", "SQLite": "sqlite_version", "state_version": "state_version"}
+    if not any(each.get("sqlite_version") for each in members):
+        del names["SQLite"]
+    alike: dict[str, list[str]] = {}
+    for member in members:
+        # A member of 0.6.0 reports only its state_version, and an unreachable one nothing.
+        if any(member.get(field) for field in names.values()):
+            versions = ", ".join(f"{name} {member.get(field) or 'unknown'}" for name, field in names.items())
+            alike.setdefault(versions, []).append(member["id"])
+    for versions, ids in alike.items():
+        yield f"{versions}: {', '.join(ids)}"
 
 
 def _version_lines(status: Plain) -> Iterator[str]:
@@ -104,7 +120,7 @@ def verification_lines(found: Plain) -> Iterator[str]:
     if silent := [member for member in missing if member not in digests]:
         yield coloured("", "not compared", YELLOW, f": {', '.join(silent)}. See trio-raft status for the cause.")
     if not diverged and len({*digests.values()}) > 1:
-        yield "members with different values of state_version were not compared. Finish the upgrade."
+        yield "members that differ in state_version or in their release were not compared. Finish the upgrade."
     elif not diverged and len(digests) > 1:
         yield coloured(f"{len(digests)} members have ", "the same state", GREEN, f" at log index {found['index']}.")
     elif not diverged and not missing:

@@ -122,14 +122,22 @@ function describe(member) {
   const { id, membership, last_contact_age: silence } = member;
   const isVoter = membership === "voter";
   const role = !isVoter && member.role === "follower" ? membership : member.role;
-  const isTroubled = status.problems.some((problem) => problem.member === id && problem.degrades);
+  const troubles = status.problems.filter((problem) => problem.member === id && problem.degrades);
+  const isTroubled = troubles.length > 0;
+  const isFenced = troubles.some(({ code }) => code === "fenced");
   const tone = member.role === "follower" && isTroubled ? "warning" : (ROLE_TONES[member.role] ?? "unknown");
   const notes = [
     !isVoter && (role === membership ? "does not vote" : membership),
     role === "unreachable" && silence != null && `for ${duration(silence)}`,
-    isTroubled && role !== "unreachable" && "has a problem",
+    isTroubled && role !== "unreachable" && (isFenced ? "is fenced" : "has a problem"),
   ];
   return { ...member, role, tone, isVoter, isHere: id === status.node_id, notes: notes.filter(Boolean) };
+}
+
+/** Those that the member has reported. */
+function versionsOf({ python_version: python, sqlite_version: sqlite, state_version: state }) {
+  const known = [python && `Python ${python}`, sqlite && `SQLite ${sqlite}`, state && `state_version ${state}`];
+  return known.filter(Boolean).join(", ");
 }
 
 function showMembers() {
@@ -142,6 +150,7 @@ function showMembers() {
     find(".here", row).hidden = !member.isHere;
     write(".id", member.id, row);
     write(".address", member.address, row);
+    write(".versions", versionsOf(member), row);
     write(".role", member.role, row);
     write(".note", member.notes.join("\n"), row);
     write(".lag", number(member.lag), row);
