@@ -36,6 +36,7 @@ async def require_fenced(members, name):
 
 
 async def test_a_wrong_leader_is_found_by_its_outcomes_and_replaced(tmp_path):
+    """Its fence outlasts a restart, and its empty successor gets a fresh snapshot (V2, V3, V4)."""
     timeouts = trio_raft.Timeouts(verify_interval=3600)
     async with three_members(tmp_path, OLD, timeouts=timeouts) as members:
         await members.deploy("n3", FIXED)
@@ -64,6 +65,7 @@ async def test_a_wrong_leader_is_found_by_its_outcomes_and_replaced(tmp_path):
 
 
 async def test_a_fenced_member_with_the_longer_log_hands_it_over(tmp_path):
+    """So a quorum that includes it still elects a leader (V4)."""
     async with three_members(tmp_path, OLD) as members:
         await make_differ(members, "n3")
         await members.lead("n1")
@@ -112,6 +114,7 @@ async def test_a_tie_fences_nobody_and_an_equal_comparison_lifts_a_fence(tmp_pat
 
 
 async def test_a_member_whose_replay_differs_takes_the_leaders_state(tmp_path):
+    """Without a leader that has passed its check, it stops (V2, N2)."""
     async with three_members(tmp_path, OLD) as members:
         await make_past(members["n1"])
         for name in ("n2", "n3"):
@@ -144,6 +147,7 @@ class Wordy(OLD):
 
 
 async def test_other_results_of_an_equal_state_are_only_a_notice(tmp_path):
+    """A mismatch of outcomes fences nobody (V3)."""
     async with three_members(tmp_path, OLD) as members:
         await members.deploy("n3", Wordy)
         await members["n3"].barrier()

@@ -35,6 +35,7 @@ async def past(one_node):
 
 @pytest.mark.parametrize("code", [FIXED, DEARER, hotel(gap=0, runs_in_thread=True)])
 async def test_after_an_orderly_close_new_code_runs_no_old_command(config, past, code):
+    """It starts from the snapshot of the close (V2)."""
     assert await shown(config, code) == PAST
     assert await shown(config, code) == PAST
 
@@ -59,6 +60,7 @@ async def test_a_close_compacts_nothing_and_keeps_sessions(config, one_node):
     [({"gap": 0}, "Hotel.stays is not what it was, and entry 3 has another outcome"), ({"fee": 1}, "Hotel.income is")],
 )
 async def test_after_a_crash_a_changed_past_is_refused(config, past, change, finding, in_thread):
+    """The replay must reach what was recorded (V2)."""
     lose_closing_snapshot(config)
     for _ in range(2):
         text = str(await refusal(config, hotel(**change, runs_in_thread=in_thread)))
