@@ -137,7 +137,7 @@ function describe(member) {
 /** Those that the member has reported. */
 function versionsOf({ python_version: python, sqlite_version: sqlite, state_version: state }) {
   const known = [python && `Python ${python}`, sqlite && `SQLite ${sqlite}`, state && `state_version ${state}`];
-  return known.filter(Boolean).join(", ");
+  return known.filter(Boolean).map((each) => each.replace(" ", "\u00a0")).join(", ");
 }
 
 function showMembers() {
