@@ -7,7 +7,7 @@ House rule: a mismatch fences nobody.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 
 import attrs
 import trio
@@ -34,8 +34,8 @@ class Mismatch:
     seen_at: float
     asks_again_at: float
     pause: float = 1.0
-    has_equal_state: bool = False
-    """Has a comparison found that since?"""
+    has_equal_state: bool | None = None
+    """What the last comparison has found; None before the first."""
 
 
 class Mismatches:
@@ -80,12 +80,11 @@ class Mismatches:
         self._found = {member: each for member, each in self._found.items() if each.seen_at > since}
         return self._found
 
-    def note_equal(self, members: Iterable[ServerId], index: LogIndex) -> None:
-        """At this entry, they had the same state as this server."""
-        for member in members:
-            mismatch = self._found.get(member)
-            if mismatch is not None and mismatch.event.last <= index:
-                mismatch.has_equal_state = True
+    def note_compared(self, are_equal: Mapping[ServerId, bool], index: LogIndex) -> None:
+        """Had these members the state of this server, after this entry?"""
+        for member, mismatch in self._found.items():
+            if member in are_equal and mismatch.event.last <= index:
+                mismatch.has_equal_state = are_equal[member]
 
     async def wait_until_due(self) -> None:
         """Until digests should be compared.  For one task."""

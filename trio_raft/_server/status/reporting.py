@@ -174,7 +174,9 @@ class Reporter:
     def _mismatches(self) -> Iterator[Problem]:
         """Those that this server has found as the leader."""
         for member, mismatch in sorted(self.server.mismatches.current().items()):
-            text = str(mismatch.event)
+            if mismatch.has_equal_state is False:
+                continue  # The digests say more.
+            text = f"{mismatch.event} of that time, {self.server.node_id}"
             remedy = "Stop a deploy that is under way. The members are comparing their states"
             if mismatch.has_equal_state:
                 text += ", but their states were equal afterwards"

@@ -124,8 +124,6 @@ class Verifier:
             if member not in known or known[member][1] != is_tie:
                 server.events.publish(ReplicaDiverged(member, index, is_tie))
         server.digests.diverged = found
-        own = digests.get(server.node_id)
-        server.mismatches.note_equal([member for member, each in digests.items() if each == own], index)
         compared = _with_usual_version(digests)
         missing = tuple(member for member in members if member not in compared)
         return Verification(index, digests, differing_members(digests), missing)
@@ -174,6 +172,10 @@ class Verifier:
                 answers, index = await self._gather_digests(index)
             except (RaftError, trio.ClosedResourceError):
                 continue
+            digests = digests_at(answers, index)
+            own = digests.get(server.node_id, "")
+            are_equal = {member: each == own for member, each in digests.items() if scheme_of(each) == scheme_of(own)}
+            server.mismatches.note_compared(are_equal, index)
             agrees = self._agrees(answers, server.node_id, index)
             if agrees is not None:
                 await (server.fence.note_equal if agrees else server.fence.note_different)(index)
