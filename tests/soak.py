@@ -93,6 +93,8 @@ def steps_of(seed, *, short):
         "neighbours": StoreSwarm(f"tests.store.neighbours {swarm}"),
         "limited": StoreSwarm(f"tests.store.limited {swarm}"),
         "deploys": StoreSwarm(f"tests.simulation.deploys {swarm}"),
+        "wrong-deploys": StoreSwarm(f"tests.simulation.wrong_deploys {swarm}"),
+        "right-deploys": StoreSwarm(f"tests.simulation.right_deploys {swarm}"),
         "replicated": StoreSwarm(f"tests.replicated.faults {swarm}"),
         "sqlite": StoreSwarm(f"tests.sqlite.faults {swarm}"),
         "search": Program(f"tests.search {size('', 'voters=2 learners=1 terms=2 entries=2 changes=1')}"),

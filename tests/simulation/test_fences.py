@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.replicated.hotels import WRONG, hotel
+from tests.simulation.hotels import WRONG, hotel
 from trio_raft import NoLeader, Snapshots, StateMachineError
 from trio_raft._server.core.fence import Fence
 from trio_raft.testing import ClusterSettings, InvariantViolation, NodeFailed, SimulationFailed
@@ -59,6 +59,12 @@ async def test_the_final_check_needs_a_majority_that_starts(raft_cluster):
     with pytest.raises(SimulationFailed, match=r"(?s)the replay of n1 is refused.*Deploy the earlier class again"):
         async with raft_cluster(Hotel, WITH_LOG, size=1) as cluster:
             cluster.expect_divergence()
+            await kill_for_wrong_deploy(cluster)
+
+
+async def test_a_replay_that_the_leader_would_mend_fails_the_run(raft_cluster):
+    with pytest.raises(InvariantViolation, match=r"(?s)\(V2\).*Hotel\.bookings is not what.*expect_divergence"):
+        async with raft_cluster(Hotel, WITH_LOG) as cluster:
             await kill_for_wrong_deploy(cluster)
 
 

@@ -26,8 +26,7 @@ async def wait_for_leaders_state(server: Server, error: ReplayDiffers) -> None:
     clock = server.environment.clock
     timeouts = server.config.timeouts
     index = LogIndex(error.index)
-    snapshots.asked_for = index
-    snapshots.promised_at = clock.now()
+    snapshots.ask_for_state(error, now=clock.now())
     while not snapshots.restore_due:
         newest = snapshots.newest
         if newest is not None and index <= newest.position.index <= server.applicable_index:

@@ -14,11 +14,13 @@ from typing import Any, cast
 
 import attrs
 
+from trio_raft._errors import ReplayDiffers
 from trio_raft.abc import LogPosition, SavedState, StateMachine, StoredSnapshot
 from trio_raft.events import SnapshotIgnored
 from trio_raft.testing._checks.ground_truth import CapturedState, Slot
 from trio_raft.testing._checks.observed_server import LifeChecks, ObservedLife
 from trio_raft.testing._checks.violations import TEST_ALONE
+from trio_raft.testing._world.errors import IF_INTENDED
 
 INSTALLS_IN_A_ROW = 4
 """Bound for installs in one term without an appended entry in between.  More installs mean that the leader compacts its
@@ -33,6 +35,8 @@ class SnapshotChecks(LifeChecks):
         self._installs = (0, 0)
         """(term, number of installs without an appended entry in between)."""
         self._thread_reached = 0
+        self._has_wrong_state = False
+        """Has its replay failed the check?  Then a snapshot may replace the state of the same entry."""
 
     # ------------------------------------------------------------------------------------ installing
 
@@ -213,6 +217,18 @@ class SnapshotChecks(LifeChecks):
                 advice=f"Probably apply() is not deterministic: it uses random numbers or a clock. {TEST_ALONE}",
             )
 
+    def after_ask_for_state(self, _: None, error: ReplayDiffers, **__: object) -> None:
+        """The member would mend itself with the leader's state, and so hide the mistake from the test."""
+        self._has_wrong_state = True
+        self._note("asks for the leader's state")
+        if not self._life.may_differ:
+            self._fail(
+                "A replay reaches the state that the member had before (V2)",
+                expected="the same outcomes and the same state",
+                seen=error.finding,
+                advice=IF_INTENDED,
+            )
+
     def restored(self, machine: type[StateMachine[Any, Any]], state: SavedState, digest: str | None) -> None:
         """The state machine restored a snapshot.  ``digest`` is None if it did not read all pieces."""
         life = self._life
@@ -220,7 +236,9 @@ class SnapshotChecks(LifeChecks):
         slot = self._truth.check_snapshot_position(life.id, state.index, state.term)
         if slot is None:
             return
-        if slot.index <= life.last_received or slot.index > life.commit_index:
+        goes_back = slot.index < life.last_received or (slot.index == life.last_received and not self._has_wrong_state)
+        self._has_wrong_state = False
+        if goes_back or slot.index > life.commit_index:
             self._fail(
                 "A restore moves forward, to a committed index (N3)",
                 expected=f"an index above {life.last_received}, and at most the commit index {life.commit_index}",

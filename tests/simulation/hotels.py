@@ -24,6 +24,11 @@ class Gift:
 
 
 @dataclasses.dataclass
+class Room:
+    nights: int
+
+
+@dataclasses.dataclass
 class Receipt:
     price: int
 
@@ -31,6 +36,7 @@ class Receipt:
 class Hotel(trio_raft.Replicated):
     bookings: dict[int, Booking | Gift] = {}
     floors: set[int] = set()
+    rooms: dict[int, Room] = {}
 
     @command
     def book(self, number: int, nights: int) -> Receipt:
@@ -38,6 +44,7 @@ class Hotel(trio_raft.Replicated):
             raise Rejected("too long")
         self.bookings[number] = Booking(50 * nights)
         self.floors.add(64 * (number % 7))
+        self.rooms[number % 5] = Room(nights)
         return Receipt(50 * nights)
 
     @command
@@ -97,7 +104,7 @@ RIGHT = {
         "class Booking:\n    price: int\n    breakfast: bool = False\n    pets: int = 0",
     ),
     "an added default": (HOTEL, "class Booking:\n    price: int", "class Booking:\n    price: int = 50"),
-    "a renamed record class": (HOTEL, "Receipt", "Bill", "Booking", "Stay"),
+    "a renamed record class": (HOTEL, "Room", "Suite"),
     "a guarded change": (
         HOTEL,
         "    bookings: dict",

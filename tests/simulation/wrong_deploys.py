@@ -1,0 +1,243 @@
+"""A wrong deploy under random faults is contained: ``python -m tests.simulation.wrong_deploys --seeds 0:500``.
+
+* No member or client gets a changed result of a call that was acknowledged before the deploy (V2).  An entry *escapes*
+  only if new code applies it on a member that had not recorded it: one that lagged, or crashed within a second.
+* No replay fails after an orderly close.  After a start was refused, none fails with the earlier code.
+* In the end, all differences are reported, and exactly the members that differ from a majority are fenced (V3, V4).
+* A fenced member with the longer log and one other member elect a leader, and the other one serves.
+
+The simulator itself checks that a fenced member serves nothing.
+"""
+
+import sys
+from collections import Counter, deque
+
+import trio
+
+from tests.simulation.hotel_runs import VERIFY_SECONDS, HotelRun
+from tests.simulation.hotels import WRONG
+from tests.store.simulated import main
+from trio_raft._errors import ReplayDiffers
+from trio_raft._server.core.fence import Fence
+from trio_raft._server.core.server import Server
+from trio_raft._server.machine.record import RECORD_SECONDS, ReplayRecord
+from trio_raft._server.replication.exchange import Exchange
+from trio_raft._server.snapshots.closing import ClosingSnapshots
+from trio_raft.testing import run
+from trio_raft.testing._mutants import MUTANTS
+from trio_raft.testing._mutants.mutant import Mutant, replaces, wraps
+
+LOOK_SECONDS = 0.1
+
+LOOKS = round(RECORD_SECONDS / LOOK_SECONDS) + 2
+"""After so many without a fault, a member has recorded what it had applied at the first."""
+
+
+class WrongDeploy(HotelRun):
+    def __init__(self, seed):
+        super().__init__(seed, WRONG)
+        self.kept = Counter()
+        """Up to which entry each member must keep the past."""
+        self.escaped = set()
+        """Calls."""
+        self.directories = {}
+        """The incarnation of each member."""
+        self.closing = {}
+        """For each member that is being closed in order: its life, and how many faults there had been."""
+        self.refused = set()
+        """Members that have got the earlier code again."""
+
+    async def run(self):
+        async with self.running() as cluster:
+            cluster.expect_divergence()
+            self.nursery.start_soon(self.follow_records)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.help_the_refused)
+                async with self.faults():
+                    for member in self.random.sample(cluster.ids, self.random.choice((1, 1, self.size))):
+                        await self.deploy(member, orderly=self.is_orderly)
+                await cluster.start()
+                await cluster.until(lambda: all(cluster.nodes.values()), "all members run")
+                nursery.cancel_scope.cancel()
+            await self.check_verdicts()
+            await self.elect_with_the_fenced()
+            await self.check_finally()
+        return self.counts
+
+    # ------------------------------------------------------------------------------------ the past
+
+    def note_start(self, member, life, server):
+        super().note_start(member, life, server)
+        if self.directories.setdefault(member, server.state.incarnation) != server.state.incarnation:
+            self.directories[member] = server.state.incarnation
+            self.kept[member] = self.cluster.invariants.truth.committed[-1].index
+        ask_for_state = server.snapshots.ask_for_state
+
+        def watched_ask(error, *, now):
+            self.counts["requests for the leader's state"] += 1
+            ask_for_state(error, now=now)
+
+        server.snapshots.ask_for_state = watched_ask
+        closed, faults = self.closing.pop(member, (None, None))
+        if closed and faults == self.nemesis.injected and not closed.is_ending and closed.server.crash is None:
+            self.kept[member] = max(self.kept[member], closed.server.state.last_applied)
+            self.nursery.start_soon(self.require_start, member, life, "after an orderly close")
+        if member in self.refused:
+            self.refused.remove(member)
+            self.nursery.start_soon(self.require_start, member, life, "with the earlier code")
+
+    async def require_start(self, member, life, how):
+        self.counts[f"starts {how}"] += 1
+        await self.cluster.until(lambda: life.node or life.ended.is_set(), f"{member} starts")
+        has_failed = isinstance(life.server.crash, ReplayDiffers) or life.server.snapshots.asked_for
+        assert not has_failed, f"the replay of {member} fails {how}"
+
+    async def deploy(self, member, *, orderly):
+        life = self.cluster.members[member].life
+        if orderly and life and life.node and self.is_calm(member) and not self.nemesis.is_reserved(member):
+            self.closing[member] = life, dict(self.nemesis.injected)
+        await self.cluster.deploy(self.new, member, orderly=orderly)
+
+    async def help_the_refused(self):
+        """The operator takes one of the ways that the error names."""
+        cluster = self.cluster
+        while True:
+            await trio.sleep(0.4)
+            for member, failure in cluster.failures.items():
+                if not isinstance(failure, ReplayDiffers) or self.nemesis.is_reserved(member):
+                    continue
+                self.counts["refused starts"] += 1
+                with self.nemesis.reserve(member):
+                    if self.random.random() < 0.3 and cluster.can_lose(member):
+                        await cluster.restart(member, disk="wiped")
+                    else:
+                        self.refused.add(member)
+                        await cluster.deploy(self.old, member)
+                        await cluster.start(member)
+                break
+
+    def is_calm(self, member):
+        member = self.cluster.members[member]
+        is_fast = member.workers.latency == member.settings.disk
+        return is_fast and not member.paused and not member.has_recent_disk_error()
+
+    async def follow_records(self):
+        looks = {member: deque(maxlen=LOOKS) for member in self.cluster.ids}
+        while True:
+            await trio.sleep(LOOK_SECONDS)
+            for member, seen in looks.items():
+                node = self.cluster.nodes[member]
+                if node is None or not self.is_calm(member) or (seen and seen[0][0] is not node):
+                    seen.clear()
+                    continue
+                seen.append((node, node.last_applied))
+                if len(seen) == LOOKS:
+                    self.kept[member] = max(self.kept[member], seen[0][1])
+
+    def note_apply(self, member, kind, entry):
+        super().note_apply(member, kind, entry)
+        if kind is self.new and entry.index > self.kept[member]:
+            self.escaped.add(entry.command.number)
+
+    def check_past(self, who, ledger, applied):
+        changed = self.changed(ledger, applied)
+        lost = {number: self.indexes[number] for number in changed - self.escaped}
+        assert not lost, f"{who} has got a changed past, in these calls and entries: {lost}; kept: {self.kept}"
+        if changed:
+            self.counts[f"runs that served an escaped entry, {'alone' if self.size == 1 else 'rolling'}"] = 1
+
+    # ------------------------------------------------------------------------------------ the fence
+
+    async def check_verdicts(self):
+        """Nobody asks for a comparison.  The leader makes one by itself, because there were writes."""
+        cluster = self.cluster
+        await cluster.until(self.have_rejoined, "all members follow a leader, unless they are fenced")
+        await trio.sleep(0.5)
+        self.is_writing = False
+        with cluster.clock.move_on_after(3 * VERIFY_SECONDS):
+            while wrong := self.wrong_verdicts():
+                await cluster.clock.sleep(LOOK_SECONDS)
+        assert not wrong, f"{wrong}\n{cluster.describe()}"
+
+    def have_rejoined(self):
+        cluster = self.cluster
+        cluster.note_returned()
+        return cluster.leader() and not any(member.disk_damage for member in cluster.members.values())
+
+    def wrong_verdicts(self):
+        cluster = self.cluster
+        last = cluster.invariants.truth.committed[-1].index
+        current = [server for server in cluster.servers() if server.state.last_applied == last]
+        fenced = {server.node_id for server in cluster.servers() if server.fence.reason}
+        if behind := set(cluster.ids) - {server.node_id for server in current} - fenced:
+            return f"{behind} are behind"
+        states = {server.node_id: sorted(server.host.machine.ledger().items()) for server in current}
+        most = [member for member, state in states.items() if 2 * [*states.values()].count(state) > self.size]
+        if most and set(states) - set(most) != fenced & set(states):
+            return f"{most} are the majority, but {fenced} are fenced"
+        if len(states) > 1 and not most and not self.counts["ReplicaDiverged"] and not fenced:
+            return "no majority has one state, and nobody has reported that"
+        return ""
+
+    async def elect_with_the_fenced(self):
+        cluster = self.cluster
+        leader = await cluster.wait_leader()
+        fenced = [server for server in cluster.servers() if server.fence.reason]
+        if len(fenced) != 1:
+            return
+        if fenced[0].state.log.last_index < cluster.members[leader.node_id].life.server.state.log.base_index:
+            self.counts["ends with a fenced member that needs a snapshot"] += 1
+            return
+        [other] = set(cluster.ids) - {leader.node_id, fenced[0].node_id}
+        cluster.partition([other])
+        assert await self.call(leader)
+        await cluster.crash(leader.node_id)
+        cluster.heal()
+        successor = await cluster.wait_leader(within=30)
+        assert successor.node_id == other
+        assert await self.call(successor)
+        self.counts["elections with a fenced member that has the longer log"] += 1
+
+
+def run_seed(seed):
+    """Raises SimulationFailed and AssertionError.  Returns how often each thing happened."""
+    return run(WrongDeploy(seed).run, seed=seed)
+
+
+# ---------------------------------------------------------------------------------------- mutants
+
+
+@replaces("no-closing-snapshot", "V2", ClosingSnapshots, "take")
+async def close_at_once(*_):
+    """an orderly close takes no snapshot"""
+
+
+@wraps("no-fresh-snapshot", "V2", Exchange, "__init__")
+def send_what_there_is(make, exchange, *arguments, **options):
+    """an empty member gets the log, or an old snapshot"""
+    make(exchange, *arguments, **options)
+    exchange.prefers_fresh_snapshot = False
+
+
+@replaces("unchecked-replay", "V2", ReplayRecord, "read")
+def forget_record(_notes):
+    """a replay is not compared with the record"""
+    return ReplayRecord()
+
+
+@replaces("no-fence", "V4", Fence, "note_different")
+async def serve_on(*_):
+    """a member that differs from the majority goes on serving"""
+
+
+@wraps("fenced-never-campaigns", "V4", Server, "may_campaign")
+def stay_follower(may_campaign, server):
+    """a fenced member does not campaign"""
+    return may_campaign(server) and not server.fence.reason
+
+
+GUARD_MUTANTS = {each.name: each for each in [*globals().values()] if isinstance(each, Mutant)}
+
+if __name__ == "__main__":
+    MUTANTS.update(GUARD_MUTANTS)
+    sys.exit(main(run_seed, __doc__))
