@@ -31,7 +31,7 @@ _SERVE_FLAGS = {
 }
 
 _OTHER_SETTINGS = {
-    "": "admission automatic_voters forwarding io_uring",
+    "": "admission automatic_voters forwarding io_uring accept_replay",
     "tls.": "certificate key authority required",
     "timeouts.": "heartbeat_timeout election_timeout leader_lease_timeout commit_timeout disk_stall_timeout "
     "request_timeout replication_stall_timeout outcome_timeout dial_timeout frame_timeout "
