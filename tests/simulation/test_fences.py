@@ -102,3 +102,21 @@ async def test_a_fenced_member_that_answers_fails_the_run(raft_cluster):
             cluster.expect_divergence()
             await fence_n1(cluster)
             await cluster.nodes["n1"].query(Hotel.ledger())
+
+
+async def test_a_start_knows_the_configuration_of_the_entries_that_it_had_applied(raft_cluster):
+    """Or it refuses a member that was readmitted, and cannot win against that one's longer log."""
+    async with raft_cluster(Hotel, WITH_LOG) as cluster:
+        leader = await cluster.wait_leader()
+        wiped, other = sorted(set(cluster.ids) - {leader.node_id})
+        await walk_in(cluster, 0)
+        await cluster.restart(wiped, disk="wiped")
+        await cluster.until(lambda: cluster.can_lose(other), "it is readmitted")
+        await walk_in(cluster, 1)
+        await trio.sleep(2)
+        await cluster.crash(other)
+        await walk_in(cluster, 2)
+        await cluster.crash(leader.node_id)
+        cluster.members[other].drops_commit_index = True
+        await cluster.start(other)
+        await walk_in(cluster, 3)

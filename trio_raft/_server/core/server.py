@@ -564,6 +564,7 @@ class Server:
         """During the start.  This entry has reached the machine before, so it is committed."""
         self.start_index = max(self.start_index, index)
         self.state.raise_commit(self.start_index)
+        self._follow_committed_configuration()
 
     def note_restored(self, index: LogIndex) -> None:
         """The state machine now holds the snapshot whose last entry is ``index``."""
@@ -825,6 +826,11 @@ class Server:
         self.addresses.learn_all(self.state.configuration.addresses)
         self.membership_lot.unpark_all()
 
+    def _follow_committed_configuration(self) -> None:
+        committed = self.state.configuration_at(self.state.commit_index)
+        if committed is not self.committed_configuration:
+            self._note_committed_configuration(committed)
+
     def _note_committed_configuration(self, after: Configuration) -> None:
         before = self.committed_configuration
         self.committed_configuration = after
@@ -842,11 +848,8 @@ class Server:
 
     def _commit_or_disk_moved(self) -> None:
         """The commit index or the durable index has risen."""
-        state = self.state
-        if state.configuration is not self.committed_configuration:
-            committed = state.configuration_at(state.commit_index)
-            if committed is not self.committed_configuration:
-                self._note_committed_configuration(committed)
+        if self.state.configuration is not self.committed_configuration:
+            self._follow_committed_configuration()
         if self.standing.caught_up_at is None:
             self.standing.check_caught_up()
         self.change_lot.unpark_all()
