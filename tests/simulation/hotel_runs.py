@@ -10,7 +10,7 @@ from tests.simulation.deploys import ShortFaults
 from tests.simulation.hotels import hotel
 from trio_raft import IncarnationRefused, NoLeader, RaftError, Rejected, Snapshots, Timeouts
 from trio_raft.events import Fenced, FenceLifted, OutcomesDiffer, ReplicaDiverged
-from trio_raft.testing import Cluster, ClusterSettings, _final_check
+from trio_raft.testing import Cluster, ClusterSettings, _cluster, _final_check
 from trio_raft.testing._mutants.mutant import replaced
 from trio_raft.testing._running_cluster import checked_cluster
 from trio_raft.testing._swarm.plan import Overrides, draw_plan
@@ -98,7 +98,8 @@ class HotelRun:
             nursery.start_soon(self.nemesis.run)
             await trio.sleep(self.random.uniform(2.5, 4))
             self.is_deploying = True
-            yield
+            with replaced(_cluster, "DEPLOY_SECONDS", 2.0):  # Under faults, its waits would be half of the run.
+                yield
             await trio.sleep(self.random.uniform(0.3, 1.2))
             self.nemesis.stop()
         self.cluster.repair()

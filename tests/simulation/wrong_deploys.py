@@ -97,6 +97,10 @@ class WrongDeploy(HotelRun):
         if orderly and life and life.node and self.is_calm(member) and not self.nemesis.is_reserved(member):
             self.closing[member] = life, dict(self.nemesis.injected)
         await self.cluster.deploy(self.new, member, orderly=orderly)
+        if self.random.random() < 0.25 and self.cluster.can_lose(member) and not self.nemesis.is_reserved(member):
+            self.counts["wipes of a member with the new code"] += 1
+            with self.nemesis.reserve(member):
+                await self.cluster.restart(member, disk="wiped")
 
     async def help_the_refused(self):
         """The operator takes one of the ways that the error names."""
@@ -151,7 +155,7 @@ class WrongDeploy(HotelRun):
     async def check_verdicts(self):
         """Nobody asks for a comparison.  The leader makes one by itself, because there were writes."""
         cluster = self.cluster
-        await cluster.until(self.have_rejoined, "all members follow a leader, unless they are fenced")
+        await cluster.until(self.have_rejoined, "all members have caught up, unless they are fenced")
         await trio.sleep(0.5)
         self.is_writing = False
         with cluster.clock.move_on_after(3 * VERIFY_SECONDS):
@@ -162,7 +166,11 @@ class WrongDeploy(HotelRun):
     def have_rejoined(self):
         cluster = self.cluster
         cluster.note_returned()
-        return cluster.leader() and not any(member.disk_damage for member in cluster.members.values())
+        committed = cluster.invariants.truth.committed[-1].index
+        is_behind = any(
+            server.state.last_applied < committed and not server.fence.reason for server in cluster.servers()
+        )
+        return cluster.leader() and not is_behind and not any(member.disk_damage for member in cluster.members.values())
 
     def wrong_verdicts(self):
         cluster = self.cluster
@@ -189,10 +197,11 @@ class WrongDeploy(HotelRun):
             self.counts["ends with a fenced member that needs a snapshot"] += 1
             return
         [other] = set(cluster.ids) - {leader.node_id, fenced[0].node_id}
-        cluster.partition([other])
+        await cluster.crash(other)
         assert await self.call(leader)
         await cluster.crash(leader.node_id)
-        cluster.heal()
+        await cluster.start(other)
+        assert cluster.members[other].life.server.state.log.last_index < fenced[0].state.log.last_index
         successor = await cluster.wait_leader(within=30)
         assert successor.node_id == other
         assert await self.call(successor)
