@@ -137,8 +137,8 @@ def save_snapshot(
     """Copy the newest undamaged snapshot of a data directory to ``file``.  A node may have the directory open.
 
     ``file`` appears when the copy is complete, checked and durable.  Raises RecoveryRefused (every snapshot is damaged,
-    or ``file`` exists and ``replace`` is False); StorageFull, StorageError; ConfigurationError (the directory does not
-    exist or is not a node's).  After an error nothing is left behind.
+    the member is fenced, or ``file`` exists and ``replace`` is False); StorageFull, StorageError; ConfigurationError
+    (the directory does not exist or is not a node's).  After an error nothing is left behind.
     """
     return save_newest(absolute(directory), absolute(file), replace=replace, files=ExportFiles(), progress=progress)
 

@@ -31,7 +31,7 @@ def parts(monkeypatch):
             while True:
                 next(steps)
         except StopIteration as done:
-            return done.value
+            return done.value[0]
 
     return of
 
@@ -64,6 +64,14 @@ EQUAL = {
         state(A + record("B"), "list[A | B]", "[A(1), B()]"),
         state(A + record("B", "n: int = 0"), "list[A | B]", "[A(1), B()]"),
     ),
+    "a new field whose default may vary": (
+        state(A, "A", "A(1)"),
+        state(record("A", "n: int", "m: int = field(default_factory=lambda: int.from_bytes(b'a'))"), "A", "A(1)"),
+    ),
+    "a new private attribute of a model": tuple(
+        state(f"import pydantic\nclass A(pydantic.BaseModel):\n    n: int\n    _a: int = 0\n{more}", "A", "A(n=1)")
+        for more in ("", "    _b: int = 1\n")
+    ),
     "a field that gets a default": (state(A, "A", "A(1)"), state(record("A", "n: int = 1"), "A", "A(1)")),
     "a default that is not used": (state(FEE.format(0), "A", "A(1, 5)"), state(FEE.format(5), "A", "A(1, 5)")),
     "that in a set": (state(FEE.format(0), "set[A]", "{A(1, 5)}"), state(FEE.format(5), "set[A]", "{A(1, 5)}")),
@@ -84,6 +92,10 @@ DIFFERENT = {
     "a new class": (state(A, "list[A]", "[A(1)]"), state(A + B, "list[A | B]", "[B(1)]")),
     "swapped classes": (state(A + B, "list[A | B]", "[A(1), B(1)]"), state(A + B, "list[A | B]", "[B(1), A(1)]")),
     "another class in a set": (state(A + B, "set[A | B]", "{A(1)}"), state(A + B, "set[A | B]", "{B(1)}")),
+    "a private attribute of a model": tuple(
+        state(f"import pydantic\nclass A(pydantic.BaseModel):\n    n: int\n    _a: int = {number}\n", "A", "A(n=1)")
+        for number in (0, 1)
+    ),
     "another default": (state(FEE.format(0), "A", "A(1)"), state(FEE.format(5), "A", "A(1)")),
     "that beside a new attribute": (state(FEE.format(0), "A", "A(1)"), state(FEE.format(5), "A", "A(1)", "y: int = 0")),
     "another default of an attribute": (state("", "int", "1", "y: int = 0"), state("", "int", "1", "y: int = 1")),

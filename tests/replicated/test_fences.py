@@ -5,6 +5,7 @@ import trio
 
 import trio_raft
 from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, lose_closing_snapshot, make_past, three_members
+from trio_raft import recovery
 from trio_raft.monitoring._readiness import readiness
 
 pytestmark = pytest.mark.slow
@@ -32,6 +33,8 @@ async def require_fenced(members, name):
             await session.propose(OLD.pay(1))
     with pytest.raises(trio_raft.SnapshotUnavailable, match="fenced"):
         await node.snapshot()
+    with pytest.raises(trio_raft.RaftError, match="is fenced"):
+        recovery.save_snapshot(members.configs[name].data_directory, members.configs[name].data_directory.parent / "no")
     assert await readiness(node, await node.status()) == (False, "fenced")
 
 
@@ -117,6 +120,7 @@ async def test_a_member_whose_replay_differs_takes_the_leaders_state(tmp_path):
     """Without a leader that has passed its check, it stops (V2, N2)."""
     async with three_members(tmp_path, OLD) as members:
         await make_past(members["n1"])
+        await members["n1"].verify()  # Its mark must not fence the replay.
         for name in ("n2", "n3"):
             await members[name].barrier()
         await members.deploy("n3", FIXED, directory="crashed")
@@ -154,3 +158,27 @@ async def test_other_results_of_an_equal_state_are_only_a_notice(tmp_path):
         await make_past(members["n1"])
         assert "states were equal" in (await members.until("outcomes_differ", "n3", degrades=False)).text
         assert await members["n3"].query(OLD.show()) == PAST
+
+
+async def test_the_leader_keeps_its_log_for_a_fenced_member_that_is_away(tmp_path):
+    async with three_members(tmp_path, OLD, snapshots=trio_raft.Snapshots(trailing_entries=0)) as members:
+        await make_differ(members, "n3")
+        await members.lead("n1")
+        await members["n1"].verify()
+        await members.stop("n3")
+        await members.until("unreachable", "n3")
+        await members["n1"].propose(OLD.pay(1))
+        await members["n1"].snapshot()
+        await members.start("n3", OLD)
+        await members["n3"].wait_applied(members["n1"].last_applied)
+        await require_fenced(members, "n3")
+
+
+async def test_with_snapshots_turned_off_an_empty_member_gets_the_log(tmp_path):
+    never = trio_raft.Snapshots(threshold_entries=0, threshold_bytes=0, trailing_entries=0)
+    async with three_members(tmp_path, OLD, snapshots=never) as members:
+        await make_past(members["n1"])
+        await members.deploy("n3", OLD, directory="empty")
+        await members.until_voter("n3")
+        for name in ("n1", "n3"):
+            assert (await anext(aiter(members[name].changes(after=0)))).command == OLD.book("Ann", 1, 3)

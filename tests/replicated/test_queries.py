@@ -98,4 +98,4 @@ async def test_the_digests_find_any_other_change(raft_cluster):
         await node.propose(Careless.fill(6000))
         await node.query(Careless.annotates())
         assert (await node.verify()).diverged == (node.node_id,)
-        await node.propose(Careless.fill(0))
+        await cluster.client().propose(Careless.fill(0))

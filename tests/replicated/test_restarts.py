@@ -11,6 +11,7 @@ import trio
 
 import trio_raft
 from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, lose_closing_snapshot, make_past
+from trio_raft import recovery
 from trio_raft._server.machine import record
 from trio_raft.store import StoreMachine, use_store
 
@@ -104,6 +105,7 @@ async def test_the_record_is_kept_without_a_close(config, monkeypatch, has_diges
             await make_past(node)
             while not {(0, node.last_applied), (int(has_digests), node.last_applied)} <= set(stored):  # noqa: ASYNC110
                 await trio.sleep(0.01)
+            node._services.keep_state = None
             crash.cancel()
             await trio.lowlevel.checkpoint()
     assert not list(config.data_directory.glob("closing*"))
@@ -259,3 +261,33 @@ async def test_a_class_beside_the_store_is_guarded_too(config):
     lose_closing_snapshot(config)
     assert "Hotel.income" in str(await refusal(config, lambda: StoreMachine(DEARER())))
     assert await shown_beside(OLD) == (PAST, "value")
+
+
+async def test_a_cancelled_node_keeps_its_past_too(config):
+    async with trio.open_nursery() as nursery:
+        node = await nursery.start(trio_raft.serve_node, config, OLD())
+        await make_past(node)
+        nursery.cancel_scope.cancel()
+    assert await shown(config, DEARER) == PAST
+
+
+async def test_a_recovery_keeps_the_past(config, past, tmp_path):
+    new = attrs.evolve(config, data_directory=tmp_path / "new", cluster_id="new")
+    recovery.recover(
+        [config.data_directory], to=new.data_directory, node_id="n1", cluster_id="new", accept_data_loss=True
+    )
+    assert await shown(new, DEARER) == PAST
+    lose_closing_snapshot(new)
+    await refusal(new, DEARER)
+
+
+async def test_a_digest_of_the_programs_own_checks_only_a_class_of_the_same_types(config, one_node):
+    def whole_state(self):
+        return repr(vars(self))
+
+    async with one_node(hotel(state_digest=whole_state)()) as node:
+        await make_past(node)
+    lose_closing_snapshot(config)
+    await refusal(config, hotel(fee=1, state_digest=whole_state))
+    grown = hotel(state_digest=whole_state, __annotations__={"name": str}, name="")
+    assert await shown(config, grown) == PAST

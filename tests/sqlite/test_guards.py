@@ -243,3 +243,18 @@ async def test_members_that_all_start_with_the_new_class_switch_before_its_first
         await cluster.nodes["n1"].propose(Unguarded.add("after"))
         assert await cluster.nodes["n1"].query(Old.titles()) == ["first", "before", "after"]
         await cluster.deploy(Guarded)  # The simulator ends with a replay of all entries.
+
+
+@pytest.mark.slow
+async def test_a_migration_that_adds_a_forgotten_table_halts_nobody(raft_cluster):
+    def tag(db):
+        db.execute("insert into tags values ('a')")
+
+    forgetful = new_class(tag, [TABLE])
+    async with raft_cluster(forgetful) as cluster:
+        for name in cluster.ids:
+            with pytest.raises(trio_raft.MethodFailed, match="no such table"):
+                await cluster.client().propose(forgetful.add("a"))
+            await cluster.nodes[name].barrier()
+            await cluster.deploy(new_class(tag), name)
+        await cluster.client().propose(forgetful.add("a"))

@@ -75,8 +75,9 @@ class ClassHost(MachineHost):
         finally:
             object.__setattr__(self.machine, "_raft_entry", None)
 
+    @cached_property
     def code_key(self) -> int:
-        return zlib.crc32(evolution.outline_of(self._declaration, b""))
+        return 1 + zlib.crc32(b"%d " % type(self.machine).state_version + evolution.outline_of(self._declaration, b""))
 
     def capture_for_digest(self) -> object:
         if not self.has_digest_of_all_versions:

@@ -22,6 +22,7 @@ import attrs
 from trio_raft._errors import RecoveryRefused
 from trio_raft._recovery.atomic import new_directory, refuse_unless_empty
 from trio_raft._recovery.audit import write_audit
+from trio_raft._recovery.guarded import carry_over
 from trio_raft._recovery.log import OpenLog
 from trio_raft._recovery.loss import LOSS
 from trio_raft._recovery.salvage import IntactPart
@@ -155,6 +156,7 @@ def recover_to(
                 snapshot=chosen.snapshot,
                 log=chosen.log or chosen.intact,
                 highest_lost=max(each.highest_index for each in survey.survivors),
+                survivor=chosen.survivor,
                 progress=progress,
             )
             facts = {"survivor": chosen.survivor, "directories": directories, "created": created, "accepted": LOSS}
@@ -279,6 +281,7 @@ def _write(
     snapshot: StoredSnapshot | None,
     log: OpenLog | IntactPart | None,
     highest_lost: int = 0,
+    survivor: Survivor | None = None,
     progress: ReportProgress,
 ) -> NewCluster:
     """Fill the directory, and read it to check the result.  A damaged log has reached ``highest_lost``."""
@@ -311,6 +314,8 @@ def _write(
             end = LogPosition(LogIndex(lost_after(last.index, highest_lost)[-1]), term)
             for batch in _batches(placeholders(last.index, term, time, highest_lost), _room(log)):
                 _append(store, batch)
+        if survivor is not None:
+            carry_over(files, survivor.directory, survivor.incarnation, store, incarnation)
     made = read_survivor(files, directory, progress)
     if made.survivor.damage or (made.survivor.term, made.survivor.last) != (term, end):
         raise AssertionError(f"the new directory has {made.survivor} instead of term {term}, last entry {end}")

@@ -23,6 +23,7 @@ from trio_raft._errors import (
 from trio_raft._recovery.as_json import error_line
 from trio_raft._recovery.atomic import refuse_if_there
 from trio_raft._recovery.directories import is_in_use, names_of_node
+from trio_raft._recovery.guarded import is_fenced
 from trio_raft._recovery.snapshot_copies import copy_snapshot
 from trio_raft._storage.files import Files, OfflineFiles, ReportProgress, no_progress, storage_errors
 from trio_raft._storage.snapshot_files import (
@@ -240,10 +241,13 @@ def save_newest(
     """Copy the newest undamaged snapshot of a data directory.  A node may have the directory open.
 
     The copy is checked, and gets its name when it is durable.  Raises RecoveryRefused (there is no undamaged snapshot,
-    or ``to`` exists and may not be replaced), StorageFull, StorageError; ConfigurationError if the directory does not
-    exist or is not a node's.  After an error nothing is left behind, and ``to`` is unchanged.
+    the member is fenced, or ``to`` exists and may not be replaced), StorageFull, StorageError; ConfigurationError if
+    the directory does not exist or is not a node's.  After an error nothing is left behind, and ``to`` is unchanged.
     """
     refuse_if_there(files, to, replace=replace)
+    if is_fenced(files, directory):
+        advice = "Use another member. If this one is right, run trio-raft unfence on it first"
+        raise RecoveryRefused(f"the member in {directory} is fenced, because its state differs. {advice}")
     newest, damaged = newest_whole(files, directory, progress=progress)
     if newest is None:
         found = (

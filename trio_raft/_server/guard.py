@@ -23,9 +23,6 @@ from trio_raft._server.machine.restoring import ClosingSnapshot
 from trio_raft._server.snapshots.closing import ClosingSnapshots
 from trio_raft._types.entry import LogIndex
 
-CLOSING_SHARE = 0.9
-"""Of ``close_timeout``.  The rest is for the last write to end, so that the directory is free after the close."""
-
 OPENING_SECONDS = 5.0
 """So long ``open_node`` waits for the check of a replay.  After that, a difference stops the running node."""
 
@@ -60,33 +57,38 @@ class Guard:
                 while server.state.last_applied < self.replay.last and not (server.closed or server.fence.is_halted):
                     await server.change_lot.park()
 
-    async def close(self, state_index: Callable[[], LogIndex | None], *, since: float) -> None:
-        """The node's tasks have ended.  ``state_index``: see ``Applier``.  ``since``: when closing began."""
+    async def close(self, state_index: Callable[[], LogIndex | None], until: float) -> None:
+        """The node's tasks have ended.  ``state_index``: see ``Applier``.  ``until``: seconds on the node's clock."""
         server = self._server
         clock = server.environment.clock
         if server.journal.overdue(clock.now()):
             return
-        with clock.move_on_at(since + CLOSING_SHARE * server.config.timeouts.close_timeout):
+        with clock.move_on_at(until):
             if server.machine_thread is not None:
                 await server.environment.run_blocking(Worker.MACHINE, no_work)
             index = state_index()
-            if index and server.outcomes.has_state:
-                await self._recorder.at_close(index)
-                await self._take_snapshot(index)
+            if not index or not server.outcomes.has_state:
+                return
+            await self._recorder.at_close(index)
+            if self._closing is not None and self._closing.is_due(index):
+                await self._take_snapshot(self._closing, index, until)
+            if clock.now() + server.digests.capture_seconds + server.digests.seconds < until:
                 await self._recorder.digest_at_close(index)
 
-    async def _take_snapshot(self, index: LogIndex) -> None:
-        if self._closing is None:
-            return
+    async def _take_snapshot(self, closing: ClosingSnapshots, index: LogIndex, until: float) -> None:
+        server = self._server
         is_late = True
         try:
-            await self._closing.take(index, self._history)
-            is_late = False
+            # Nothing can interrupt the capture, and encoding takes longer still.
+            if server.environment.clock.now() + 2 * server.digests.capture_seconds < until:
+                await closing.take(index, self._history)
+                is_late = False
         finally:
             if is_late:
                 logging.getLogger("trio_raft").warning(
-                    "%s closes without a snapshot, so its next start replays the log. Raise timeouts.close_timeout",
-                    self._server.node_id,
+                    "%s closes without a snapshot, so its next start replays the log. Raise timeouts.close_timeout, "
+                    "and close it with aclose, not by a cancel",
+                    server.node_id,
                 )
 
 

@@ -52,7 +52,10 @@ from trio_raft._transport.channel import Channel
 from trio_raft.events import NodeStopped
 
 CLEAN_UP_TIMEOUT = 0.5
-"""Seconds to remove unfinished snapshot files after a forced end.  Normally this takes a small part of it."""
+"""Seconds for ``_clean_up`` after a forced end.  Normally this takes a small part of it."""
+
+KEEPING_SHARE = 0.9
+"""Of the time for closing.  The rest is for the last write to end, so that the directory is free afterwards."""
 
 _ROLES = {Role.FOLLOWER: follow, Role.CANDIDATE: campaign, Role.LEADER: lead}
 
@@ -73,8 +76,8 @@ class Services:
     """Does the machine's thread use the log store?  Then even a forced end gives it a moment to note a result."""
     _end_machine: Callable[[], Awaitable[None]] | None = attrs.field(default=None, alias="end_machine")
     """Closes a machine that has its own storage, while the directory is still locked.  Never raises."""
-    _keep_state: Callable[..., Awaitable[None]] | None = attrs.field(default=None, alias="keep_state")
-    """Runs after the work of an orderly close, and gets its beginning as ``since``.  Ends within ``close_timeout``."""
+    keep_state: Callable[[float], Awaitable[None]] | None = None
+    """Runs after the work, unless that has failed.  It gets the time by which it must end."""
     _extra_tasks: Sequence[ExtraTask] = attrs.field(default=(), alias="extra_tasks")
     """Part of the work.  They start last, in this order."""
 
@@ -154,14 +157,20 @@ class Services:
             self.ended.set()
 
     async def _clean_up(self) -> None:
-        """Remove unfinished snapshot files after a forced end.  If a disk hangs, the next start removes them."""
+        """After a forced end: remove unfinished snapshot files, and keep a small state, as an orderly close does.
+
+        If a disk hangs, the next start removes them.
+        """
         if not self._journal_scope.cancelled_caught:
             timeout = min(self._server.config.timeouts.close_timeout, CLEAN_UP_TIMEOUT)
+            began = self._server.environment.clock.now()
             with self._server.environment.clock.move_on_after(timeout) as scope:
                 scope.shield = True
                 await self._server.snapshots.io.remove_abandoned()
                 if self._machine_writes_notes and self._scope.cancel_called:
                     await self._server.environment.run_blocking(Worker.MACHINE, no_work)
+                if self._scope.cancel_called and self._server.crash is None:
+                    await self._keep_state(began, timeout)
 
     def _close_stores(self, failures: list[BaseException]) -> None:
         """Close the stores.  They may be the user's own; an exception counts as a failure of the node."""
@@ -226,9 +235,15 @@ class Services:
         clock = server.environment.clock
         since = clock.now() if self._closing_since is None else self._closing_since
         clock.set_deadline(self._journal_scope, since + server.config.timeouts.close_timeout)
-        if not failures and self._keep_state is not None:
-            await self._keep_state(since=since)
-            await self._wait_for_workers(until=since + server.config.timeouts.close_timeout)
+        if not failures:
+            await self._keep_state(since, server.config.timeouts.close_timeout)
+
+    async def _keep_state(self, since: float, seconds: float) -> None:
+        """Ends so many seconds after ``since``.  Once is enough."""
+        if self.keep_state is not None:
+            await self.keep_state(since + KEEPING_SHARE * seconds)
+            self.keep_state = None
+            await self._wait_for_workers(until=since + seconds)
 
     async def _run_journal(self) -> None:
         with self._journal_scope:

@@ -12,6 +12,7 @@
 * ``migrations.py``: runs the new ones, and refuses edited ones.
 * ``switching.py``: a switch of the version, and its trial.
 * ``guards.py`` and ``new_commands.py``: a command that needs a later migration.
+* ``old_failures.py``: statements that an earlier class has failed at too.
 * ``runtimes.py``: an upgrade of SQLite or Python.
 * ``probes.py``: ``next_expiry`` and ``status_figures``.
 * ``readers.py``: the connections of queries, beside the commands.

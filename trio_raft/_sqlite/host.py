@@ -16,6 +16,7 @@ from trio_raft._classes.host import ClassHost
 from trio_raft._errors import CannotApply, StorageError
 from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
+from trio_raft._sqlite import old_failures
 from trio_raft._types.entry import LogIndex, Term, no_op_data_in
 from trio_raft.abc import Committed
 
@@ -84,6 +85,8 @@ class DatabaseHost(ClassHost):
         await new_commands.note_first_versions(stored, self._first_versions)
         self._snapshot_due = await runtimes.note_start(stored)
         self._accepts_replay = stored.accepts_replay
+        notes = stored.notes(old_failures.NOTES_NAME)
+        self._old_failures = await stored.run_blocking(Worker.JOURNAL, old_failures.OldFailures, notes)
 
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         from trio_raft._sqlite.database import contents_of
@@ -123,16 +126,21 @@ class DatabaseHost(ClassHost):
         due = self._snapshot_due
         if due > self._snapshot_wanted:
             self._snapshot_wanted = due
-            settings = self._server.snapshots.settings
-            if settings.threshold_entries or settings.threshold_bytes or settings.interval:
+            if self._server.snapshots.are_automatic:
                 self._server.snapshots.want(due)
 
     def _require_guard(self, entry: Committed[Any], rejection: Exception) -> None:
         """Raises CannotApply if an earlier class may have accepted the command."""
-        missing = self._machine._raft_open().missing_guard(entry, rejection)
-        if missing is None or self._accepts_replay(entry.index):
-            return
+        database = self._machine._raft_open()
         method = self._declaration.commands[type(entry.command)].method
+        _, sql = database.writer.db.mistake or (None, "")
+        if sql and entry.version == type(self._machine).state_version:
+            self._old_failures.add(entry.version, method.name, sql)
+        if self._old_failures.has(entry.version, method.name, sql) or self._accepts_replay(entry.index):
+            return
+        missing = database.missing_guard(entry, rejection)
+        if missing is None:
+            return
         if self._first_versions[method.name] < missing.version:
             raise CannotApply(
                 f"{method.title} needs version {missing.version} ({missing.problem}), but entry {entry.index} is of "

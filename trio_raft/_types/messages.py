@@ -386,6 +386,7 @@ class HeartbeatReply:
     """The first and the last entry that it has applied since its last reply, and their checksum (V3); or nothing."""
     asks_for_snapshot: LogIndex = LogIndex(0)
     """Its replay has failed the check, so it needs a snapshot that covers this entry, although it has the log (V2)."""
+    is_fenced: bool = False
 
 
 @attrs.define
@@ -745,6 +746,8 @@ class StatusReply:
     """For those ``digests`` that have parts (``_values/digest_parts.py``)."""
     fences_itself: bool = False
     """Will it be fenced if its digest differs from a quorum's?"""
+    code_key: int = 0
+    """``MachineHost.code_key``, if its machine guards its state."""
     python_version: str = ""
     sqlite_version: str = ""
     """Empty if its machine is no database."""

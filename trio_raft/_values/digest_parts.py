@@ -5,7 +5,7 @@ Without them, it misses a default that has changed.  So each attribute and each 
 
     the part                            hashes                             one side may lack it
     an attribute                        its values, each with its place    if it has its default
-    a field of a class in that          the same                           if all its values are the default
+    a field of a class in that          the same                           if all its values may be the default
     the name of such a class            the places of its instances        always, because it may be renamed
     the name of a member of an enum     its value                          always
 
@@ -25,7 +25,7 @@ from zlib import crc32
 
 import attrs
 
-from trio_raft._values.classes import are_alike, is_record
+from trio_raft._values.classes import are_alike, declared_fields, is_record
 from trio_raft._values.defaults import constant_defaults
 from trio_raft._values.digest import Hasher, digest_of, record_parts, require_depth
 
@@ -38,6 +38,7 @@ MOST_MEMBERS = 64
 """Of an enum whose names count."""
 
 _NO_DEFAULT = object()
+_ANY_DEFAULT = object()
 
 _PLAIN = frozenset({str, int, bytes})
 
@@ -70,16 +71,17 @@ class StateInParts:
     """What else the machine has, for one plain hash."""
 
 
-def parts_of(state: StateInParts) -> Generator[None, None, Parts]:
-    """Yields now and then.  Raises as ``digest_of``."""
+def parts_of(state: StateInParts) -> Generator[None, None, tuple[Parts, str]]:
+    """Also returns a hash of the names that occur.  Yields now and then.  Raises as ``digest_of``."""
     walker = _Walker()
     columns = [_Column(name, name, is_default=name in state.at_default) for name in state.attributes]
     for column, value in zip(columns, state.attributes.values(), strict=True):
         yield from walker.walk(value, 0, column, 0)
-    parts = dict(_Summary(state.rivals, walker.kinds).parts(columns))
+    summary = _Summary(state.rivals, walker.kinds)
+    parts = dict(summary.parts(columns))
     if state.beside is not None:
         parts[b"beside"] = Part((yield from digest_of(state.beside))[:6], is_optional=False)
-    return parts
+    return parts, _hash(summary.names, " ".join(sorted(state.attributes)).encode())[:4].hex()
 
 
 def packed(parts: Parts) -> bytes:
@@ -125,7 +127,7 @@ class _Column:
     is_default: bool = True
     """Are they all?"""
     default: object = _NO_DEFAULT
-    """Of a field."""
+    """Of a field.  ``_ANY_DEFAULT`` if it has one that is not known to be constant."""
     total: int = 0
     exact_keys: int | None = None
     """Of the sets and dicts whose keys have records, because a record is no part of a place."""
@@ -141,8 +143,9 @@ class _Kind:
     places: int = 0
     values_of: Callable[[Any], list[object]] = list
     fields: list[_Column] = attrs.field(factory=list[_Column])
-    rest: _Column | None = None
-    """What a record has beside its fields."""
+    others: dict[str, _Column] = attrs.field(factory=dict[str, _Column])
+    """For what a record has beside its fields."""
+    new_column: Callable[..., _Column] = _Column
 
 
 class _Walker:
@@ -183,14 +186,19 @@ class _Walker:
         kind.places += term
         values = kind.values_of(record)
         for field, value in zip(kind.fields, values, strict=False):
-            if field.is_default:
+            if field.is_default and field.default is not _ANY_DEFAULT:
                 field.is_default = are_alike(value, field.default)
             if not self._add_leaf(value, place, field):
                 yield from self.walk(value, crc32(b".%s;" % field.name.encode(), place), field, depth)
-        rest = values[len(kind.fields) :]
-        if kind.rest is not None and any(rest):
-            kind.rest.is_default = False
-            yield from self.walk(rest, crc32(b"+", place), kind.rest, depth)
+        if len(values) > len(kind.fields):
+            yield from self._walk_others(kind, values[len(kind.fields) :], place, depth)
+
+    def _walk_others(self, kind: _Kind, rest: list[Any], place: int, depth: int) -> Generator[None, None, None]:
+        """The content of a base such as ``dict``; or a pydantic model's extra attributes, and then its private ones."""
+        content, *private = rest
+        for name, value in {"": content, **(private[0] if private else {})}.items():
+            column = kind.others.get(name) or kind.others.setdefault(name, kind.new_column(f"+{name}"))
+            yield from self.walk(value, crc32(column.name.encode(), place), column, depth)
 
     def _walk_collection(self, value: Any, place: int, column: _Column, depth: int) -> Generator[None, None, None]:
         hasher = self._hasher
@@ -233,11 +241,16 @@ class _Walker:
             kind = column.kinds[cls] = _Kind()
             if not isinstance(value, enum.Enum):
                 names, kind.values_of = record_parts(cls)
-                new_column = partial(_Column, attribute=column.attribute, above={**column.above, cls: kind})
-                defaults = constant_defaults(cls)
-                kind.fields = [new_column(name, default=defaults.get(name, _NO_DEFAULT)) for name in names]
-                kind.rest = new_column("")
+                kind.new_column = partial(_Column, attribute=column.attribute, above={**column.above, cls: kind})
+                defaults = _defaults_of(cls)
+                kind.fields = [kind.new_column(name, default=defaults.get(name, _NO_DEFAULT)) for name in names]
         return kind
+
+
+def _defaults_of(kind: type) -> dict[str, object]:
+    """A field that the constructor does not take is derived from the others."""
+    optional = [each.name for each in declared_fields(kind) if each.default or not each.parameter]
+    return dict.fromkeys(optional, _ANY_DEFAULT) | constant_defaults(kind)
 
 
 def _stored_form(member: enum.Enum) -> bytes:
@@ -256,7 +269,7 @@ def _term(data: bytes, place: int) -> int:
 class _Summary:
     def __init__(self, rivals: Mapping[type, Collection[str]], kinds: Iterable[type]) -> None:
         self._rivals = rivals
-        self._names = _hash(*sorted(repr(_names_in(kind)).encode() for kind in kinds))
+        self.names = _hash(*sorted(repr(_names_in(kind)).encode() for kind in kinds))
         """Of all classes and their fields.  Only with the same, records have the same plain hash."""
 
     def parts(
@@ -267,15 +280,14 @@ class _Summary:
             may_lack = is_optional or column.is_default
             yield _part(key, column.total, column, is_optional=may_lack)
             if column.exact_keys is not None:
-                yield _part(_hash(key, b"keys", self._names), column.exact_keys, column)
+                yield _part(_hash(key, b"keys", self.names), column.exact_keys, column)
             yield from self._of_names(key, column)
             places = Counter(kind.places for kind in column.kinds.values())
             for cls, kind in column.kinds.items():
                 # In a set, all records have one place.
                 name = cls.__name__.encode() if places[kind.places] > 1 else b""
-                rest = [] if kind.rest is None or kind.rest.is_default else [kind.rest]
                 inner = _hash(key, b"%x;" % kind.places, name)
-                yield from self.parts([*kind.fields, *rest], inner, is_optional=may_lack)
+                yield from self.parts([*kind.fields, *kind.others.values()], inner, is_optional=may_lack)
 
     def _of_names(self, key: bytes, column: _Column) -> Iterator[tuple[bytes, Part]]:
         """A class without instances counts too.  That tells a class that was renamed from one that was not chosen."""
@@ -291,7 +303,7 @@ class _Summary:
 
 
 def _names_in(kind: type) -> list[str]:
-    return [kind.__qualname__, *(kind.__members__ if issubclass(kind, enum.Enum) else record_parts(kind)[0])]
+    return [kind.__name__, *(kind.__members__ if issubclass(kind, enum.Enum) else record_parts(kind)[0])]
 
 
 def _part(key: bytes, total: int, column: _Column, *, is_optional: bool = True) -> tuple[bytes, Part]:

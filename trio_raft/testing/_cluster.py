@@ -269,6 +269,8 @@ class Cluster(Generic[MachineT_co]):
             if database_of(life.machine) is not None:
                 member.workers._finish_machine_call()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
             self.network.freeze(member.id)
+            if life.node is not None:
+                life.node._services.keep_state = None  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
             life.is_ending = True
             life.times_ended += 1
             life.end()

@@ -33,12 +33,14 @@ class Digest(NamedTuple):
     """Only digests of one scheme are compared."""
     hash: str
     parts: Parts = {}
+    names: str = ""
+    """A hash of those that the parts depend on."""
 
     @property
     def text(self) -> str:
-        """For a report.  Without its parts, it can be compared only with those that have as many."""
-        count = f"/{len(self.parts)}" if len(self.parts) > MOST_PARTS else ""
-        return f"{self.scheme}{count}:{self.hash}"
+        """For a report.  Without its parts, it can be compared only with those of the same names."""
+        names = f"/{self.names}" if len(self.parts) > MOST_PARTS else ""
+        return f"{self.scheme}{names}:{self.hash}"
 
     @property
     def reported_parts(self) -> bytes:
@@ -67,7 +69,9 @@ class Digests:
         self.failure = ""
         """Why the last digest has failed; empty if it has not."""
         self.seconds = 0.0
-        """CPU time of the last digest."""
+        """CPU time of hashing the last state."""
+        self.capture_seconds = 0.0
+        """That of capturing it, which nothing can interrupt."""
         self.lot = trio.lowlevel.ParkingLot()
         """Where the task that hashes waits."""
         self.diverged: dict[ServerId, tuple[int, bool]] = {}

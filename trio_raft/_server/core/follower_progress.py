@@ -145,6 +145,8 @@ class Follower:
     """Seconds on the leader's clock."""
     ready: bool = True
     """Did its last heartbeat reply say that it may vote and acknowledge?"""
+    is_fenced: bool = False
+    """Did it say so?  Then it cannot lead, and takes no snapshot."""
     asks_to_return_since: float = NEVER
     """Since when a server with its id and another data directory asks for its place; seconds on the leader's clock."""
     process: str = ""
@@ -246,9 +248,11 @@ class Follower:
 
         Until a probe succeeded it is unknown which entries it needs, so it needs all.  If it stores nothing new for
         long, the log is not kept: otherwise one follower with a full disk would fill the disks of the others.
+        A fenced one can only read the log, so that is kept also while it is away.
         """
         progress = self.progress
-        if progress.lost_data or progress.last_contact < max(heard_since, self.refused_at):
+        is_away = progress.last_contact < max(heard_since, self.refused_at)
+        if progress.lost_data or (is_away and not self.is_fenced):
             return None
         if self.stalled_since is not None and self.stalled_since < advanced_since:
             return None

@@ -611,6 +611,7 @@ class Server:
             version,
             span or (),
             self.snapshots.asks_for,
+            bool(self.fence.reason),
         )
 
     def answer_confirm(self, request: Confirm, leader: ServerId) -> ConfirmReply:

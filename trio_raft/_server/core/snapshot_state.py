@@ -161,6 +161,12 @@ class ServerSnapshots:
         self.promised_at = now
 
     @property
+    def are_automatic(self) -> bool:
+        """If the settings turn them off, the program may rely on the whole log."""
+        settings = self.settings
+        return bool(settings.threshold_entries or settings.threshold_bytes or settings.interval)
+
+    @property
     def asks_for(self) -> LogIndex:
         """``asked_for``, until such a snapshot is here.  Otherwise 0."""
         return LogIndex(0) if self.covers(self.asked_for) else self.asked_for

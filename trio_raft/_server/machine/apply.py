@@ -547,7 +547,11 @@ class Applier(Generic[CommandT, ResultT]):
 
     def _capture_at_mark(self, index: LogIndex, record: bytes, time: LogTime) -> None:
         """At a fresh mark, capture the state for a digest."""
-        if self._has_digest and no_op_data_in(record) == MARK and index > self._stored_through:
+        if (
+            self._has_digest
+            and no_op_data_in(record) == MARK
+            and index > max(self._stored_through, self._checked_through)
+        ):
             now = self._time_in_thread if self._server.machine_thread else sum(self._server.log_clock.last_known())
             if not now and index > self._server.start_index:
                 now = seconds_of(self._server.log_clock.newest)  # The entry has overtaken the first heartbeat.

@@ -19,19 +19,23 @@ _Steps = Generator[None, None, Digest]
 
 def capture_state(server: Server) -> object:
     """What the machine returns or raises.  Runs where it is called."""
+    stopwatch = server.environment.clock.stopwatch
+    began = stopwatch()
     try:
         return server.host.capture_for_digest()
     except Exception as error:
         return error  # It has not changed the state, so the node goes on.
+    finally:
+        server.digests.capture_seconds = stopwatch() - began
 
 
 async def capture_now(server: Server) -> object:
     """``capture_state`` for a task.  If the machine has a thread, the caller has the turn."""
     if server.machine_thread is not None:
         return await server.machine_thread.run("state_digest", capture_state, server)
-    began = server.stalls.begin()
+    server.stalls.begin()
     state = capture_state(server)
-    blocked = server.environment.clock.stopwatch() - began
+    blocked = server.digests.capture_seconds
     if blocked > server.config.timeouts.loop_blocked_threshold:
         server.note_blocked(f"{type(server.host.machine).__name__}.state_digest", blocked)
     return state
@@ -58,8 +62,8 @@ async def hash_state(server: Server, state: object, *, share: float = HASHING_SH
 def _steps(state: object, version: int) -> _Steps:
     """All releases compare only digests that have the same text before the colon."""
     if isinstance(state, digest_parts.StateInParts):
-        parts = yield from digest_parts.parts_of(state)
-        return Digest(f"{version}/{digest_parts.RULES}", digest_parts.totals({"": parts})[""], parts)
+        parts, names = yield from digest_parts.parts_of(state)
+        return Digest(f"{version}/{digest_parts.RULES}", digest_parts.totals({"": parts})[""], parts, names)
     scheme = f"{version}/{state.rules}" if isinstance(state, StateOnDisk) else str(version)
     return Digest(scheme, (yield from digest_of(state)).hex())
 

@@ -203,12 +203,13 @@ class MachineHost:
         """``SnapshotMeta.guest_version`` of a snapshot that is taken now."""
         return FIRST_VERSION
 
+    @cached_property
     def code_key(self) -> int:
-        """Classes with the same one can read each other's snapshots."""
+        """Classes with the same one have the same version and types.  It is never 0."""
         return int(latest_state_version(self.machine))
 
     has_digest_of_all_versions = False
-    """Have equal states equal digests, whatever the version of the program?  Otherwise only one version may fence."""
+    """Have equal states equal digests in all versions of the program?  Otherwise only with one ``code_key``."""
 
     def capture_for_digest(self) -> object:
         """Runs where the machine is called, and raises what it raises."""

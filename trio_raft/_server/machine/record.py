@@ -46,13 +46,13 @@ _CHANGES, _STATE = range(2)
 class RecordedState(NamedTuple):
     position: LogPosition
     digest: Digest
-    code_version: int
-    """``Code.announced``."""
+    code: int
+    """``MachineHost.code_key``."""
 
     def note(self) -> object:
         digest = self.digest
         at = self.position
-        return _STATE, at.index, at.term, digest.scheme, digest.hash, packed(digest.parts), self.code_version
+        return _STATE, at.index, at.term, digest.scheme, digest.hash, packed(digest.parts), self.code
 
 
 @attrs.define
@@ -77,8 +77,8 @@ class ReplayRecord:
 
     def add(self, kind: int, position: LogPosition, rest: list[Any]) -> None:
         if kind == _STATE:
-            scheme, total, parts, code_version = rest
-            self.state = RecordedState(position, Digest(scheme, total, unpacked(parts)), code_version)
+            scheme, total, parts, code = rest
+            self.state = RecordedState(position, Digest(scheme, total, unpacked(parts)), code)
             return
         changes = array("I", zlib.decompress(rest[0]))
         gap = position.index - len(changes) - self.last.index
@@ -188,9 +188,10 @@ class Recorder:
         if index <= self._state_at or index < server.state.log.base_index:
             return
         self._state_at = index
-        self._digest_due_at = server.environment.clock.now() + server.digests.seconds / DIGEST_SHARE
+        seconds = server.digests.capture_seconds + server.digests.seconds
+        self._digest_due_at = server.environment.clock.now() + seconds / DIGEST_SHARE
         if isinstance(digest, Digest):
-            await self._write(RecordedState(self._position(index), digest, server.versions.code.announced).note())
+            await self._write(RecordedState(self._position(index), digest, server.host.code_key).note())
 
     def _position(self, index: LogIndex) -> LogPosition:
         return LogPosition(index, self._server.state.log.term_at(index))

@@ -71,7 +71,7 @@ class ReplayCheck:
     def _difference(self, recorded: RecordedState, digest: Digest | Exception) -> str | None:
         """In words; empty if there is none.  None if the digests cannot be compared."""
         server = self._server
-        is_same_code = server.host.has_digest_of_all_versions or recorded.code_version == server.versions.code.announced
+        is_same_code = server.host.has_digest_of_all_versions or recorded.code == server.host.code_key
         if isinstance(digest, Exception) or digest.scheme != recorded.digest.scheme or not is_same_code:
             return None
         if digest.parts:

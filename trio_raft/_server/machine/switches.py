@@ -105,8 +105,11 @@ class Switches:
         snapshots = self._server.snapshots
         logging.getLogger("trio_raft").info("%s has applied the switch to version %d", server.node_id, self.version)
         server.waiters.wake_all()
-        settings = snapshots.settings
-        is_automatic = bool(settings.threshold_entries or settings.threshold_bytes or settings.interval)
         is_needed = server.versions.code.migrates and self._host.needs_snapshot_after_switch
-        if is_needed and is_automatic and self._prepared is not None and self._prepared.index > FOUNDING_ENTRIES:
+        if (
+            is_needed
+            and snapshots.are_automatic
+            and self._prepared is not None
+            and self._prepared.index > FOUNDING_ENTRIES
+        ):
             snapshots.want(self._prepared.index)

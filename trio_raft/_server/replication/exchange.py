@@ -29,7 +29,7 @@ class Exchange:
         self.oversized = LogIndex(0)
         """The last entry that was too large for the follower."""
         is_founder = server.standing.bootstrap.incarnations.get(follower.id) == follower.incarnation
-        self.prefers_fresh_snapshot = may_give_state(server) and not is_founder
+        self.prefers_fresh_snapshot = may_give_state(server) and server.snapshots.are_automatic and not is_founder
         """If the follower is empty, its code shall not run the old commands (V2).  False once that has failed."""
 
     def leads(self) -> bool:

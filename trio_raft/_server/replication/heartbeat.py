@@ -161,6 +161,7 @@ class HeartbeatTask:
             server.adopt_term(reply.term, self._follower.id)
             return False
         self._follower.ready = reply.ready
+        self._follower.is_fenced = reply.is_fenced
         self._follower.state_version = reply.state_version
         self._compare_outcomes(reply)
         note_request(server, self._follower, reply.asks_for_snapshot)

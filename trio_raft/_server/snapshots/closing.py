@@ -110,11 +110,12 @@ class ClosingSnapshots:
             _, pieces = take_sessions(pieces)
         self._server.host.require_restorable(pieces)
 
+    def is_due(self, index: LogIndex) -> bool:
+        """Would a start replay entries up to this one?"""
+        return index > self._restored and not self._server.snapshots.covers(index)
+
     async def take(self, index: LogIndex, history: MachineHistory) -> None:
         """The machine has the state of this entry, and no task runs any more.  Cancelled: it may still be saved."""
-        server = self._server
-        if index <= self._restored or server.snapshots.covers(index):
-            return
         try:
             await self._take(index, history)
         except RaftError as error:
@@ -127,7 +128,7 @@ class ClosingSnapshots:
         meta = meta_at(server, server.host.machine, index)
         capture = partial(capture_pieces, server, server.host.machine)
         pieces = capture() if thread is None else await thread.run("snapshot", capture)
-        code = server.host.code_key()
+        code = server.host.code_key
         versions = meta.state_version, meta.version_in_force, meta.guest_version
         header = _Header(index, meta.position.term, code, *versions, meta.time, meta.has_sessions)
         notes: list[object] = [header]

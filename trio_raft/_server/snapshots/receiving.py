@@ -122,7 +122,7 @@ class SnapshotInstaller:
         ):
             return await self._acknowledge_covered(request)
         if server.fence.reason:
-            return self._reply(SnapshotStatus.REFUSED, reason="it is fenced, and keeps its state")
+            return self._reply(SnapshotStatus.REFUSED, reason="it is fenced, and a snapshot would replace its state")
         key = _SnapshotKey(request.last_included_index, request.last_included_term, request.digest, request.total)
         if key == self._unreadable and server.versions.refused is not None:
             _, why = server.versions.refused

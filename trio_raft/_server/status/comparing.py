@@ -48,10 +48,10 @@ def agrees_with_quorum(answers: Answers, index: LogIndex, member: ServerId, *, a
     digests = digests_at(answers, index)
     if member not in digests:
         return None
-    version = answers.reports[member].state_version
+    code = answers.reports[member].code_key
     holders: dict[str, list[ServerId]] = {}
     for other, digest in digests.items():
-        is_comparable = any_version or answers.reports[other].state_version == version
+        is_comparable = any_version or answers.reports[other].code_key == code
         if is_comparable and scheme_of(digest) == scheme_of(digests[member]):
             holders.setdefault(digest, []).append(other)
     return next((member in each for each in holders.values() if answers.configuration.is_quorum(each)), None)

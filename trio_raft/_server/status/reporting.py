@@ -131,6 +131,7 @@ class Reporter:
             digests={key: each.text if each else "" for key, each in digests.items()},
             digest_parts={key: parts for key, each in digests.items() if each and (parts := each.reported_parts)},
             fences_itself=server.host.guards_state and not server.fence.is_overruled,
+            code_key=server.host.code_key if server.host.guards_state else 0,
             python_version=platform.python_version(),
             sqlite_version=server.host.sqlite_version,
             problems=tuple(attrs.evolve(each, text=_cut(each.text)) for each in found[:MOST_PROBLEMS]),

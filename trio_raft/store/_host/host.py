@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Iterable
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 import attrs
@@ -138,8 +139,9 @@ class StoreWithOwnHost(StoreHost):
     def switch_version(self, entry: Committed[None]) -> None:
         self._with_own.switch_guest(entry)
 
+    @cached_property
     def code_key(self) -> int:
-        return self._own.code_key()
+        return self._own.code_key
 
     def capture_for_digest(self) -> object:
         return self._with_own.digest_in_parts() if self.has_digest_of_all_versions else super().capture_for_digest()
