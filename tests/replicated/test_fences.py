@@ -182,3 +182,35 @@ async def test_with_snapshots_turned_off_an_empty_member_gets_the_log(tmp_path):
         await members.until_voter("n3")
         for name in ("n1", "n3"):
             assert (await anext(aiter(members[name].changes(after=0)))).command == OLD.book("Ann", 1, 3)
+
+
+async def test_a_leader_in_a_tie_gives_its_state_only_when_the_operator_says_so(tmp_path):
+    async with three_members(tmp_path, OLD) as members:
+        await members.deploy("n2", DEARER)
+        await members.deploy("n3", hotel(fee=2))
+        await members.lead("n1")
+        await members["n1"].propose(OLD.pay(10))
+        assert (await members["n1"].verify()).diverged == ("n1", "n2", "n3")
+        while not members["n1"]._server.fence.is_in_tie:  # noqa: ASYNC110
+            await trio.sleep(0.02)
+        await members.deploy("n3", OLD, directory="empty")
+        while "in a tie" not in repr([each.problem for each in members["n1"]._server.leadership.followers.values()]):  # noqa: ASYNC110
+            await trio.sleep(0.02)
+        assert members["n3"].last_applied == 0
+        await members["n1"].unfence()
+        await members.until_voter("n3")
+        assert (await members["n1"].verify()).diverged == ("n2",)
+
+
+async def test_members_that_close_together_have_all_applied_the_last_write(tmp_path):
+    timeouts = trio_raft.Timeouts(close_timeout=60, commit_timeout=0.09)
+    async with three_members(tmp_path, OLD, timeouts=timeouts) as members:
+        await members["n1"].propose(OLD.pay(10))
+        for name in ("n2", "n3"):
+            await members[name].wait_for(lambda node: node.statistics().last_index >= members["n1"].last_applied)
+        for name in ("n3", "n2", "n1"):
+            await members.stop(name)
+        for name in ("n1", "n2", "n3"):
+            await members.start(name, DEARER)
+        for node in members.nodes.values():
+            assert await node.query(OLD.show()) == ([], 10)

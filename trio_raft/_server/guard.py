@@ -92,6 +92,17 @@ class Guard:
                 )
 
 
+async def apply_before_closing(server: Server, last: LogIndex) -> None:
+    """Wait a moment for the entries up to this one.  A follower learns of a commit later than the caller does.
+
+    Otherwise the next code would apply them here, also if all members close together.
+    """
+    timeouts = server.config.timeouts
+    with server.environment.clock.move_on_after(min(4 * timeouts.commit_timeout, timeouts.close_timeout / 8)):
+        while server.state.last_applied < last and server.state.leader is not None and not server.closed:
+            await server.change_lot.park()
+
+
 async def recover_guard(
     server: Server, notes: Callable[[str], Notes], history: MachineHistory, stored: MachineNotes | None
 ) -> Guard:

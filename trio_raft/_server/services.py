@@ -35,6 +35,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.elections.election import campaign, follow
 from trio_raft._server.elections.standing_by import keep_standbys
 from trio_raft._server.elections.transfer import hand_over_before_closing
+from trio_raft._server.guard import apply_before_closing
 from trio_raft._server.leader import lead
 from trio_raft._server.listening import watch_names
 from trio_raft._server.machine.host import ExtraTask
@@ -97,8 +98,11 @@ class Services:
         try:
             if not self._scope.cancel_called:
                 await trio.lowlevel.checkpoint_if_cancelled()
+                last = self._server.state.log.last_index
                 await hand_over_before_closing(self._server)
                 await finish_before_closing(self._server)
+                if self.keep_state is not None:
+                    await apply_before_closing(self._server, last)
             self._server.close(None)
             self._work_scope.cancel()
             await self.ended.wait()

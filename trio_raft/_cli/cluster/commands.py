@@ -137,7 +137,9 @@ def _verify(options: argparse.Namespace) -> int:
 
 def _unfence(options: argparse.Namespace) -> int:
     found = _ask(options, "unfence", {}, limit=options.timeout)
-    text = "serves again. Now replace the members whose state is wrong." if found["was_fenced"] else "is not fenced."
+    text = (
+        f"{'serves again' if found['was_fenced'] else 'is not fenced'}. If states differ, its own now counts as right."
+    )
     _show(options, found, [f"{found['member']} {text}"])
     return 0
 

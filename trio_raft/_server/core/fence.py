@@ -51,9 +51,16 @@ class Fence:
         """Does it also apply nothing?"""
         self.is_overruled = False
         """Has the operator lifted the fence?  Then only an equal comparison makes another one possible."""
+        self.is_in_tie = False
+        """Did the last comparison find another state than this one, and no quorum for either?"""
         self._differs_at = LogIndex(0)
         self._notes: Notes | None = None
         self._saving = trio.Lock()
+
+    @property
+    def is_disputed(self) -> bool:
+        """Then a member that took this state would decide the tie, by nothing but chance."""
+        return self.is_in_tie and not self.is_overruled
 
     def require_none(self) -> None:
         """Raises NoLeader."""
@@ -96,7 +103,7 @@ class Fence:
         """See ``Node.unfence``."""
         if self.is_halted:
             raise ValueError(f"the fence of {self._server.node_id} cannot be lifted: {self.reason}. {self.remedy}")
-        if self.reason:
+        if self.reason or self.is_in_tie:
             await self._lift(by_operator=True)
 
     async def _lift(self, *, by_operator: bool) -> None:

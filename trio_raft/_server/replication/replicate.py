@@ -107,6 +107,9 @@ class ReplicateTask:
     async def _send_snapshot(self) -> None:
         """Send a snapshot.  Keep the entries after the snapshot until the follower has them too (N7)."""
         exchange = self._exchange
+        if self._is_empty and exchange.prefers_fresh_snapshot and self._server.fence.is_disputed:
+            advice = "Let a member with the right state lead, and run trio-raft unfence on it"
+            raise ChannelBroken(self._follower.id, f"the leader's state is in a tie with another one. {advice}")
         if self._follower.refusals:
             exchange.prefers_fresh_snapshot = False  # It may be able to read the log.
         elif exchange.prefers_fresh_snapshot and self._is_empty and self._follower.offer is None:

@@ -91,7 +91,7 @@ def may_give_state(server: Server) -> bool:
 def note_request(server: Server, follower: Follower, index: LogIndex) -> None:
     """The follower asks for a snapshot that covers this entry; with 0, for none.  The log flows until there is one."""
     snapshots = server.snapshots
-    can_give = snapshots.covers(index) or not snapshots.has_failed
+    can_give = (snapshots.covers(index) or not snapshots.has_failed) and not server.fence.is_disputed
     follower.is_promised_snapshot = index > 0 and can_give and may_give_state(server) and not follower.refusals
     if not follower.is_promised_snapshot:
         follower.asks_for_snapshot = LogIndex(0)

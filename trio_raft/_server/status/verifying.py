@@ -177,6 +177,7 @@ class Verifier:
             are_equal = {member: each == own for member, each in digests.items() if scheme_of(each) == scheme_of(own)}
             server.mismatches.note_compared(are_equal, index)
             agrees = self._agrees(answers, server.node_id, index)
+            server.fence.is_in_tie = agrees is None and bool(own) and not all(are_equal.values())
             if agrees is not None:
                 await (server.fence.note_equal if agrees else server.fence.note_different)(index)
 
