@@ -57,7 +57,8 @@ class WrongDeploy(HotelRun):
                     for member in self.random.sample(cluster.ids, self.random.choice((1, 1, self.size))):
                         await self.deploy(member, orderly=self.is_orderly)
                 await cluster.start()
-                await cluster.until(lambda: all(cluster.nodes.values()), "all members run")
+                nursery.start_soon(self.decide_ties)
+                await cluster.until(self.have_rejoined, "all members run and have caught up, unless they are fenced")
                 nursery.cancel_scope.cancel()
             await self.check_verdicts()
             await self.elect_with_the_fenced()
@@ -97,10 +98,16 @@ class WrongDeploy(HotelRun):
         if orderly and life and life.node and self.is_calm(member) and not self.nemesis.is_reserved(member):
             self.closing[member] = life, dict(self.nemesis.injected)
         await self.cluster.deploy(self.new, member, orderly=orderly)
-        if self.random.random() < 0.25 and self.cluster.can_lose(member) and not self.nemesis.is_reserved(member):
-            self.counts["wipes of a member with the new code"] += 1
+        if self.random.random() < 0.3 and not self.nemesis.is_reserved(member):
             with self.nemesis.reserve(member):
-                await self.cluster.restart(member, disk="wiped")
+                await self.cluster.kill(member)
+                await self.cluster.restart(member, disk="wiped" if self.may_wipe(member) else "same")
+
+    def may_wipe(self, member):
+        """The member is down and reserved.  A fault may be about to wipe another one."""
+        may_wipe = self.cluster.can_lose(member) and len(self.nemesis.free()) == self.size - 1
+        self.counts["wipes of a member with the new code"] += may_wipe
+        return may_wipe
 
     async def help_the_refused(self):
         """The operator takes one of the ways that the error names."""
@@ -112,7 +119,7 @@ class WrongDeploy(HotelRun):
                     continue
                 self.counts["refused starts"] += 1
                 with self.nemesis.reserve(member):
-                    if self.random.random() < 0.3 and cluster.can_lose(member):
+                    if self.random.random() < 0.3 and self.may_wipe(member):
                         await cluster.restart(member, disk="wiped")
                     else:
                         self.refused.add(member)
@@ -152,10 +159,20 @@ class WrongDeploy(HotelRun):
 
     # ------------------------------------------------------------------------------------ the fence
 
+    async def decide_ties(self):
+        """A leader in a tie gives an empty member no state before the operator says so."""
+        cluster = self.cluster
+        while True:
+            await trio.sleep(1)
+            leader = cluster.leader()
+            has_empty = any(not server.state.log.last_index for server in cluster.servers())
+            if leader and has_empty and cluster.members[leader.node_id].life.server.fence.is_disputed:
+                self.counts["ties that the operator decides"] += 1
+                await leader.unfence()
+
     async def check_verdicts(self):
         """Nobody asks for a comparison.  The leader makes one by itself, because there were writes."""
         cluster = self.cluster
-        await cluster.until(self.have_rejoined, "all members have caught up, unless they are fenced")
         await trio.sleep(0.5)
         self.is_writing = False
         with cluster.clock.move_on_after(3 * VERIFY_SECONDS):
@@ -166,11 +183,11 @@ class WrongDeploy(HotelRun):
     def have_rejoined(self):
         cluster = self.cluster
         cluster.note_returned()
+        if not all(cluster.nodes.values()) or any(member.disk_damage for member in cluster.members.values()):
+            return False
         committed = cluster.invariants.truth.committed[-1].index
-        is_behind = any(
-            server.state.last_applied < committed and not server.fence.reason for server in cluster.servers()
-        )
-        return cluster.leader() and not is_behind and not any(member.disk_damage for member in cluster.members.values())
+        are_current = all(server.state.last_applied == committed or server.fence.reason for server in cluster.servers())
+        return are_current and cluster.leader()
 
     def wrong_verdicts(self):
         cluster = self.cluster
@@ -181,7 +198,8 @@ class WrongDeploy(HotelRun):
             return f"{behind} are behind"
         states = {server.node_id: sorted(server.host.machine.ledger().items()) for server in current}
         most = [member for member, state in states.items() if 2 * [*states.values()].count(state) > self.size]
-        if most and set(states) - set(most) != fenced & set(states):
+        overruled = {server.node_id for server in current if server.fence.is_overruled}
+        if most and set(states) - set(most) - overruled != fenced & set(states):
             return f"{most} are the majority, but {fenced} are fenced"
         if len(states) > 1 and not most and not self.counts["ReplicaDiverged"] and not fenced:
             return "no majority has one state, and nobody has reported that"
