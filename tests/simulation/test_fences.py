@@ -35,6 +35,24 @@ async def test_a_fix_after_an_orderly_close_keeps_the_past(raft_cluster):
         assert prices == {0: 70} | dict.fromkeys(range(1, 7), 75)
 
 
+async def test_an_orderly_deploy_ends_the_program_before_its_node(raft_cluster):
+    last_calls = []
+
+    async def program(node):
+        try:
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                last_calls.append(await node.propose(Hotel.book(0, 1)))
+
+    async with raft_cluster(Hotel, ClusterSettings(heals=False), size=1) as cluster:
+        await walk_in(cluster, 0)
+        cluster.run_beside(lambda node: trio.sleep(0) if last_calls else program(node))
+        await trio.sleep(0.1)
+        await cluster.deploy(Hotel, orderly=True)
+        assert [each.price for each in last_calls] == [50]
+
+
 async def kill_for_wrong_deploy(cluster):
     await walk_in(cluster, 0)
     await trio.sleep(2)

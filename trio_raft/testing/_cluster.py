@@ -346,6 +346,11 @@ class Cluster(Generic[MachineT_co]):
         self.trace.note(member.id, "is closed in order")
         self._has_deployed_in_order = True
         with self.clock.move_on_after(START_SECONDS):
+            # As in a real process, the program ends before its node.
+            for program in life.programs:
+                program.cancel()
+            while life.programs:
+                await self.clock.sleep(POLL_SECONDS)
             await life.node.aclose()
             await life.ended.wait()
             return life.times_ended == 0
@@ -690,8 +695,9 @@ class Cluster(Generic[MachineT_co]):
     def run_beside(self, program: "Program[MachineT_co]") -> None:
         """Run ``program(node)`` beside each member, now and after each later start.
 
-        It is your program, or a part of it.  It is cancelled when its member is killed, crashes or fails.  An error of
-        the program fails the run.  A pause does not stop the program itself, only the node that it uses.
+        It is your program, or a part of it.  It is cancelled when its member is killed, crashes or fails, and before
+        ``deploy`` closes it.  An error of the program fails the run.  A pause does not stop the program itself, only
+        the node that it uses.
 
         It may run for ever.  After the block, the final check repairs all faults, and cancels it a few seconds later.
         """
