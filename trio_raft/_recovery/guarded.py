@@ -6,10 +6,7 @@ from typing import Any
 
 from trio_raft._errors import LogCorrupt
 from trio_raft._recovery.directories import names_in, owner_of, segment_headers, segments_in
-from trio_raft._server.core import fence
-from trio_raft._server.core.notes import Notes, notes_in
-from trio_raft._server.machine import record
-from trio_raft._server.snapshots import closing
+from trio_raft._server.core.notes import CLOSING_NOTES, FENCE_NOTES, RECORD_NOTES, Notes, notes_in
 from trio_raft._storage.files import Files, read_file, storage_errors
 from trio_raft._types.messages import Incarnation
 from trio_raft.abc import LogStore
@@ -20,17 +17,17 @@ LARGEST_NOTES = 1 << 32
 
 def is_fenced(files: Files, directory: Path) -> bool:
     """Raises LogCorrupt and StorageError."""
-    if f"{fence.NOTES_NAME}.notes" not in names_in(files, directory):
+    if f"{FENCE_NOTES}.notes" not in names_in(files, directory):
         return False
     owner = owner_of(segment_headers(files, directory, segments_in(files, directory)))
-    return any(index for index, _ in _read(files, directory, fence.NOTES_NAME, owner.new_incarnation))
+    return any(index for index, _ in _read(files, directory, FENCE_NOTES, owner.new_incarnation))
 
 
 def carry_over(
     files: Files, directory: Path, old: Incarnation, store: LogStore[Any, Any, Any], new: Incarnation
 ) -> None:
     """To a recovered directory, whose replay would otherwise be unchecked.  A node ignores notes on lost entries."""
-    for name in (*closing.NOTES_NAMES, record.NOTES_NAME, fence.NOTES_NAME):
+    for name in (*CLOSING_NOTES, RECORD_NOTES, FENCE_NOTES):
         with suppress(LogCorrupt):
             if notes := _read(files, directory, name, old):
                 Notes(store, name, new).replace(notes)
@@ -42,4 +39,4 @@ def _read(files: Files, directory: Path, name: str, incarnation: Incarnation) ->
         return []
     with storage_errors(path, "reading"):
         data = read_file(files, path, max_bytes=LARGEST_NOTES)
-    return notes_in(data, incarnation, path, appended=name == record.NOTES_NAME)
+    return notes_in(data, incarnation, path, appended=name == RECORD_NOTES)

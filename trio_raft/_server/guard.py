@@ -11,8 +11,7 @@ from collections.abc import Callable
 import attrs
 
 from trio_raft._runtime.environment import Worker, no_work
-from trio_raft._server.core import fence
-from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.notes import FENCE_NOTES, RECORD_NOTES, Notes
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine import record
 from trio_raft._server.machine.history import MachineHistory
@@ -109,13 +108,13 @@ async def recover_guard(
     """``stored`` is present if the machine has its own storage.  Raises LogCorrupt and StorageError."""
     run_blocking = server.environment.run_blocking
     snapshots = server.snapshots
-    await server.fence.load(notes(fence.NOTES_NAME))
+    await server.fence.load(notes(FENCE_NOTES))
     closing = ClosingSnapshots(server, notes) if snapshots.supported and stored is None else None
     snapshot = None if closing is None else await closing.load()
     if snapshot is not None:
         snapshots.restore_index = snapshot.meta.position.index
         await run_blocking(Worker.JOURNAL, history.load)
-    record_notes = notes(record.NOTES_NAME)
+    record_notes = notes(RECORD_NOTES)
     earlier = await run_blocking(Worker.JOURNAL, record.ReplayRecord.read, record_notes)
     begins_after = max(snapshots.restore_index, LogIndex(0) if stored is None else stored.stored_through)
     replay = ReplayCheck(server, earlier, begins_after=begins_after)

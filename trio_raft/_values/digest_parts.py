@@ -195,8 +195,8 @@ class _Walker:
 
     def _walk_others(self, kind: _Kind, rest: list[Any], place: int, depth: int) -> Generator[None, None, None]:
         """The content of a base such as ``dict``; or a pydantic model's extra attributes, and then its private ones."""
-        content, *private = rest
-        for name, value in {"": content, **(private[0] if private else {})}.items():
+        private: dict[str, object] = rest[1] if len(rest) > 1 else {}
+        for name, value in {"": rest[0], **private}.items():
             column = kind.others.get(name) or kind.others.setdefault(name, kind.new_column(f"+{name}"))
             yield from self.walk(value, crc32(column.name.encode(), place), column, depth)
 

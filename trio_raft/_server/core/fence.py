@@ -25,8 +25,6 @@ from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
 from trio_raft.events import KEEP_AND_REPLACE, Fenced, FenceLifted
 
-NOTES_NAME = "fence"
-
 
 class FenceOwner(Protocol):
     """What the fence needs of ``Server``."""

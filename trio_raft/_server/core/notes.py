@@ -22,6 +22,11 @@ from trio_raft.abc import LogStore
 
 NOTES_VERSION = 1
 
+CLOSING_NOTES = "closing-1", "closing-2"
+RECORD_NOTES = "replay"
+FENCE_NOTES = "fence"
+"""These are of a machine that guards its state.  A recovery carries them over."""
+
 _HEADER = struct.Struct("<II")
 _SECTOR_BYTES = 512
 

@@ -28,8 +28,6 @@ from trio_raft._server.machine.hashing import capture_now, hash_state
 from trio_raft._types.entry import LOG_START, LogIndex, LogPosition
 from trio_raft._values.digest_parts import packed, unpacked
 
-NOTES_NAME = "replay"
-
 RECORD_SECONDS = 1.0
 
 DIGEST_SHARE = 0.005

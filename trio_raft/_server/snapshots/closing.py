@@ -20,15 +20,13 @@ from trio_raft._calls.session_table import take_sessions
 from trio_raft._errors import LogCorrupt, RaftError, StorageError, StorageFull
 from trio_raft._log_text import log_text
 from trio_raft._runtime.environment import Worker
-from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.notes import CLOSING_NOTES, Notes
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine.history import MachineHistory
 from trio_raft._server.machine.replay import has_entry
 from trio_raft._server.machine.restoring import ClosingSnapshot
 from trio_raft._server.snapshots.capturing import capture_pieces, meta_at, next_step
 from trio_raft._types.entry import LogIndex, LogPosition, LogTime, Term
-
-NOTES_NAMES = "closing-1", "closing-2"
 
 
 class _Header(NamedTuple):
@@ -58,7 +56,7 @@ class ClosingSnapshots:
 
     def __init__(self, server: Server, notes: Callable[[str], Notes]) -> None:
         self._server = server
-        self._places = [_Place(name, notes(name)) for name in NOTES_NAMES]
+        self._places = [_Place(name, notes(name)) for name in CLOSING_NOTES]
         self._restored = LogIndex(0)
 
     async def load(self) -> ClosingSnapshot | None:
