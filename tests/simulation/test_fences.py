@@ -39,6 +39,8 @@ async def test_an_orderly_deploy_ends_the_program_before_its_node(raft_cluster):
     last_calls = []
 
     async def program(node):
+        if last_calls:
+            return
         try:
             await trio.sleep_forever()
         finally:
@@ -47,7 +49,7 @@ async def test_an_orderly_deploy_ends_the_program_before_its_node(raft_cluster):
 
     async with raft_cluster(Hotel, ClusterSettings(heals=False), size=1) as cluster:
         await walk_in(cluster, 0)
-        cluster.run_beside(lambda node: trio.sleep(0) if last_calls else program(node))
+        cluster.run_beside(program)
         await trio.sleep(0.1)
         await cluster.deploy(Hotel, orderly=True)
         assert [each.price for each in last_calls] == [50]
