@@ -774,7 +774,7 @@ class ClockSkew(Event, subsystem="node", level=logging.WARNING):
 KEEP_AND_REPLACE = (
     "Find out which state is right, because the majority can be wrong. Run the same deterministic code, Python and "
     "SQLite on all members. Then stop each wrong member, move its data directory and its database away, keep them, and "
-    "start it again"
+    "start it again while a right member leads"
 )
 
 

@@ -1,11 +1,14 @@
 """A wrong deploy to some members of a cluster, on real files and sockets (V2, V3, V4)."""
 
+from functools import partial
+
 import pytest
 import trio
 
 import trio_raft
 from tests.replicated.deploys import DEARER, FIXED, OLD, PAST, hotel, lose_closing_snapshot, make_past, three_members
 from trio_raft import recovery
+from trio_raft._server.status import verifying
 from trio_raft.monitoring._readiness import readiness
 
 pytestmark = pytest.mark.slow
@@ -214,3 +217,24 @@ async def test_members_that_close_together_have_all_applied_the_last_write(tmp_p
             await members.start(name, DEARER)
         for node in members.nodes.values():
             assert await node.query(OLD.show()) == ([], 10)
+
+
+async def test_a_mismatch_is_a_problem_until_the_digests_have_decided(raft_cluster, monkeypatch):
+    monkeypatch.setattr(verifying, "hash_state", partial(hash_slowly, verifying.hash_state))
+    async with raft_cluster(OLD) as cluster:
+        cluster.expect_divergence()
+        leader = await cluster.wait_leader()
+        await leader.propose(OLD.pay(1))
+        await trio.sleep(1)
+        leader.machine.__dict__["stays"].append(("Eve", 0, 9))
+        await make_past(leader)
+        await trio.sleep(100)
+        status = await leader.status()
+        assert [(each.code, each.member) for each in status.problems] == [("outcomes_differ", leader.node_id)]
+        assert status.health == "degraded"
+        await cluster.restart(leader.node_id, disk="wiped")
+
+
+async def hash_slowly(hash_state, *arguments):
+    await trio.sleep(200)
+    return await hash_state(*arguments)

@@ -258,3 +258,19 @@ async def test_a_migration_that_adds_a_forgotten_table_halts_nobody(raft_cluster
             await cluster.nodes[name].barrier()
             await cluster.deploy(new_class(tag), name)
         await cluster.client().propose(forgetful.add("a"))
+
+
+@pytest.mark.slow
+async def test_a_leader_that_halts_hands_over_at_once_and_the_status_says_to_stop(raft_cluster):
+    async with raft_cluster(Old) as cluster:
+        cluster.expect_divergence()
+        await cluster.client().propose(Old.add("before"))
+        await cluster.deploy(Unguarded, "n1")
+        if cluster.leader().node_id != "n1":
+            await cluster.leader().transfer_leadership("n1")
+        async with cluster.nodes["n2"].session() as session:
+            with trio.fail_after(1):
+                await session.propose(Old.add("during"))
+        remedies = {each.code: each.remedy for each in (await cluster.nodes["n2"].status()).problems}
+        assert "Stop the deploy" in remedies["version_held_back"]
+        await cluster.deploy(Guarded)

@@ -137,10 +137,9 @@ def _verify(options: argparse.Namespace) -> int:
 
 def _unfence(options: argparse.Namespace) -> int:
     found = _ask(options, "unfence", {}, limit=options.timeout)
-    text = (
-        f"{'serves again' if found['was_fenced'] else 'is not fenced'}. If states differ, its own now counts as right."
-    )
-    _show(options, found, [f"{found['member']} {text}"])
+    member = found["member"]
+    done = f"{member} {'serves again' if found['was_fenced'] else 'was not fenced'}."
+    _show(options, found, [done, f"To spread its state, run trio-raft transfer {member}, and then replace the others."])
     return 0
 
 

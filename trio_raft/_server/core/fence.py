@@ -114,7 +114,9 @@ class Fence:
         self._differs_at = differs_at
         self.is_overruled = is_overruled
         self.reason = f"its state differed from the majority's at log index {differs_at}" if differs_at else ""
-        self.remedy = f"{KEEP_AND_REPLACE}. If its state is the right one instead, run trio-raft unfence on it"
+        self.remedy = (
+            f"{KEEP_AND_REPLACE}. If its state is the right one instead, run trio-raft unfence on it, and let it lead"
+        )
         self._server.note_fence_changed()
 
     async def _save(self) -> None:

@@ -21,6 +21,9 @@ from trio_raft.events import OutcomesDiffer
 REMEMBERED_SECONDS = 60.0
 """After its last occurrence, a mismatch is over."""
 
+UNDECIDED_SECONDS = 1800.0
+"""The same while no comparison has ended.  That takes minutes for a large database."""
+
 MOST_WAITING = 256
 """Spans of one follower that is ahead of the leader."""
 
@@ -36,6 +39,10 @@ class Mismatch:
     pause: float = 1.0
     has_equal_state: bool | None = None
     """What the last comparison has found; None before the first."""
+
+    @property
+    def ends_at(self) -> float:
+        return self.seen_at + (UNDECIDED_SECONDS if self.has_equal_state is None else REMEMBERED_SECONDS)
 
 
 class Mismatches:
@@ -76,15 +83,18 @@ class Mismatches:
             self._lot.unpark_all()
 
     def current(self) -> dict[ServerId, Mismatch]:
-        since = self._clock.now() - REMEMBERED_SECONDS
-        self._found = {member: each for member, each in self._found.items() if each.seen_at > since}
+        now = self._clock.now()
+        self._found = {member: each for member, each in self._found.items() if each.ends_at > now}
         return self._found
 
     def note_compared(self, are_equal: Mapping[ServerId, bool], index: LogIndex) -> None:
         """Had these members the state of this server, after this entry?"""
-        for member, mismatch in self._found.items():
-            if member in are_equal and mismatch.event.last <= index:
-                mismatch.has_equal_state = are_equal[member]
+        for member, mismatch in list(self._found.items()):
+            if member not in are_equal or mismatch.event.last > index:
+                continue
+            if are_equal[member] and mismatch.has_equal_state is False:
+                del self._found[member]  # One side was repaired.
+            mismatch.has_equal_state = are_equal[member]
 
     async def wait_until_due(self) -> None:
         """Until digests should be compared.  For one task."""

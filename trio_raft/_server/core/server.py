@@ -322,6 +322,8 @@ class Server:
         within = self.config.timeouts.replication_stall_timeout
         transfer = leadership.transfer or self.begin_transfer(None, within=within)
         transfer.leaving = "it is fenced"
+        if self.fence.is_halted:
+            transfer.settled_by = self.environment.clock.now()  # No result will come.
         self.jobs.end_all(transfer.leaving)
 
     def note_fence_changed(self) -> None:

@@ -13,6 +13,11 @@ from trio_raft._types.messages import Problem, ServerId
 from trio_raft._values.digest_parts import totals, unpacked
 from trio_raft.events import KEEP_AND_REPLACE
 
+_SPREAD = (
+    "Let it lead: trio-raft transfer. Then take the others one at a time: stop it, move its data directory and its "
+    "database away, keep them, and start it again with the leader's code"
+)
+
 
 def scheme_of(digest: str) -> str:
     return digest.partition(":")[0]
@@ -89,7 +94,13 @@ def diverged(answers: Answers) -> Iterator[Problem]:
         remedy = KEEP_AND_REPLACE
         if is_tie:
             text = f"the states differ at log index {at}, and no majority says which is right"
-            remedy = "Delete nothing before you know which state is right. Start all members, then run trio-raft verify"
+            remedy = (
+                "Delete nothing before you know which state is right. Start all members, then run trio-raft verify. "
+                f"If the tie stays, run trio-raft unfence on a right member. {_SPREAD}"
+            )
+        report = answers.reports[member]
+        if report.code_key and not report.fences_itself:
+            remedy = f"The operator has chosen this member's state. {_SPREAD}"
         yield Problem("diverged", member, text, remedy)
 
 

@@ -59,13 +59,18 @@ def judge(server: Server, answers: Answers) -> ClusterStatus:
     limits = [problem for each in members for problem in problems_of_clients(each)]
     of_machine = problems_of(figures, server.host)
     found = sorted([*distinct.values(), *of_machine, *limits], key=lambda each: not each.degrades)
+    fenced = {each.member for each in problems if each.code == "fenced"}
+    serving = working & {*answers.configuration.voters} - fenced
+    # Fenced members make a quorum, but one that is not fenced must lead.
+    is_available &= bool(serving) or not fenced
+    tolerated = min(_spare(answers, working), len(serving) - 1)
     health = "unavailable" if not is_available else "degraded" if any(each.degrades for each in found) else "healthy"
     return ClusterStatus(
         server.config.cluster_id,
         server.node_id,
         health,  # type: ignore[arg-type]  # one of the three
         leader,
-        max(_spare(answers, working), 0) if is_available else 0,
+        max(tolerated, 0) if is_available else 0,
         tuple(members),
         tuple(found),
         led.commit_seconds if led else None,
@@ -232,6 +237,8 @@ def _holding_back(answers: Answers) -> Iterator[Problem]:
             remedy = "Start it with the new code and trio_raft 0.6 or later. After the switch, no member can go back"
         else:
             continue
+        if any(_reports(each, "fenced") for each in answers.reports.values()):
+            remedy = "Stop the deploy, and first follow the remedy for the fenced member"
         text = f"the cluster stays at state version {in_force}, not {highest}, because this member {cause}"
         yield Problem("version_held_back", member, text, remedy, degrades=False)
 

@@ -174,15 +174,20 @@ class Reporter:
 
     def _mismatches(self) -> Iterator[Problem]:
         """Those that this server has found as the leader."""
-        for member, mismatch in sorted(self.server.mismatches.current().items()):
-            if mismatch.has_equal_state is False:
-                continue  # The digests say more.
-            text = f"{mismatch.event} of that time, {self.server.node_id}"
+        server = self.server
+        # Where the digests differ, they say more.
+        found = {
+            member: each for member, each in server.mismatches.current().items() if each.has_equal_state is not False
+        }
+        is_own_fault = len(found) > 1 and server.state.configuration.is_quorum(found)
+        for member, mismatch in sorted(found.items()):
+            text = f"{mismatch.event} of that time, {server.node_id}"
             remedy = "Stop a deploy that is under way. The members are comparing their states"
             if mismatch.has_equal_state:
                 text += ", but their states were equal afterwards"
                 remedy = "Nothing, if a deploy has changed a result. Otherwise make the command deterministic"
-            yield Problem("outcomes_differ", member, text, remedy, degrades=not mismatch.has_equal_state)
+            blamed = server.node_id if is_own_fault else member
+            yield Problem("outcomes_differ", blamed, text, remedy, degrades=not mismatch.has_equal_state)
 
     def _disk(self, used: int, free: int | None) -> Iterator[Problem]:
         remedy = "Free space or enlarge the volume, without deleting files of the data directory"
