@@ -211,7 +211,9 @@ class WrongDeploy(HotelRun):
         fenced = [server for server in cluster.servers() if server.fence.reason]
         if len(fenced) != 1:
             return
-        if fenced[0].state.log.last_index < cluster.members[leader.node_id].life.server.state.log.base_index:
+        log, leaders_log = fenced[0].state.log, cluster.members[leader.node_id].life.server.state.log
+        await cluster.until(lambda: not leaders_log.base_index <= log.last_index < leaders_log.last_index, "its log")
+        if log.last_index < leaders_log.base_index:
             self.counts["ends with a fenced member that needs a snapshot"] += 1
             return
         [other] = set(cluster.ids) - {leader.node_id, fenced[0].node_id}
