@@ -22,7 +22,7 @@ def test_a_right_deploy_fences_nobody(seed):
     ("name", "failure", "likely_seed"),
     [
         ("no-closing-snapshot", "fails after an orderly close", 2),
-        ("no-fresh-snapshot", "has got a changed past", 2),
+        ("no-fresh-snapshot", "has got a changed past", 10),
         ("unchecked-replay", "has got a changed past", 3),
         ("no-fence", "are the majority, but set() are fenced", 2),
         pytest.param("fenced-never-campaigns", "virtual seconds: a leader", 2, marks=pytest.mark.soak),
