@@ -2,6 +2,7 @@
 
 from functools import partial
 
+import attrs
 import pytest
 import trio
 
@@ -238,3 +239,29 @@ async def test_a_mismatch_is_a_problem_until_the_digests_have_decided(raft_clust
 async def hash_slowly(hash_state, *arguments):
     await trio.sleep(200)
     return await hash_state(*arguments)
+
+
+async def test_a_fenced_member_behind_the_log_sets_its_state_aside_and_goes_on_storing(tmp_path):
+    short = trio_raft.Snapshots(trailing_entries=0, pinned_entries=0)
+    async with three_members(tmp_path, OLD, snapshots=short) as members:
+        await make_differ(members, "n3")
+        await members.lead("n1")
+        await members.stop("n3")
+        await members["n1"].propose(OLD.pay(1))
+        await members["n1"].snapshot()
+        await members.start("n3", OLD)
+        await members["n3"].wait_applied(members["n1"].last_applied)
+        assert (await members["n1"].verify()).diverged == ()
+        await members.stop("n2")
+        await members["n1"].propose(OLD.pay(1))
+        await members.deploy("n3", OLD)
+        await require_fenced(members, "n3")
+        kept = members.configs["n3"].data_directory / "fenced-state.notes"
+        assert kept.name in (await members.until("fenced", "n3")).text
+        config = members.configs["n2"]
+    config = attrs.evolve(
+        config, members={"n2": config.members["n2"]}, cluster_id="new", data_directory=tmp_path / "new"
+    )
+    recovery.restore_snapshot(kept, to=config.data_directory, node_id="n2", cluster_id="new")
+    async with trio_raft.open_node(config, OLD()) as node:
+        assert await node.query(OLD.show()) == ([], 11)

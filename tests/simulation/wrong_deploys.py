@@ -198,8 +198,9 @@ class WrongDeploy(HotelRun):
             return f"{behind} are behind"
         states = {server.node_id: sorted(server.host.machine.ledger().items()) for server in current}
         most = [member for member, state in states.items() if 2 * [*states.values()].count(state) > self.size]
-        overruled = {server.node_id for server in current if server.fence.is_overruled}
-        if most and set(states) - set(most) - overruled != fenced & set(states):
+        by_operator = {server.node_id for server in current if server.fence.is_overruled or server.fence.is_set_aside}
+        self.counts["runs with a state that is set aside"] |= any(server.fence.is_set_aside for server in current)
+        if most and set(states) - set(most) - by_operator != (fenced & set(states)) - by_operator:
             return f"{most} are the majority, but {fenced} are fenced"
         if len(states) > 1 and not most and not self.counts["ReplicaDiverged"] and not fenced:
             return "no majority has one state, and nobody has reported that"
@@ -212,10 +213,7 @@ class WrongDeploy(HotelRun):
         if len(fenced) != 1:
             return
         log, leaders_log = fenced[0].state.log, cluster.members[leader.node_id].life.server.state.log
-        await cluster.until(lambda: not leaders_log.base_index <= log.last_index < leaders_log.last_index, "its log")
-        if log.last_index < leaders_log.base_index:
-            self.counts["ends with a fenced member that needs a snapshot"] += 1
-            return
+        await cluster.until(lambda: log.last_index >= leaders_log.last_index, "the fenced member has the log")
         [other] = set(cluster.ids) - {leader.node_id, fenced[0].node_id}
         await cluster.crash(other)
         assert await self.call(leader)

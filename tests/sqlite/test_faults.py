@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 CATCHING_SEEDS = {
     "index-outside-savepoint": (run_seed, 21),
-    "lost-transaction-unnoticed": (run_seed, 2),
+    "lost-transaction-unnoticed": (run_seed, 58),
     "index-before-lock": (takeovers.run_seed, 6),
     "snapshots-before-lock": (takeovers.run_seed, 6),
     "abandoned-call-unlocked": (takeovers.run_seed, 3),

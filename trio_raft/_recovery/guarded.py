@@ -20,7 +20,7 @@ def is_fenced(files: Files, directory: Path) -> bool:
     if f"{FENCE_NOTES}.notes" not in names_in(files, directory):
         return False
     owner = owner_of(segment_headers(files, directory, segments_in(files, directory)))
-    return any(index for index, _ in _read(files, directory, FENCE_NOTES, owner.new_incarnation))
+    return any(index for index, *_ in _read(files, directory, FENCE_NOTES, owner.new_incarnation))
 
 
 def carry_over(

@@ -7,11 +7,12 @@ at the close      it completes the record, and takes a snapshot (``snapshots/clo
 
 import logging
 from collections.abc import Callable
+from functools import partial
 
 import attrs
 
 from trio_raft._runtime.environment import Worker, no_work
-from trio_raft._server.core.notes import FENCE_NOTES, RECORD_NOTES, Notes
+from trio_raft._server.core.notes import FENCE_NOTES, FENCED_STATE_NOTES, RECORD_NOTES, Notes
 from trio_raft._server.core.server import Server
 from trio_raft._server.machine import record
 from trio_raft._server.machine.history import MachineHistory
@@ -20,6 +21,7 @@ from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.machine.replay import ReplayCheck
 from trio_raft._server.machine.restoring import ClosingSnapshot
 from trio_raft._server.snapshots.closing import ClosingSnapshots
+from trio_raft._server.snapshots.setting_aside import set_aside_when_due
 from trio_raft._types.entry import LogIndex
 
 OPENING_SECONDS = 5.0
@@ -31,6 +33,7 @@ class Guard:
     """Of one server."""
 
     _server: Server
+    _notes: Callable[[str], Notes]
     _history: MachineHistory
     _recorder: record.Recorder
     _closing: ClosingSnapshots | None
@@ -46,7 +49,8 @@ class Guard:
         return snapshot
 
     def tasks(self) -> list[ExtraTask]:
-        return [("record", self._recorder.run), ("recorded digests", self._recorder.run_digests)]
+        set_aside = partial(set_aside_when_due, self._server, self._notes(FENCED_STATE_NOTES))
+        return [("record", self._recorder.run), ("recorded digests", self._recorder.run_digests), ("fence", set_aside)]
 
     async def wait_until_checked(self) -> None:
         """Returns early if the node fails.  No checkpoint if there is nothing to replay."""
@@ -122,4 +126,4 @@ async def recover_guard(
     server.outcomes.check_replay(replay.last, replay.check_change)
     server.raise_start_index(max(snapshots.restore_index, replay.last))
     recorder = record.Recorder(server, record_notes, earlier, has_digests=stored is None)
-    return Guard(server, history, recorder, closing, replay, begins_after, snapshot)
+    return Guard(server, notes, history, recorder, closing, replay, begins_after, snapshot)

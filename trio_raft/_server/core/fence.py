@@ -7,8 +7,8 @@
 A fenced member still votes and stores entries.  It campaigns last.  If it wins, it only sends its log and hands over,
 because its longer log could otherwise block every election.
 
-House rule: nothing heals by itself, because the majority can be the wrong side.  So a fenced member neither gives a
-snapshot nor takes the leader's.
+House rule: nothing heals by itself, because the majority can be the wrong side.  So a fenced member gives no
+snapshot, and takes the leader's only when it has set its own state aside (``snapshots/setting_aside.py``).
 """
 
 from contextlib import suppress
@@ -19,7 +19,7 @@ import trio
 from trio_raft._errors import CannotApply, MemberFenced, StorageFull
 from trio_raft._runtime.environment import Environment, Worker
 from trio_raft._runtime.event_hub import EventHub
-from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.notes import FENCED_STATE_NOTES, Notes
 from trio_raft._settings.config import Config
 from trio_raft._types.entry import LogIndex
 from trio_raft._types.messages import ServerId
@@ -51,6 +51,10 @@ class Fence:
         """Has the operator lifted the fence?  Then only an equal comparison makes another one possible."""
         self.is_in_tie = False
         """Did the last comparison find another state than this one, and no quorum for either?"""
+        self.is_set_aside = False
+        """Is its own state kept in a file?  It may have the leader's since, so an equal comparison proves nothing."""
+        self.offer_lot = trio.lowlevel.ParkingLot()
+        """Where a task waits until the leader's snapshot would replace a state that is not set aside."""
         self._differs_at = LogIndex(0)
         self._notes: Notes | None = None
         self._saving = trio.Lock()
@@ -59,6 +63,19 @@ class Fence:
     def is_disputed(self) -> bool:
         """Then a member that took this state would decide the tie, by nothing but chance."""
         return self.is_in_tie and not self.is_overruled
+
+    def may_replace_state(self) -> bool:
+        """For a leader's snapshot.  If not, this member begins to set its state aside."""
+        if self._differs_at and not self.is_set_aside:
+            self.offer_lot.unpark_all()
+            return False
+        return True
+
+    async def note_set_aside(self) -> None:
+        """Raises StorageError."""
+        if self._differs_at:
+            self._set(self._differs_at, is_set_aside=True)
+            await self._save()
 
     def require_none(self) -> None:
         """Raises NoLeader."""
@@ -71,8 +88,9 @@ class Fence:
     async def load(self, notes: Notes) -> None:
         """Continue from before this start.  Raises LogCorrupt and StorageError."""
         self._notes = notes
-        for index, is_overruled in await self._server.environment.run_blocking(Worker.JOURNAL, notes.read):
-            self._set(index, is_overruled=is_overruled)
+        saved = await self._server.environment.run_blocking(Worker.JOURNAL, notes.read)
+        for index, is_overruled, is_set_aside in saved:
+            self._set(index, is_overruled=is_overruled, is_set_aside=is_set_aside)
             if index:
                 self._server.events.publish_finding(Fenced(self.reason, self.remedy))
 
@@ -94,7 +112,7 @@ class Fence:
 
     async def note_equal(self, index: LogIndex) -> None:
         """A quorum had this member's state after this entry.  Raises StorageError."""
-        if not self.is_halted and (self.is_overruled or 0 < self._differs_at < index):
+        if not self.is_halted and not self.is_set_aside and (self.is_overruled or 0 < self._differs_at < index):
             await self._lift(by_operator=False)
 
     async def overrule(self) -> None:
@@ -110,13 +128,16 @@ class Fence:
         self._set(LogIndex(0), is_overruled=by_operator)
         await self._save()
 
-    def _set(self, differs_at: LogIndex, *, is_overruled: bool = False) -> None:
+    def _set(self, differs_at: LogIndex, *, is_overruled: bool = False, is_set_aside: bool = False) -> None:
+        self.is_set_aside = is_set_aside
         self._differs_at = differs_at
         self.is_overruled = is_overruled
         self.reason = f"its state differed from the majority's at log index {differs_at}" if differs_at else ""
-        self.remedy = (
-            f"{KEEP_AND_REPLACE}. If its state is the right one instead, run trio-raft unfence on it, and let it lead"
-        )
+        way_out = "run trio-raft unfence on it, and let it lead"
+        if is_set_aside:
+            self.reason += f". It then needed the leader's snapshot, and keeps its own in {FENCED_STATE_NOTES}.notes"
+            way_out = "pass that file to trio-raft snapshot restore"
+        self.remedy = f"{KEEP_AND_REPLACE}. If its state is the right one instead, {way_out}"
         self._server.note_fence_changed()
 
     async def _save(self) -> None:
@@ -125,7 +146,7 @@ class Fence:
         async with self._saving:
             while self._notes is not None:
                 with suppress(StorageFull):
-                    note = self._differs_at, self.is_overruled
+                    note = self._differs_at, self.is_overruled, self.is_set_aside
                     await environment.run_blocking(Worker.PREPARE, self._notes.replace, [note])
                     return
                 await environment.clock.sleep(self._server.config.timeouts.retry_backoff_cap)

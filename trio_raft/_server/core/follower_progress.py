@@ -146,7 +146,7 @@ class Follower:
     ready: bool = True
     """Did its last heartbeat reply say that it may vote and acknowledge?"""
     is_fenced: bool = False
-    """Did it say so?  Then it cannot lead, and takes no snapshot."""
+    """Did it say so?  Then it cannot lead, and a snapshot would replace its state."""
     asks_to_return_since: float = NEVER
     """Since when a server with its id and another data directory asks for its place; seconds on the leader's clock."""
     process: str = ""
@@ -248,7 +248,7 @@ class Follower:
 
         Until a probe succeeded it is unknown which entries it needs, so it needs all.  If it stores nothing new for
         long, the log is not kept: otherwise one follower with a full disk would fill the disks of the others.
-        A fenced one can only read the log, so that is kept also while it is away.
+        For a fenced one it is kept also while that is away, because a snapshot would replace its state.
         """
         progress = self.progress
         is_away = progress.last_contact < max(heard_since, self.refused_at)

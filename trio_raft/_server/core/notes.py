@@ -27,6 +27,9 @@ RECORD_NOTES = "replay"
 FENCE_NOTES = "fence"
 """These are of a machine that guards its state.  A recovery carries them over."""
 
+FENCED_STATE_NOTES = "fenced-state"
+"""No notes, but a snapshot file."""
+
 _HEADER = struct.Struct("<II")
 _SECTOR_BYTES = 512
 
@@ -60,6 +63,12 @@ class Notes:
     def append(self, *notes: object, sync: bool) -> int:
         """Add to what ``replace`` wrote.  Returns the bytes written."""
         return self._write(notes, append=True, sync=sync)
+
+    def write_part(self, data: bytes, offset: int) -> bool:
+        """Store the next bytes as they are, durably.  False if the store keeps no notes."""
+        with repeatable(), self._errors():
+            self._store.write_notes(self._name, data, append=offset > 0, sync=True)
+            return offset > 0 or bool(self._store.read_notes(self._name))
 
     def _write(self, notes: Iterable[object], *, append: bool, sync: bool) -> int:
         packed = map(msgpack.Packer().pack, notes)

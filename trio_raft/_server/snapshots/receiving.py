@@ -121,8 +121,8 @@ class SnapshotInstaller:
             request.last_included_index
         ):
             return await self._acknowledge_covered(request)
-        if server.fence.reason:
-            return self._reply(SnapshotStatus.REFUSED, reason="it is fenced, and a snapshot would replace its state")
+        if not server.fence.may_replace_state():
+            return self._reply(SnapshotStatus.REFUSED, reason="it is fenced, and first sets its own state aside")
         key = _SnapshotKey(request.last_included_index, request.last_included_term, request.digest, request.total)
         if key == self._unreadable and server.versions.refused is not None:
             _, why = server.versions.refused

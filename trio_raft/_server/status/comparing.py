@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from trio_raft._server.core.digests import indexes_in, report_key
 from trio_raft._server.status.gathering import Answers
 from trio_raft._types.entry import LogIndex
-from trio_raft._types.messages import Problem, ServerId
+from trio_raft._types.messages import Problem, ServerId, StatusReply
 from trio_raft._values.digest_parts import totals, unpacked
 from trio_raft.events import KEEP_AND_REPLACE
 
@@ -17,6 +17,10 @@ _SPREAD = (
     "Let it lead: trio-raft transfer. Then take the others one at a time: stop it, move its data directory and its "
     "database away, keep them, and start it again with the leader's code"
 )
+
+
+def is_fenced(report: StatusReply) -> bool:
+    return any(each.code == "fenced" for each in report.problems)
 
 
 def scheme_of(digest: str) -> str:
@@ -99,7 +103,7 @@ def diverged(answers: Answers) -> Iterator[Problem]:
                 f"If the tie stays, run trio-raft unfence on a right member. {_SPREAD}"
             )
         report = answers.reports[member]
-        if report.code_key and not report.fences_itself:
+        if report.code_key and not report.fences_itself and not is_fenced(report):
             remedy = f"The operator has chosen this member's state. {_SPREAD}"
         yield Problem("diverged", member, text, remedy)
 

@@ -130,7 +130,7 @@ class Reporter:
             has_digests=self.has_digests,
             digests={key: each.text if each else "" for key, each in digests.items()},
             digest_parts={key: parts for key, each in digests.items() if each and (parts := each.reported_parts)},
-            fences_itself=server.host.guards_state and not server.fence.is_overruled,
+            fences_itself=server.host.guards_state and not (server.fence.is_overruled or server.fence.is_set_aside),
             code_key=server.host.code_key if server.host.guards_state else 0,
             python_version=platform.python_version(),
             sqlite_version=server.host.sqlite_version,

@@ -19,10 +19,17 @@ from trio_raft._log_text import foreign_log_text
 from trio_raft._server.core.digests import indexes_in, report_key
 from trio_raft._server.machine.hashing import hash_state
 from trio_raft._server.requests.forwarding import ask_leader
-from trio_raft._server.status.comparing import agrees_with_quorum, differing_members, digests_at, scheme_of, verdicts
+from trio_raft._server.status.comparing import (
+    agrees_with_quorum,
+    differing_members,
+    digests_at,
+    is_fenced,
+    scheme_of,
+    verdicts,
+)
 from trio_raft._server.status.gathering import Answers, Gatherer
 from trio_raft._types.entry import LogIndex
-from trio_raft._types.messages import ServerId, StatusReply
+from trio_raft._types.messages import ServerId
 from trio_raft._types.status import Verification
 from trio_raft.events import DigestFailed, ReplicaDiverged
 
@@ -187,11 +194,7 @@ class Verifier:
     def _is_fence_due(self, answers: Answers, member: ServerId, index: LogIndex) -> bool:
         """Is this member about to raise or to lift its fence?"""
         report = answers.reports[member]
-        return report.fences_itself and self._agrees(answers, member, index) == _is_fenced(report)
-
-
-def _is_fenced(report: StatusReply) -> bool:
-    return any(each.code == "fenced" for each in report.problems)
+        return report.fences_itself and self._agrees(answers, member, index) == is_fenced(report)
 
 
 def _with_usual_version(digests: Mapping[ServerId, str]) -> list[ServerId]:
