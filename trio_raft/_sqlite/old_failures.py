@@ -8,9 +8,12 @@ House rule: a failure that is not known counts as new.
 
 import zlib
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from trio_raft._errors import RaftError
-from trio_raft._server.core.notes import Notes
+
+if TYPE_CHECKING:
+    from trio_raft._server.core.notes import Notes
 
 NOTES_NAME = "failures"
 
@@ -21,7 +24,7 @@ MOST_FAILURES = 100
 class OldFailures:
     """Of one member.  Its methods block, and never raise."""
 
-    def __init__(self, notes: Notes) -> None:
+    def __init__(self, notes: "Notes") -> None:
         self._notes = notes
         self._known: set[tuple[int, int]] = set()
         with suppress(RaftError):
