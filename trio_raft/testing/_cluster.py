@@ -714,8 +714,8 @@ class Cluster(Generic[MachineT_co]):
             try:
                 await program(life.node)
             except Exception:
-                # If the node has ended, the error is a consequence.  The reason is reported elsewhere.
-                if life.server is None or not life.server.closed:
+                # If the node closes or has ended, the error is a consequence.  The reason is reported elsewhere.
+                if life.server is None or not (life.server.closed or life.server.links.is_stopped):
                     raise
             finally:
                 life.programs.remove(scope)
