@@ -14,7 +14,7 @@ from trio_raft._server.core.server import Server
 from trio_raft._server.core.standing import Standing
 from trio_raft._server.membership import admission, change_guard
 from trio_raft._server.membership import reconfiguration as membership_tasks
-from trio_raft._server.snapshots.taking import SnapshotTaker
+from trio_raft._server.snapshots import taking
 from trio_raft._transport.handshake import Handshake
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.entry import LogIndex
@@ -144,11 +144,11 @@ def keep_progress(original: Any, self: Server, member: ServerId, incarnation: In
     return follower
 
 
-@wraps("snapshot-with-newest-configuration", "N6", SnapshotTaker, "_meta")
-def newest_configuration(original: Any, self: SnapshotTaker) -> SnapshotMeta:
+@wraps("snapshot-with-newest-configuration", "N6", taking, "meta_at")
+def newest_configuration(original: Any, server: Server, machine: Any, index: LogIndex) -> SnapshotMeta:
     """a snapshot has the newest configuration, not the one at its last entry"""
-    state = self._server.state
-    found: SnapshotMeta = original(self)
+    state = server.state
+    found: SnapshotMeta = original(server, machine, index)
     return attrs.evolve(found, configuration=state.configuration)
 
 

@@ -13,6 +13,7 @@ from trio_raft._rules.state import State
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.snapshot_state import ServerSnapshots
 from trio_raft._server.machine.apply import Applier
+from trio_raft._server.snapshots import taking
 from trio_raft._server.snapshots.receiving import SnapshotInstaller
 from trio_raft._server.snapshots.sending import _SnapshotSender
 from trio_raft._server.snapshots.taking import SnapshotTaker
@@ -58,11 +59,11 @@ async def cut_before_it_is_durable(
     return stored
 
 
-@wraps("snapshot-labelled-later", "S8", SnapshotTaker, "_meta")
-def label_with_commit_index(original: Any, self: SnapshotTaker) -> SnapshotMeta:
+@wraps("snapshot-labelled-later", "S8", taking, "meta_at")
+def label_with_commit_index(original: Any, server: Server, machine: Any, index: LogIndex) -> SnapshotMeta:
     """a snapshot says that it covers all that is committed"""
-    state = self._server.state
-    labelled: SnapshotMeta = original(self)
+    state = server.state
+    labelled: SnapshotMeta = original(server, machine, index)
     point = LogPosition(state.commit_index, state.log.term_at(state.commit_index))
     return attrs.evolve(labelled, position=point)
 
@@ -70,18 +71,18 @@ def label_with_commit_index(original: Any, self: SnapshotTaker) -> SnapshotMeta:
 @wraps(
     "snapshot-captured-late",
     "S8",
-    SnapshotTaker,
-    "_capture",
+    taking,
+    "capture_pieces",
     also_caught_by={
         "The same commands lead to the same state": "the snapshot holds later commands than its index says"
     },
 )
-def capture_when_it_is_written(original: Any, self: SnapshotTaker) -> Iterator[bytes]:
+def capture_when_it_is_written(original: Any, server: Server, machine: Any) -> Iterator[bytes]:
     """the state is captured while later commands are applied
 
     This is a generator, so it captures the state only when the file is open.  Commands are applied in between.
     """
-    yield from original(self)
+    yield from original(server, machine)
 
 
 @replaces("snapshot-named-before-sync", "S7", GrowingFile, "publish")
