@@ -98,8 +98,15 @@ def test_the_package_needs_no_sqlite3():
 # ------------------------------------------------------------------------------------ faults of the host
 
 
+@pytest.fixture
+def no_free_space(path, monkeypatch):
+    """With it, ``max_page_count`` stands for a full disk."""
+    usage = shutil.disk_usage(path.parent)._replace(free=0)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+
+
 @pytest.mark.parametrize("is_caught", [False, True])
-async def test_a_full_disk_stops_the_node_and_loses_no_command(one_node, path, stored, is_caught):
+async def test_a_full_disk_stops_the_node_and_loses_no_command(one_node, path, stored, no_free_space, is_caught):
     class Full(Blobs):
         def connection_opened(self, db):
             db.execute("pragma max_page_count = 30")
@@ -115,7 +122,7 @@ async def test_a_full_disk_stops_the_node_and_loses_no_command(one_node, path, s
 
 
 @pytest.mark.parametrize("place", ["expire", "migration"])
-async def test_a_full_disk_is_no_failure_of_a_hook(one_node, path, place):
+async def test_a_full_disk_is_no_failure_of_a_hook(one_node, path, no_free_space, place):
     fill = "insert into t (data) values (zeroblob(500000))"
 
     class Filling(Sql):

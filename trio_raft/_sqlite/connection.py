@@ -5,11 +5,13 @@
     a refusal (``refused_sql.py``)   ``NotSupportedError``          it goes on
     this host, such as a full disk   ``OSError``, ``MemoryError``   it fails all the same (``failure``)
     an exception in a collation      that exception                 a query goes on, and a command fails
+    too many steps (``steps.py``)    ``OperationalError``           a query goes on, and a command fails
 
 House rule: nothing that a method leaves on the connection reaches the next method.
 """
 
 import errno
+import operator
 import sqlite3
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -24,6 +26,7 @@ from trio_raft._sqlite.callbacks import reporting, reporting_aggregate
 from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.refused_sql import NO_SETTINGS, NO_TRANSACTIONS, OWN_PREFIX
 from trio_raft._sqlite.scripts import statements_in
+from trio_raft._sqlite.steps import CALL_STEPS, DATE_STEPS, ROW_STEPS, STATEMENT_STEPS, Steps
 
 BUSY_SECONDS = 5.0
 """How long to wait for a lock that another program has."""
@@ -32,14 +35,20 @@ _MOST_DATES = 1000
 _LONGEST_DATE = 100
 """Characters of an argument whose result is kept."""
 
-_CALLERS_MISTAKES = frozenset(
+MOST_IGNORED_FAILURES = 100
+"""Statements that a method may begin although it must fail.  Then it is taken to try again for ever."""
+
+_ROWS_AT_ONCE = 1000
+
+_FAULTS = frozenset(
     {
-        *(sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISMATCH, sqlite3.SQLITE_TOOBIG),
-        *(sqlite3.SQLITE_RANGE, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_MISUSE, sqlite3.SQLITE_ROW, sqlite3.SQLITE_DONE),
-        # A method has its locks before it begins.  So these mean that one of its own cursors is in the way.
-        *(sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_ABORT),
+        *(sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_NOLFS, sqlite3.SQLITE_NOMEM),
+        *(sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB),
+        *(sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PROTOCOL),
+        sqlite3.SQLITE_INTERRUPT,  # By this node, as for a cancel.  ``fail`` knows those of a progress handler.
     }
 )
+"""Not "busy" or "locked": a method has its locks before it begins, so one of its own cursors is in the way."""
 
 _BINDING_ERRORS = (OverflowError, ValueError, BufferError, MemoryError, sqlite3.ProgrammingError)
 
@@ -54,8 +63,8 @@ def extended_code_of(error: BaseException) -> int:
 
 
 def is_callers_mistake(error: BaseException) -> bool:
-    """The second code says that SQL has let a full-text index and its content differ.  A damaged page has another."""
-    return code_of(error) in _CALLERS_MISTAKES or extended_code_of(error) == sqlite3.SQLITE_CORRUPT_VTAB
+    """All but the faults of this host.  The last code says that SQL has left a full-text index out of date."""
+    return code_of(error) not in _FAULTS or extended_code_of(error) == sqlite3.SQLITE_CORRUPT_VTAB
 
 
 def is_from_module(error: BaseException) -> bool:
@@ -87,11 +96,15 @@ def _marked(sql: str) -> str:
     return f"/* trio_raft */ {sql}"
 
 
+class _Abandoned(BaseException):
+    """Ends a method that ignores its ``failure``.  It passes the method's own handlers."""
+
+
 class Connection(sqlite3.Connection):
     """Its subclasses say what is refused."""
 
-    def __init__(self, path: Path, address: str) -> None:
-        """``address``: the file as a URI.  Raises sqlite3.Error."""
+    def __init__(self, path: Path, address: str, budget: int | None = None) -> None:
+        """``address``: the file as a URI.  ``budget``: the steps of a command.  Raises sqlite3.Error."""
         self._builtins = functions.Builtins()
         self._is_open = False
         super().__init__(address, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False, uri=True)
@@ -106,6 +119,10 @@ class Connection(sqlite3.Connection):
         self.is_in_method = False
         self.failure: BaseException | None = None
         """The running method must fail with it."""
+        self._ignored_failures = 0
+        self.steps = Steps(self, self._on_progress, budget)
+        self._was_interrupted = False
+        """Has ``steps`` ended the running statement?"""
         self.collation_error: Exception | None = None
         """SQLite cannot be told of it, and goes on with a wrong order.  The method gets it in place of the rows."""
         self._refusal = ""
@@ -136,12 +153,15 @@ class Connection(sqlite3.Connection):
         self.time = time
         self.is_in_method = True
         self.failure = None
+        self._ignored_failures = 0
+        self._was_interrupted = False
         self.collation_error = None
         self._refusal = ""
 
     def finish_method(self) -> None:
         """Raises the ``failure``."""
         self.is_in_method = False
+        self.steps.end()
         self.row_factory, self.text_factory = self._factories
         self._close_cursors()
         failure = self.failure
@@ -227,9 +247,32 @@ class Connection(sqlite3.Connection):
         if not self.is_in_method:
             self.failure = None
         if self.failure is not None:
-            raise self.failure
+            self._ignored_failures += 1
+            raise _Abandoned if self._ignored_failures > MOST_IGNORED_FAILURES else self.failure
+        self.spend(STATEMENT_STEPS)
         self.turn_to(hash(sql))
         return sql
+
+    def spend(self, steps: int) -> None:
+        """Between two steps of SQLite.  Raises the ``failure`` if the budget is used up."""
+        self.steps.left -= steps
+        if self.steps.left < 0:
+            self.failure = self.failure or self.steps.error()
+            raise self.failure
+
+    def _on_progress(self) -> bool:
+        if self._is_trusted:
+            return False
+        try:
+            if not self.steps.must_interrupt():
+                return False
+        except Exception as error:  # As in plain Python, that interrupts the statement.
+            self._note_callback_failed(error)
+        self._note_interrupted()
+        return True
+
+    def _note_interrupted(self) -> None:
+        self._was_interrupted = True
 
     def turn_to(self, statement: int) -> None:
         self.statement = statement
@@ -268,6 +311,8 @@ class Connection(sqlite3.Connection):
         """Raise what the method gets for this error of a statement."""
         refusal = self._refusal
         self._refusal = ""
+        was_interrupted = self._was_interrupted
+        self._was_interrupted = False
         if isinstance(error, MemoryError):
             self.failure = error
             raise error
@@ -276,10 +321,14 @@ class Connection(sqlite3.Connection):
         self.raise_collation_error()
         if refusal:
             raise sqlite3.NotSupportedError(refusal) from None
-        if is_callers_mistake(error):
+        if was_interrupted or is_callers_mistake(error):
             raise error
-        self.failure = host_error(error, self.path)
+        self.failure = self.failure_for(error)
         raise self.failure
+
+    def failure_for(self, error: sqlite3.Error) -> Exception:
+        """What a method must fail with after an error that looks like a fault of this host."""
+        return host_error(error, self.path)
 
     def _watch_statements(self) -> None:
         """SQLite will also prepare again what is in Python's cache."""
@@ -303,6 +352,7 @@ class Connection(sqlite3.Connection):
         raise NotImplementedError
 
     def _call_date_function(self, name: str, *arguments: Any) -> Any:
+        self.steps.left -= CALL_STEPS
         is_text = all(each.__class__ is str and len(each) <= _LONGEST_DATE for each in arguments)
         if not is_text:
             return self._evaluate_date(name, arguments)
@@ -314,6 +364,7 @@ class Connection(sqlite3.Connection):
         return self._dates[key]
 
     def _evaluate_date(self, name: str, arguments: tuple[Any, ...]) -> Any:
+        self.steps.left -= DATE_STEPS
         if functions.asks_for_present(name, arguments):
             return self._builtins.call(name, functions.with_present(name, arguments, self._now()))
         return self._builtins.call(name, arguments)
@@ -352,6 +403,11 @@ class Connection(sqlite3.Connection):
                 return 0  # Python would run further callbacks while the exception is pending, and may lose it.
 
         _only_if_trusted("create_collation")(self, name, compare if callable(callback) else callback)
+
+    def set_progress_handler(self, progress_handler: Callable[[], object] | None, n: int) -> None:
+        if not self._is_trusted:
+            raise sqlite3.NotSupportedError(f"set_progress_handler() {NO_SETTINGS}")
+        self.steps.set_handler(progress_handler, operator.index(n))
 
     def _note_callback_failed(self, error: Exception) -> None:
         if is_of_this_host(error):  # SQLite would report it like any mistake in SQL, or not at all.
@@ -400,19 +456,16 @@ for _name in ("isolation_level", "autocommit"):
     if hasattr(sqlite3.Connection, _name):
         setattr(Connection, _name, property(getattr(sqlite3.Connection, _name).__get__, _never(_name)))
 
-for _name in (
-    *("enable_load_extension", "load_extension"),
-    *("set_progress_handler", "set_trace_callback", "setlimit", "setconfig"),
-):
+for _name in ("enable_load_extension", "load_extension", "set_trace_callback", "setlimit", "setconfig"):
     setattr(Connection, _name, _only_if_trusted(_name))
 
 
-def _watched(fetch: Callable[..., Any]) -> Callable[..., Any]:
+def _watched(fetch: Callable[..., Any], *, is_many: bool = False) -> Callable[..., Any]:
     @wraps(fetch)
     def call(self: "Cursor", /, *arguments: Any, **named: Any) -> Any:
         connection = self.connection
         try:
-            return fetch(self, *arguments, **named)
+            found = fetch(self, *arguments, **named)
         except (sqlite3.Error, MemoryError) as error:
             connection.fail(error)
         except SystemError as error:
@@ -422,6 +475,8 @@ def _watched(fetch: Callable[..., Any]) -> Callable[..., Any]:
         finally:
             if connection.collation_error is not None:
                 connection.raise_collation_error()
+        connection.spend(ROW_STEPS * len(found) if is_many else ROW_STEPS)
+        return found
 
     return call
 
@@ -436,9 +491,16 @@ class Cursor(sqlite3.Cursor):
 
     else:
         fetchone = _watched(sqlite3.Cursor.fetchone)
-        fetchmany = _watched(sqlite3.Cursor.fetchmany)
-        fetchall = _watched(sqlite3.Cursor.fetchall)
+        fetchmany = _watched(sqlite3.Cursor.fetchmany, is_many=True)
         __next__ = _watched(sqlite3.Cursor.__next__)
+
+    def fetchall(self) -> list[Any]:
+        """In parts, which count against the budget."""
+        rows = part = self.fetchmany(_ROWS_AT_ONCE)
+        while len(part) >= _ROWS_AT_ONCE:
+            part = self.fetchmany(_ROWS_AT_ONCE)
+            rows += part
+        return rows
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         return self._execute(sqlite3.Cursor.execute, sql, parameters)

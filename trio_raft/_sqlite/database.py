@@ -44,6 +44,7 @@ class Definition(NamedTuple):
     path: Path
     migrations: Sequence[str]
     connection_opened: Callable[[sqlite3.Connection], object]
+    max_command_steps: int | None
 
 
 class Database:
@@ -88,7 +89,7 @@ class Database:
         path = self._definition.path
         with ExitStack() as unless_opened:
             with reporting_faults(path):
-                db = WriteConnection(path, _created(path))
+                db = WriteConnection(path, _created(path), self._definition.max_command_steps)
                 unless_opened.callback(db.shut)
                 if own_tables.read_label(db) is None:
                     own_tables.create_tables(db)
@@ -131,7 +132,7 @@ class Database:
 
     def claim(self, claim: Claim, tried: str, hook: Hook) -> None:
         """``tried``: the hash of the class's migrations.  Raises ConfigurationError and DirectoryInUse."""
-        name, path, scripts, _ = self._definition
+        name, path, scripts, *_ = self._definition
         if path == IN_MEMORY:
             problem = f"a node needs {name} in a file, not in :memory:"
             raise ConfigurationError("", f"{problem}. Pass a path; to the simulator, pass the class itself")
@@ -305,7 +306,7 @@ class Database:
 
     def restore(self, state: SavedState) -> None:
         """Raises ValueError for the snapshot of another class."""
-        name, path, scripts, _ = self._definition
+        name, path, scripts, *_ = self._definition
         writer = self.writer
         contents = contents_of(state, name, scripts)
         label = writer.label._replace(format=contents.format, applied=state.index)
@@ -322,7 +323,7 @@ class Database:
     def use_without_node(self, entry: Committed[Any]) -> None:
         """For a unit test: run all migrations.  A member's file can only be read.  Raises MigrationFailed."""
         self.is_without_node = True
-        name, _, scripts, _ = self._definition
+        name, _, scripts, *_ = self._definition
         if self.writer.label.owner not in (None, own_tables.NO_NODE):
             self.connection = self._connect_reader()
             self.connection.begin_method(entry.time)
@@ -340,6 +341,7 @@ class Database:
             raise RuntimeError(f"{problem}. Use node.propose")
         self._calls_without_node += 1  # They may all have one entry, but need other random numbers.
         with self.writer.batch(), self.writer.method(entry, f"call {self._calls_without_node}"):
+            self.writer.db.bound_method()
             return call()
 
 

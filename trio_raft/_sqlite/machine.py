@@ -62,7 +62,7 @@ class ReplicatedSQLite(Replicated):
         _raft_pin: Pin | None
         """Set in the read-only copy of the machine that a query gets."""
     __raft_slots__ = (*Replicated.__raft_slots__, *__slots__)
-    __raft_settings__ = (*Replicated.__raft_settings__, "migrations")
+    __raft_settings__ = (*Replicated.__raft_settings__, "migrations", "max_command_steps")
     __raft_result_codec__ = DatabaseResultCodec
 
     runs_in_thread = True
@@ -73,6 +73,13 @@ class ReplicatedSQLite(Replicated):
     New ones run at one entry, once all members have them.  ``state_version`` is their number plus one, so in a command
     ``self.entry.version > 2`` says that the second has run.  To enforce foreign keys, put ``pragma foreign_keys = on``
     into one."""
+
+    max_command_steps: ClassVar[int | None] = 350_000_000
+    """The budget of one command, in steps of SQLite's virtual machine over all its statements; about 15 s of work.
+
+    A command that needs more is rolled back, and its caller gets ``MethodFailed``, even if it catches the error.  None
+    removes the budget, and a progress handler that ``connection_opened`` sets replaces it.  Queries, migrations,
+    ``switch_version`` and ``expire`` have none.  Members count only almost alike, so keep it far above the need."""
 
     def __init_subclass__(cls, **options: Any) -> None:
         _check_class(cls)
@@ -217,7 +224,8 @@ class ReplicatedSQLite(Replicated):
         name = type(self).__name__
         if self._raft_path is None:
             raise TypeError(f"{name}.__init__ must call super().__init__(path)")
-        database = Database(Definition(name, self._raft_path, tuple(self.migrations), self.connection_opened))
+        scripts = tuple(self.migrations)
+        database = Database(Definition(name, self._raft_path, scripts, self.connection_opened, self.max_command_steps))
         object.__setattr__(self, "_raft_database", database)
         return database
 
@@ -228,6 +236,9 @@ def _check_class(cls: type[ReplicatedSQLite]) -> None:
     migrations = cast("object", cls.migrations)
     if not isinstance(migrations, list | tuple) or not all(isinstance(each, str) for each in cast("Any", migrations)):
         raise TypeError(f"{name}.migrations must be a list of SQL scripts, each a str")
+    steps = cast("object", cls.max_command_steps)
+    if steps is not None and (type(steps) is not int or not 0 < steps < 2**63):
+        raise TypeError(f"{name}.max_command_steps must be an int from 1 to 2**63 - 1, or None, not {steps!r}")
     if "state_version" in vars(cls):
         raise TypeError(f"{name}.state_version follows from the migrations. To raise it, append one; it may be empty")
     if not cls.runs_in_thread:

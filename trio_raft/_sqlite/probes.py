@@ -67,7 +67,12 @@ def _next_expiry(db: "WriteConnection", call: "partial[Any]") -> Any:
 def _status_figures(db: "WriteConnection", call: "partial[Any]") -> Any:
     _self, *arguments = call.args
     time = arguments[0] if arguments else call.keywords.get("time")
-    return db.probe(lambda: _read_ahead(call()), time)
+
+    def bounded() -> object:
+        db.bound_method()
+        return _read_ahead(call())
+
+    return db.probe(bounded, time)
 
 
 def _read_ahead(figures: object) -> object:

@@ -157,6 +157,7 @@ class QueryRun:
                     raise InterruptedError("the query was cancelled")
                 self._running = pin.db
             pin.db.begin_method(self._time)
+            pin.db.steps.begin(has_budget=False)
             try:
                 return function(self._view(pin))
             finally:

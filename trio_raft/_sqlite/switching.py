@@ -19,6 +19,7 @@ import attrs
 from trio_raft._errors import StorageError
 from trio_raft._log_text import foreign_log_text
 from trio_raft._sqlite import migrations
+from trio_raft._sqlite.connection import Connection
 from trio_raft._sqlite.writer import Writer
 from trio_raft.abc import Committed
 
@@ -121,7 +122,7 @@ class _Undo(BaseException):
 
 
 @contextmanager
-def _bounded(db: sqlite3.Connection) -> Iterator[Callable[[], bool]]:
+def _bounded(db: Connection) -> Iterator[Callable[[], bool]]:
     """Interrupts a long statement.  Yields a function that tells whether it has."""
     is_cut_short = False
 
@@ -134,4 +135,4 @@ def _bounded(db: sqlite3.Connection) -> Iterator[Callable[[], bool]]:
     try:
         yield lambda: is_cut_short
     finally:
-        sqlite3.Connection.set_progress_handler(db, None, 0)
+        db.steps.install()

@@ -10,6 +10,7 @@ Beside the refusals in ``refused_sql.py``, it prevents these:
     roll back ``analyze``, or a setting of FTS    keep it in memory, unlike a member that has restarted
     run ``analyze``                               leave the old statistics in the connections of the queries
     go on after a collation has raised            keep an index in the wrong order
+    go on after an interrupt                      keep the statement, undo it, or undo the whole transaction
 """
 
 import sqlite3
@@ -23,9 +24,11 @@ from trio_raft._errors import text_of
 from trio_raft._sqlite import functions
 from trio_raft._sqlite.changes import MOST_HASHES, MOST_HASHES_OF_MANY, RowChanges, Unwatched, meets_triggers
 from trio_raft._sqlite.connection import Connection, code_of, host_error, is_from_module
+from trio_raft._sqlite.full_disks import has_room
 from trio_raft._sqlite.own_tables import time_of_state
 from trio_raft._sqlite.refused_sql import WRITES, refusal_in_command, refusal_in_probe
 from trio_raft._sqlite.schema import HIGHEST_ROWID, Schema, schema_rows
+from trio_raft._sqlite.steps import CALL_STEPS, RANDOM_BYTES_PER_STEP
 
 T = TypeVar("T")
 
@@ -33,6 +36,10 @@ MOST_STATEMENTS = 1000
 """Whose tables are remembered."""
 
 _NO_HIGHEST_ROWID = f"the rowid {HIGHEST_ROWID} is refused, because SQLite would choose random ones after it"
+_FULL = (
+    f"the database is full, but not the disk. A table may have reached the rowid {HIGHEST_ROWID}, or the file its "
+    f"max_page_count. Use a lower id, delete rows, or raise that limit"
+)
 _FOREIGN_KEYS_ADVICE = "all members must change pragma foreign_keys at one entry. Put it into a migration"
 
 _PROBE_MARK = "/* trio_raft probe */ "
@@ -42,13 +49,17 @@ _PROBE_MARK = "/* trio_raft probe */ "
 class WriteConnection(Connection):
     """See the top of this module."""
 
-    def __init__(self, path: Path, address: str) -> None:
-        super().__init__(path, address)
+    def __init__(self, path: Path, address: str, budget: int | None) -> None:
+        super().__init__(path, address, budget)
         self.thread: int | None = None
         """The only one that may run statements, once a node has the database."""
         self.has_foreign_keys = False
         """Are they enforced after the running method?"""
         self.is_migrating = False
+        self.is_in_memory = False
+        """Is the disk ruled out as the reason for "full" (``full_disks.py``)?"""
+        self.outdated_index = ""
+        """Why one could not be rebuilt for the running method."""
         self.defers_all_keys = False
         """Has the running method put off the check of foreign keys until the commit?"""
         self.needs_reload = False
@@ -94,6 +105,10 @@ class WriteConnection(Connection):
         self.changes.room = MOST_HASHES
         self._written.clear()
         self.mistake = None
+
+    def bound_method(self) -> None:
+        """The running method has the budget, or the program's progress handler."""
+        self.steps.begin(has_budget=self.has_second_format)
 
     def checksum(self) -> int:
         """Of what the method has changed (``changes.py``).  Raises sqlite3.Error."""
@@ -225,6 +240,8 @@ class WriteConnection(Connection):
         self.changes.total = self._total_before  # How far the statement has come depends on the order of its rows.
         if code_of(error) == sqlite3.SQLITE_FULL and self.run("select last_insert_rowid()") == [(HIGHEST_ROWID,)]:
             self.failure = sqlite3.DataError(_NO_HIGHEST_ROWID)
+        if code_of(error) == sqlite3.SQLITE_INTERRUPT and self.steps.is_counting:
+            self._note_interrupted()  # Python may have failed to call the handler, as at the limit of recursion.
         try:
             super().fail(error)
         except sqlite3.Error as mistake:
@@ -235,6 +252,19 @@ class WriteConnection(Connection):
             elif self.failure is None:
                 self.end_statement()  # ``executemany`` and ``insert or fail`` keep their first rows.
             raise
+
+    def failure_for(self, error: sqlite3.Error) -> Exception:
+        trusts_free_space = self.is_in_memory or self.thread is None  # Without a node, no replica could differ.
+        if code_of(error) == sqlite3.SQLITE_FULL and trusts_free_space and has_room(self.path):
+            return sqlite3.DataError(_FULL)
+        if code_of(error) == sqlite3.SQLITE_CORRUPT and self.outdated_index:
+            return sqlite3.DatabaseError(self.outdated_index)
+        return super().failure_for(error)
+
+    def _note_interrupted(self) -> None:
+        if self.failure is None:
+            error = self.steps.error()
+            self.failure = error if self.has_second_format else host_error(error, self.path)
 
     def _check_tables(self) -> None:
         """Those that the statement may have written."""
@@ -326,10 +356,13 @@ class WriteConnection(Connection):
         raise sqlite3.NotSupportedError(reason)
 
     def _random(self) -> int:
+        self.steps.left -= CALL_STEPS
         return self._draws.integer()
 
     def _random_blob(self, size: object) -> bytes:
-        return self._draws.blob(self._builtins.value("ifnull(cast(? as integer), 0)", [size]))
+        blob = self._draws.blob(self._builtins.value("ifnull(cast(? as integer), 0)", [size]))
+        self.steps.left -= CALL_STEPS + len(blob) // RANDOM_BYTES_PER_STEP
+        return blob
 
 
 def _changes_schema(action: int, first: str) -> bool:

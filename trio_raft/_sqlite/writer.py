@@ -7,6 +7,8 @@
     has made SQLite roll back the transaction     the commands before it run again, and are committed
     lacks a file descriptor                       the commands before it run again; then it does (``patiently``)
     must run without triggers (``changes.py``)    its savepoint is rolled back, they are dropped, and it runs again
+    is told "full" (``full_disks.py``)            the commands before it run again; then it does, in memory
+    is told "malformed"                           the same, after computed indexes are rebuilt (``outdated_indexes.py``)
     meets a fault of this host                    the transaction is rolled back, and StorageError stops the node
 
 House rule: the index is stored, and undone, together with the changes of its entry (S8).  So no commit needs a sync:
@@ -14,17 +16,18 @@ what a power failure undoes is applied again from the log.  Once a transaction i
 """
 
 import errno
+import logging
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
-from trio_raft._sqlite import migrations
+from trio_raft._sqlite import full_disks, migrations, outdated_indexes
 from trio_raft._sqlite.changes import Unwatched
-from trio_raft._sqlite.connection import extended_code_of, host_error
+from trio_raft._sqlite.connection import code_of, extended_code_of, host_error, is_callers_mistake
 from trio_raft._sqlite.descriptors import NoTemporaryFile, patiently
 from trio_raft._sqlite.functions import Draws
 from trio_raft._sqlite.integrity import passes
@@ -43,6 +46,17 @@ from trio_raft._sqlite.write_connection import WriteConnection
 from trio_raft.abc import Committed
 
 T = TypeVar("T")
+
+
+class _SeemsFull(StorageError):
+    """SQLite says so, but the disks have room.  The method had no effect, and all earlier ones are committed."""
+
+
+class _SeemsDamaged(StorageError):
+    """SQLite says so, but an index may only be outdated.  Otherwise like ``_SeemsFull``."""
+
+
+_OBSTACLES = (NoTemporaryFile, Unwatched, _SeemsFull, _SeemsDamaged)
 
 
 class Writer:
@@ -86,11 +100,8 @@ class Writer:
         try:
             try:
                 result = self._call(entry, call)
-            except NoTemporaryFile:
-                result = self.persist(partial(self._call, entry, repeat))
-            except Unwatched:
-                with self._unwatched():
-                    result = patiently(partial(self._call, entry, repeat))
+            except _OBSTACLES as obstacle:
+                result = self._overcome([obstacle], partial(self._call, entry, repeat))
             if self.db.in_transaction:
                 self._repeats.append((entry, repeat))
             return result
@@ -99,12 +110,80 @@ class Writer:
                 self.commit()
 
     def persist(self, method: Callable[[], T]) -> T:
-        """Repeat it while it lacks file descriptors, and without triggers if they are in its way."""
+        """Repeat it while it lacks file descriptors, and once without each other obstacle that it meets."""
         try:
             return patiently(method)
-        except Unwatched:
-            with self._unwatched():
+        except (Unwatched, _SeemsFull, _SeemsDamaged) as obstacle:
+            return self._overcome([obstacle], method)
+
+    def _overcome(self, obstacles: list[BaseException], method: Callable[[], T]) -> T:
+        """``obstacles``: those that the method has met.  All but the last are out of its way."""
+        with self._without(obstacles[-1]):
+            try:
                 return patiently(method)
+            except (Unwatched, _SeemsFull, _SeemsDamaged) as obstacle:
+                if type(obstacle) in map(type, obstacles):
+                    raise _as_fault(obstacle) from obstacle.__cause__
+                return self._overcome([*obstacles, obstacle], method)
+
+    def _without(self, obstacle: BaseException) -> AbstractContextManager[None]:
+        if isinstance(obstacle, _SeemsFull):
+            return self._in_memory()
+        if isinstance(obstacle, _SeemsDamaged):
+            return self._with_rebuilt_indexes(obstacle)
+        return self._unwatched() if isinstance(obstacle, Unwatched) else nullcontext()
+
+    @contextmanager
+    def _in_memory(self) -> Iterator[None]:
+        db = self.db
+        with reporting_faults(db.path):
+            db.changes.unwatch()
+            usual = full_disks.keep_in_memory(db)
+        db.is_in_memory = True
+        try:
+            yield
+        finally:
+            db.is_in_memory = False
+            self.commit()
+            with reporting_faults(db.path):
+                db.changes.unwatch()
+                full_disks.configure(db, usual)
+
+    @contextmanager
+    def _with_rebuilt_indexes(self, damage: StorageError) -> Iterator[None]:
+        """Each is committed by itself, so the method finds what it finds on a member whose indexes were right."""
+        with reporting_faults(self.db.path):
+            indexes = outdated_indexes.computed_indexes(self.db)
+            may_be_outdated = bool(indexes) and passes(self.db, "quick_check")
+        if not may_be_outdated:
+            raise _as_fault(damage) from damage.__cause__
+        logging.getLogger("trio_raft").warning(
+            "a changed function or collation may have outdated an index of %s. So these are rebuilt: %s",
+            self.db.path,
+            ", ".join(indexes),
+        )
+        try:
+            for index in indexes:
+                self._rebuild(index)
+            yield
+        finally:
+            self.db.outdated_index = ""
+
+    def _rebuild(self, index: str) -> None:
+        self.begin()
+        try:
+            outdated_indexes.rebuild(self.db, index)
+        except BaseException as error:
+            self._roll_back()
+            if not isinstance(error, sqlite3.Error):
+                raise
+            if not is_callers_mistake(error):
+                raise storage_error(host_error(error, self.db.path)) from error
+            self.db.outdated_index = (
+                f"a changed function or collation has outdated the index {index}, which cannot be rebuilt: {error}. "
+                f"Undo that change, or drop the index in a migration"
+            )
+        self.commit()
 
     @contextmanager
     def _unwatched(self) -> Iterator[None]:
@@ -115,9 +194,11 @@ class Writer:
         finally:
             self._may_watch = may_watch
 
-    def _call(self, entry: Committed[Any], call: Callable[[], Any]) -> Any:
+    def _call(self, entry: Committed[Any], call: Callable[[], Any], *, is_bounded: bool = True) -> Any:
         """As ``method``, which is slower, and notes no change."""
         self._begin_or_roll_back(entry, "command")
+        if is_bounded:
+            self.db.bound_method()
         try:
             try:
                 result = call()
@@ -235,7 +316,18 @@ class Writer:
                 raise
             if self._is_only_stale_index(cause):
                 raise cause from None
-            raise _error_of_method(error) from error
+            raise self._error_of_method(error) from error
+
+    def _error_of_method(self, error: Exception) -> Exception:
+        """For a ``failure`` before the method's commit."""
+        if not isinstance(error, OSError):
+            return error
+        if error.errno in DESCRIPTOR_ADVICE:
+            return storage_error(error, NoTemporaryFile)
+        code = code_of(error.__cause__ or error) if self.db.has_second_format else None
+        if code == sqlite3.SQLITE_FULL and full_disks.has_room(self.db.path):
+            return storage_error(error, _SeemsFull)
+        return storage_error(error, _SeemsDamaged if code == sqlite3.SQLITE_CORRUPT else StorageError)
 
     def _is_only_stale_index(self, error: sqlite3.Error) -> bool:
         """For ``order by rank`` on a full-text index that is out of date, SQLite reports a damaged file.
@@ -257,7 +349,7 @@ class Writer:
         try:
             checksum = self.db.checksum()
         except sqlite3.Error as error:
-            raise _error_of_method(host_error(error, self.db.path)) from error
+            raise self._error_of_method(host_error(error, self.db.path)) from error
         try:
             self.note_change(index, checksum)
         except ReplayDiffers:
@@ -271,18 +363,25 @@ class Writer:
 
     def _keep_method(self, index: int) -> None:
         try:
-            if self.db.may_violate_deferred_key():
-                self._commit(index)  # If a key is violated, the savepoint is still there.
-            else:
+            if not self.db.may_violate_deferred_key():
                 self.db.run("release _trio_raft")
                 self._applied = index
+                return
+            if self.db.is_in_memory:  # Full-text search writes its index now, and not in the commit.
+                self.db.run("savepoint _trio_raft_flush")
         except sqlite3.IntegrityError:
             raise
         except sqlite3.Error as error:
-            raise _error_of_method(host_error(error, self.db.path)) from error
+            raise self._error_of_method(self.db.failure_for(error)) from error
+        try:
+            self._commit(index)  # If a key is violated, the savepoint is still there.
+        except sqlite3.IntegrityError:
+            raise
+        except sqlite3.Error as error:
+            raise self._error_of_method(host_error(error, self.db.path)) from error
 
     def _undo_after(self, error: BaseException) -> None:
-        if isinstance(error, NoTemporaryFile):
+        if isinstance(error, NoTemporaryFile | _SeemsFull | _SeemsDamaged):
             self._repeat_lost_commands()
         elif isinstance(error, StorageError | MemoryError):
             self._roll_back()
@@ -300,7 +399,7 @@ class Writer:
             self.commit()  # That ends the pragma.
 
     def _repeat_lost_commands(self) -> None:
-        """After ``on conflict rollback``, a trigger's ``raise(rollback)``, or NoTemporaryFile."""
+        """After ``on conflict rollback``, a trigger's ``raise(rollback)``, an interrupt, or an obstacle."""
         repeats = self._repeats
         self._roll_back()
         self._applied = self.committed
@@ -310,7 +409,7 @@ class Writer:
 
     def _repeat(self, entry: Committed[Any], call: Callable[[], object]) -> None:
         try:
-            self._call(entry, call)
+            self._call(entry, call, is_bounded=False)  # It has ended once, and its outcome stands.
         except (Rejected, sqlite3.Error) as error:
             problem = f"the command of entry {entry.index} is not deterministic: it failed when it ran again"
             raise RuntimeError(problem) from error
@@ -374,9 +473,11 @@ def reporting_faults(path: Path) -> Iterator[None]:
         raise storage_error(OSError(error.errno, error.strerror, error.filename or str(path))) from error
 
 
-def _error_of_method(error: OSError) -> StorageError:
-    """For an error before the method's commit."""
-    return storage_error(error, NoTemporaryFile if error.errno in DESCRIPTOR_ADVICE else StorageError)
+def _as_fault(obstacle: BaseException) -> BaseException:
+    """For one that does not go away."""
+    if not isinstance(obstacle, StorageError):
+        return obstacle
+    return StorageError(obstacle.path, obstacle.operation, obstacle.problem, advice=obstacle.advice)
 
 
 def storage_error(error: OSError, kind: type[StorageError] = StorageError) -> StorageError:

@@ -1,0 +1,188 @@
+"""SQLite says "full" or "malformed", but the disk is sound.  No member stops."""
+
+import shutil
+import sqlite3
+
+import pytest
+import trio
+
+import trio_raft
+from tests.sqlite.machines import Sql, plain_rows, together, with_migrations
+from trio_raft.testing._faults.interception import intercepted
+
+HIGHEST = 2**63 - 1
+
+ROWS = Sql.rows("select n from t")
+
+
+def add(number):
+    return Sql.run("insert into t values (?)", (number,))
+
+
+# ------------------------------------------------------------------------------------ full
+
+
+class Limited(Sql):
+    migrations = [
+        """
+        create table t (n);
+        create table users (id integer primary key autoincrement, name unique);
+        insert into users (name) values ('ada');
+        create table requests (id);
+        create trigger fill after insert on requests begin
+            insert or ignore into users values (new.id, 'ada'), (null, 'bob');
+        end;
+        create virtual table words using fts5 (text, content = '');
+        """
+    ]
+
+    def connection_opened(self, db):
+        db.execute("pragma max_page_count = 30")
+
+
+UPSERT = f"insert into users values ({HIGHEST}, 'ada'), (null, 'bob') on conflict (name) do update set name = name"
+
+NUMBERS = "with recursive numbers (n) as (select 1 union all select n + 1 from numbers limit 2000)"
+
+DEFERRED_KEY = "pragma foreign_keys = on; create table u (n references users deferrable initially deferred)"
+
+FILLING = [
+    Sql.run(UPSERT),
+    Sql.run("insert into requests values (?)", (HIGHEST,)),
+    Sql.careless([UPSERT, "insert into t values (99)"]),
+    Sql.run("insert into t values (zeroblob(500000))"),
+    Sql.run(f"{NUMBERS} insert into words select group_concat(hex(randomblob(40)), ' ') from numbers"),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("keys", ["", DEFERRED_KEY], ids=["plain", "deferred key"])
+async def test_a_full_database_is_a_rejection(raft_cluster, keys):
+    async with raft_cluster(type("Limited", (Limited,), {"migrations": [*Limited.migrations, keys]})) as cluster:
+        node = await cluster.wait_leader()
+        for number, command in enumerate(FILLING):
+            _, rejection, _ = await together(node, add(2 * number), command, add(2 * number + 1))
+            assert "DataError: the database is full, but not the disk" in str(rejection), number
+        assert await node.query(ROWS) == [(number,) for number in range(2 * len(FILLING))]
+
+
+def test_a_full_database_without_a_node_raises_the_same():
+    with pytest.raises(sqlite3.DataError, match="not the disk"):
+        Limited(":memory:").run(UPSERT)
+
+
+async def test_a_disk_that_has_room_again_gives_no_rejection(one_node, path):
+    """A statement that has filled the temporary directory deletes its files."""
+
+    def needs_temporary_file(begin, sql):
+        sql = begin(sql)
+        if db.run("pragma temp_store") == [(2,)]:
+            return sql
+        error = sqlite3.OperationalError("database or disk is full")
+        error.sqlite_errorcode = sqlite3.SQLITE_FULL
+        raise error
+
+    machine = Limited(path)
+    async with one_node(machine) as node:
+        await node.propose(add(0))
+        db = machine.db
+        with intercepted(db, "begin_statement", needs_temporary_file):
+            await node.propose(add(1))
+        assert await node.query(ROWS) == [(0,), (1,)]
+        assert db.run("pragma temp_store") == [(0,)]
+
+
+async def test_a_full_temporary_directory_stops_the_node(one_node, path, tmp_path_factory, monkeypatch):
+    temporary = str(tmp_path_factory.mktemp("temporary"))
+    usage = shutil.disk_usage(temporary)
+    with pytest.raises(trio_raft.StorageError, match="temporary directory"):
+        async with one_node(Limited(path)) as node:
+            await node.propose(add(0))
+            monkeypatch.setenv("SQLITE_TMPDIR", temporary)
+            monkeypatch.setattr(shutil, "disk_usage", lambda at: usage._replace(free=0) if at == temporary else usage)
+            node.submit_nowait(FILLING[3])
+            await trio.sleep_forever()
+
+
+# ------------------------------------------------------------------------------------ malformed
+
+ROWS_OF_USERS = "insert into users (id, name) values (1, 'Maße'), (2, 'masz'), (3, 'mast'), (4, 'Zoe')"
+
+INDEXES = {
+    "expression": "create table users (id, name); create index i on users (folded(name))",
+    "condition": "create table users (id, name); create index i on users (id) where folded(name) = 'masse'",
+    "virtual column": "create table users (id, name, key as (folded(name))); create index i on users (key)",
+    "collation": "create table users (id, name collate folded unique)",
+}
+
+
+def release(schema, fold):
+    def compare(one, other):
+        return (fold(one) > fold(other)) - (fold(one) < fold(other))
+
+    class Users(with_migrations(f"create table t (n); {schema}; {ROWS_OF_USERS}")):
+        def connection_opened(self, db):
+            db.create_function("folded", 1, fold, deterministic=True)
+            db.create_collation("folded", compare)
+
+    return Users
+
+
+@pytest.mark.parametrize("kind", INDEXES)
+async def test_an_outdated_index_is_rebuilt(one_node, path, kind, caplog):
+    async with one_node(release(INDEXES[kind], str.lower)(path)) as node:
+        await node.propose(add(0))
+    async with one_node(release(INDEXES[kind], str.casefold)(path)) as node:
+        change = Sql.run("update users set id = 9, name = 'Abe' where id = 1 returning id")
+        assert await together(node, add(1), change, add(2)) == [[], [(9,)], []]
+        assert await node.query(ROWS) == [(0,), (1,), (2,)]
+        assert await node.query(Sql.rows("select id from users order by id")) == [(2,), (3,), (4,), (9,)]
+        assert "are rebuilt" in caplog.text
+        assert await node.query(Sql.rows("pragma integrity_check")) == [("ok",)]
+
+
+@pytest.mark.slow
+async def test_members_that_rebuild_agree_with_one_that_need_not(raft_cluster):
+    folds = [str.lower]
+
+    def fold(name):
+        return folds[-1](name)
+
+    async with raft_cluster(release(INDEXES["expression"], fold)) as cluster:
+        client = cluster.client(session_lifetime=60)
+        await client.propose(add(0))
+        await trio.sleep(1)
+        folds.append(str.casefold)
+        cluster.machines["n3"].db.run("reindex")
+        assert await client.propose(Sql.run("delete from users where id = 1 returning name")) == [("Maße",)]
+        await client.propose(add(1))
+        verdict = await (await cluster.wait_leader()).verify()
+        assert len(verdict.digests) == 3
+        assert len(set(verdict.digests.values())) == 1
+
+
+@pytest.mark.parametrize(
+    ("fold", "reason"), [(lambda name: name[0], "UNIQUE"), (lambda name: "abc"[len(name) - 1], "")]
+)
+async def test_an_index_that_cannot_be_rebuilt_gives_a_rejection(one_node, path, fold, reason):
+    schema = "create table users (id, name); create unique index i on users (folded(name))"
+    async with one_node(release(schema, str.lower)(path)) as node:
+        await node.propose(add(0))
+    async with one_node(release(schema, fold)(path)) as node:
+        _, rejection, _ = await together(node, add(1), Sql.run("delete from users where id = 4"), add(2))
+        assert f"outdated the index i, which cannot be rebuilt: {reason}" in str(rejection)
+        assert await node.query(ROWS) == [(0,), (1,), (2,)]
+
+
+async def test_a_damaged_row_is_not_taken_for_an_outdated_index(one_node, path):
+    cls = release("create table users (id, name); create index plain on users (name)", str.lower)
+    async with one_node(cls(path)) as node:
+        await node.propose(Sql.run("create index computed on users (lower(name))"))
+    [(page,)] = plain_rows(path, "select rootpage from sqlite_master where name = 'users'")
+    data = bytearray(path.read_bytes())
+    data[data.index(b"Zoe", (page - 1) * 4096)] = ord("J")
+    path.write_bytes(data)
+    with pytest.raises(trio_raft.StorageError, match=r"malformed.*move it away"):
+        async with one_node(cls(path)) as node:
+            node.submit_nowait(Sql.run("delete from users where id = 4"))
+            await trio.sleep_forever()

@@ -1,0 +1,95 @@
+"""Ends endless SQL: counts the steps of a method, against its budget or for the program's progress handler.
+
+SQLite calls a progress handler whenever the steps of one statement reach a multiple of the period.  A statement in
+Python's cache keeps its count, so the moment depends on what the member has run since its start.  Therefore the period
+is a small part of what is measured, and the count here begins anew with each method.
+
+Work that SQL causes in Python counts as fixed numbers of steps, which are the same on all members.
+
+House rule: our own statements are neither counted nor interrupted.
+"""
+
+import math
+import sqlite3
+from collections.abc import Callable
+
+STATEMENT_STEPS = 200
+ROW_STEPS = 40
+"""For a row that a method fetches.  So an endless ``fetchall`` ends before the memory does."""
+CALL_STEPS = 50
+"""For a call of a function that we have replaced."""
+DATE_STEPS = 200
+"""For computing a date."""
+RANDOM_BYTES_PER_STEP = 10
+
+_PERIODS_OF_BUDGET = 1000
+"""More would be more exact, but each ends with a wait for the GIL."""
+_PERIODS_OF_HANDLER = 10
+_LONGEST_PERIOD = 1_000_000
+
+
+class Steps:
+    """Of one connection."""
+
+    def __init__(self, db: sqlite3.Connection, on_progress: Callable[[], bool], budget: int | None) -> None:
+        """``on_progress`` is for SQLite, and asks ``must_interrupt``."""
+        self._db = db
+        self._on_progress = on_progress
+        self.budget = budget
+        self._handler: Callable[[], object] | None = None
+        """The program's.  It replaces the budget."""
+        self._handler_steps = 0
+        self._period = 0
+        self.is_counting = False
+        self.left: float = math.inf
+        """Of the running method's budget."""
+        self._until_handler = 0
+        self.install()
+
+    def set_handler(self, handler: Callable[[], object] | None, steps: int) -> None:
+        self._handler = handler if steps > 0 else None
+        self._handler_steps = steps
+        self.install()
+
+    def install(self) -> None:
+        """Become the progress handler of the connection, if there is anything to count."""
+        if self._handler is not None:
+            period = math.ceil(self._handler_steps / _PERIODS_OF_HANDLER)
+        else:
+            period = math.ceil((self.budget or 0) / _PERIODS_OF_BUDGET)
+        self._period = min(period, _LONGEST_PERIOD)
+        sqlite3.Connection.set_progress_handler(self._db, self._on_progress, self._period)
+
+    def begin(self, *, has_budget: bool) -> None:
+        self.is_counting = True
+        self._until_handler = self._handler_steps
+        if has_budget and self.budget is not None and self._handler is None:
+            self.left = self.budget
+
+    def end(self) -> None:
+        self.is_counting = False
+        self.left = math.inf
+
+    def must_interrupt(self) -> bool:
+        """After a period of the method's SQL.  Raises what the program's handler raises."""
+        if self._handler is None:
+            self.left -= self._period
+            return self.left < 0
+        self._until_handler -= self._period
+        if not self.is_counting or self._until_handler > 0:
+            return False
+        self._until_handler += self._handler_steps
+        return bool(self._handler())
+
+    def error(self) -> sqlite3.OperationalError:
+        """For a method that is interrupted."""
+        text = "interrupted"
+        if self.left < 0:
+            text = (
+                f"the command has used up its budget of {self.budget:,} steps of SQLite, and was rolled back. Look for "
+                f"an endless loop or a missing index, split the work, or raise max_command_steps in the class"
+            )
+        error = sqlite3.OperationalError(text)
+        error.sqlite_errorcode = sqlite3.SQLITE_INTERRUPT
+        error.sqlite_errorname = "SQLITE_INTERRUPT"
+        return error
