@@ -22,4 +22,4 @@ def shorten_final_check(monkeypatch):
 def one_hash_seed(monkeypatch):
     """In the gate, ``check_machine`` starts no other processes, which need seconds to import the package."""
     if not SOAK:
-        monkeypatch.setattr(check, "_compare_processes", lambda _: None)
+        monkeypatch.setattr(check, "_compare_processes", lambda _: "")

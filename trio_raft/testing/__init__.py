@@ -119,7 +119,8 @@ from trio_raft.testing._linearizability.models import (
     Write,
 )
 from trio_raft.testing._linearizability.search import Verdict, check_linearizable
-from trio_raft.testing._machine_check.check import MachineCheckFailed, check_machine
+from trio_raft.testing._machine_check.check import check_machine
+from trio_raft.testing._machine_check.messages import MachineCheckFailed
 from trio_raft.testing._running_cluster import StartCluster, running_cluster
 from trio_raft.testing._store.memory_store import MemoryStore
 from trio_raft.testing._world.determinism import DeterminismUnavailable, Latency, run

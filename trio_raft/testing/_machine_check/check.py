@@ -10,17 +10,20 @@ applied in several ways, and all results and states must be equal:
 In addition, each snapshot is read after further commands were applied, as a node's thread does; a new machine must
 start empty; and a result must not change after it was returned.  Commands and results must survive their encoding
 (``round_trips``), and a machine with its own storage its crashes (``restarts``).  All this is repeated with
-the switch of the version at several places (``timelines``).
+the switch of the version at several places (``timelines``).  No call may raise what would stop a node
+(``stops``, ``survey``), or hang (``watchdog``).
 
 House rule: a machine that is correct passes.  So every difference that can be harmless is ignored, and each message
 names the mistake that probably causes the difference.
 """
 
+import math
+import sys
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, TypeVar, overload
 
@@ -35,12 +38,15 @@ from trio_raft.abc import StateMachine
 from trio_raft.testing._checks.equality import DEFINE_EQUALITY
 from trio_raft.testing._checks.result_comparison import readable
 from trio_raft.testing._checks.value_comparison import Parts, compare, parts, reorder_sets
-from trio_raft.testing._linearizability.history import shortened
+from trio_raft.testing._machine_check.messages import MachineCheckFailed, Messages
 from trio_raft.testing._machine_check.other_processes import Assignment, NotRepeatable, Report, is_repeating, repeat
-from trio_raft.testing._machine_check.replica import SHOWN, ApplyOutcome, Pieces, Replica, Replicas, try_out
+from trio_raft.testing._machine_check.replica import ApplyOutcome, Pieces, Replica, Replicas, try_out
 from trio_raft.testing._machine_check.restarts import IN_MEMORY, RestartMistake, Restarts, check_threads
 from trio_raft.testing._machine_check.round_trips import command_change, outcome_change, results_travel
+from trio_raft.testing._machine_check.stops import SHOWN, MachineCall, Stop, Stopped
+from trio_raft.testing._machine_check.survey import MOST_STOPS, is_same, stops_in
 from trio_raft.testing._machine_check.timelines import Step, Timeline, timelines
+from trio_raft.testing._machine_check.watchdog import Interrupted, Watchdog
 from trio_raft.testing._world.errors import without_libraries
 from trio_raft.testing._world.own_storage import MakeMachine
 from trio_raft.testing._world.surroundings import replaced_clocks
@@ -73,14 +79,6 @@ SHARED = (
 OTHER_PIECES = "restore() gets the same bytes in different chunks. Join them first: b''.join(state)."
 OLDER_STATE = "A member that is behind restores a snapshot into the state that it has. Replace all of it."
 LIVE_RESULT = "Probably apply() returns a part of the live state. Return a copy: callers look at it later."
-STOPS_CLUSTER = (
-    "Every member applies the same command, so the whole cluster would stop. Check a command before you change the "
-    "state, and raise trio_raft.Rejected if it is wrong."
-)
-SWITCH_STOPS_CLUSTER = (
-    "Every member runs the same migration, so the whole cluster would stop. It must accept every state of the earlier "
-    "version, also an empty one."
-)
 OLD_TABLES = "In a deploy, new code runs on the old tables. A member would stop applying entries at this command."
 PROCESS = (
     "Probably apply() uses the order of a set, or hash(), which differ between processes. Use sorted(...), or a dict "
@@ -103,28 +101,23 @@ UNSEEN = (
 UNKNOWN_CAUSE = "apply() may use nothing but the state and the command."
 
 
-class MachineCheckFailed(AssertionError):
-    """``check_machine`` found a mistake in a state machine."""
-
-    def __init__(self, problem: str, *, number: int, command: object) -> None:
-        super().__init__(problem)
-        self.number = number
-        """The first command that goes wrong, counted from 1."""
-        self.command = command
-
-
 @overload
 def check_machine(
-    machine: Callable[[], Replicated] | Callable[[Path], Replicated], commands: Iterable[object]
+    machine: Callable[[], Replicated] | Callable[[Path], Replicated],
+    commands: Iterable[object],
+    *,
+    command_timeout: float | None = ...,
 ) -> None: ...
 @overload
 def check_machine(
     machine: Callable[[], StateMachine[CommandT, ResultT]] | Callable[[Path], StateMachine[CommandT, ResultT]],
     commands: Iterable[CommandT],
+    *,
+    command_timeout: float | None = ...,
 ) -> None: ...
 
 
-def check_machine(machine: MakeMachine, commands: Iterable[object]) -> None:
+def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_timeout: float | None = 30.0) -> None:
     """Test a state machine without a cluster: apply these commands in several ways, and compare results and states.
 
     ``machine`` is the class, or a function without arguments that makes an empty machine.  Define it at the top level
@@ -143,11 +136,17 @@ def check_machine(machine: MakeMachine, commands: Iterable[object]) -> None:
     For a ``ReplicatedSQLite``, pass the class.  Its further runs begin with all migrations but the last.  There a
     command must not fail for lack of a table or a column.
 
+    Up to ten exceptions that would stop a node are reported together, each with its command and its line.  So is the
+    first call of a command or a hook that has not returned after ``command_timeout`` seconds; None waits for ever.
+    That call is interrupted, in the main thread by SIGVTALRM.  In other threads nothing ends a sleep or a lock, so the
+    report is printed to ``stderr``, and the wait goes on.
+
     A warning names the first result or rejection that would not reach a session or a client unchanged.
 
     Raises MachineCheckFailed, whose message names the first command with a wrong result or state, and the probable
-    mistake; TypeError and ValueError if a command cannot be encoded, or if there is none; ConfigurationError if the
-    class cannot be used by a node.  This function has no checkpoint, and blocks the event loop while it runs.
+    mistake; TypeError and ValueError if a command cannot be encoded, or if there is none; ValueError for a
+    ``command_timeout`` that is not positive; ConfigurationError if the class cannot be used by a node.  This function
+    has no checkpoint, and blocks the event loop while it runs.
     """
     __tracebackhide__ = True  # for pytest
     name = type(machine).__name__
@@ -155,68 +154,101 @@ def check_machine(machine: MakeMachine, commands: Iterable[object]) -> None:
         raise TypeError(f"pass the class {name}, not an instance: the check needs several machines")
     if is_repeating(machine):
         return
+    if command_timeout is not None and not command_timeout > 0:
+        raise ValueError(f"command_timeout is {command_timeout!r}, but must be a positive number of seconds, or None")
+    watchdog = Watchdog(math.inf if command_timeout is None else command_timeout)
     try:
-        checks = _prepare(machine, list(commands))
-    except Exception as error:
-        raise error.with_traceback(without_libraries(error.__traceback__))  # noqa: B904  # It is the same exception.
-    try:
-        with ExitStack() as stack:
-            for check in checks:
-                stack.enter_context(closing(check.replicas))
-            with replaced_clocks():
-                for check in checks:
-                    check.compare_runs()
-            _compare_processes(checks)
-    except NotRepeatable as problem:
-        warnings.warn(f"check_machine did not check other hash seeds: {problem}", stacklevel=2)
+        found = _check(machine, list(commands), watchdog)
     except MachineCheckFailed as failure:
         # Show the user's own lines only, so that the report fits on a screen.
         cause = failure.__cause__
         if cause is not None:
-            cause.__traceback__ = without_libraries(cause.__traceback__)
+            BaseException.with_traceback(cause, without_libraries(cause.__traceback__))
         raise failure.with_traceback(None) from cause
-    if checks[0].warning:
-        warnings.warn(checks[0].warning, stacklevel=2)
+    except Exception as error:
+        raise error.with_traceback(without_libraries(error.__traceback__))  # noqa: B904  # It is the same exception.
+    for text in filter(None, found):
+        warnings.warn(text, stacklevel=2)
 
 
-def _prepare(make_machine: MakeMachine, commands: list[Any]) -> "list[_Check]":
-    """A check for each timeline."""
+def _check(make_machine: MakeMachine, commands: list[Any], watchdog: Watchdog) -> list[str]:
+    """Returns the texts of warnings; some may be empty."""
     if not commands:
         raise ValueError("check_machine needs commands: pass a few dozen that use every feature of the machine")
-    with closing(Replicas(make_machine, Timeline())) as replicas:
-        one, other = replicas.new(), replicas.new()
-        if one.machine is other.machine:
-            raise TypeError("the function must make a new machine in each call, but it returned the same one twice")
-        if isinstance(one.machine, ReplicatedSQLite) and not replicas.have_files:
-            name = type(one.machine).__name__
-            raise TypeError(f"pass the class {name}, or a function that takes the path: the check needs many files")
+    stops: list[Stop] = []
+    with ExitStack() as stack:
+        replicas = stack.enter_context(closing(Replicas(make_machine, Timeline(), watchdog)))
+        first = _first_machine(replicas)
+        messages = Messages(type(first.machine).__name__, host_of(first.machine).code().announced, commands)
         encoded = [replicas.codec.encode(command) for command in commands]
-        found = timelines(one.machine, encoded, partial(try_out, make_machine))
-    return [_Check(Replicas(make_machine, timeline), commands) for timeline in found]
+        stack.enter_context(watchdog.running(lambda stuck: _print_now(messages.of_stops([*stops, stuck]))))
+        with suppress(Interrupted):
+            checks = [
+                _Check(stack.enter_context(closing(Replicas(make_machine, timeline, watchdog))), messages)
+                for timeline in timelines(first.machine, encoded, partial(try_out, make_machine, watchdog))
+            ]
+            _compare_runs(checks, stops)
+            if not stops:
+                return [_compare_processes(checks), checks[0].warning]
+    raise messages.of_stops(stops if watchdog.stuck is None else [*stops, watchdog.stuck])
 
 
-def _compare_processes(checks: "list[_Check]") -> None:
-    """Apply the commands in processes with other hash seeds.  Raises NotRepeatable."""
+def _print_now(failure: MachineCheckFailed) -> None:
+    sys.stderr.write(f"check_machine cannot end this call, and waits for it.\n{failure}\n")
+
+
+def _first_machine(replicas: Replicas) -> Replica:
+    """Raises TypeError if the check cannot make as many as it needs."""
+    one, other = replicas.new(), replicas.new()
+    if one.machine is other.machine:
+        raise TypeError("the function must make a new machine in each call, but it returned the same one twice")
+    if isinstance(one.machine, ReplicatedSQLite) and not replicas.have_files:
+        name = type(one.machine).__name__
+        raise TypeError(f"pass the class {name}, or a function that takes the path: the check needs many files")
+    return one
+
+
+def _compare_runs(checks: "list[_Check]", stops: list[Stop]) -> None:
+    """Appends what would stop a node, so the caller has that also if this raises Interrupted."""
+    with replaced_clocks():
+        try:
+            for check in checks:
+                check.compare_runs()
+        except Stopped as first:
+            stops.append(first.stop)
+        else:
+            return
+        for stop in chain.from_iterable(stops_in(check.replicas) for check in checks):
+            if not any(is_same(stop, known) for known in stops):
+                stops.append(stop)
+            if len(stops) > MOST_STOPS:
+                return
+
+
+def _compare_processes(checks: "list[_Check]") -> str:
+    """Apply the commands in processes with other hash seeds.  Returns a warning if that is impossible."""
     replicas = checks[0].replicas
     temporary = str(replicas.storage({}).path) if replicas.have_files else None
-    job = Assignment(replicas.make_machine, [check.replicas.timeline for check in checks], temporary)
-    with closing(repeat(job)) as reports:
-        for check in checks:
-            check.compare_reports(reports)
+    logs = [check.replicas.timeline for check in checks]
+    try:
+        with closing(repeat(Assignment(replicas.make_machine, logs, temporary, replicas.watchdog.seconds))) as reports:
+            for check in checks:
+                check.compare_reports(reports)
+    except NotRepeatable as problem:
+        return f"check_machine did not check other hash seeds: {problem}"
+    return ""
 
 
 class _Check:
     """The check of one state machine with one timeline."""
 
-    def __init__(self, replicas: Replicas, commands: list[Any]) -> None:
+    def __init__(self, replicas: Replicas, messages: Messages) -> None:
         self.replicas = replicas
         self.warning = ""
         replica = replicas.new()
         first = replica.machine
-        self._name = type(first).__name__
-        self._commands = commands
+        self._messages = messages
         self._steps = replicas.timeline.steps
-        self._version = host_of(first).code().announced
         self._outcomes = OutcomeCodec[Any](result_type(first))
         self._results_travel = results_travel(result_type(first))
         self._has_snapshots = host_of(first).takes_snapshots()
@@ -230,27 +262,14 @@ class _Check:
         return "" if self.replicas.equality.by_method else DEFINE_EQUALITY
 
     def _fail(self, index: int, problem: str, *details: str) -> MachineCheckFailed:
-        number = max(1, self._steps[index - 1].number)
-        head = f"{self._name}, {self._describe(index)}: {problem}"
-        text = "\n".join([head, *filter(None, details)])
-        return MachineCheckFailed(text, number=number, command=self._commands[number - 1])
-
-    def _describe(self, index: int) -> str:
-        timeline = self.replicas.timeline
-        number, data = self._steps[index - 1]
-        place = f"command {number} of {len(self._commands)}"
-        if data is None:
-            when = f"after {place}" if number else "before the first command"
-            return f"the switch from version {timeline.version_at(index - 1)} to {timeline.version_at(index)} {when}"
-        command = f"{place}, {shortened(self._commands[number - 1])}"
-        if timeline.version_at(index) < self._version:
-            return f"{command}, in version {timeline.version_at(index)}"
-        return f"{command}, after an upgrade to version {timeline.version}" if timeline.switch_index > 1 else command
+        return self._messages.of_mistake(
+            MachineCall(self.replicas.timeline, index, self._steps[index - 1]), problem, *details
+        )
 
     # ------------------------------------------------------------------------------------ in this process
 
     def compare_runs(self) -> None:
-        """Apply the commands to several machines, one command after the other."""
+        """Apply the commands to several machines, one command after the other.  Raises Stopped, too."""
         self._empty = self.replicas.new().state()
         plain, other, restored = self.replicas.new(), self.replicas.new(clock=1, draws=1), self.replicas.new()
         used = self.replicas.new()
@@ -274,12 +293,15 @@ class _Check:
                     self._restore_otherwise(index, plain, used, pieces)
                     if restarts:
                         restarts.check_restore(pieces)
+                    elif hooks_of(plain.machine).expiry:
+                        self._check_expiries(self._restore(pieces, index), index)
                 if restarts and step.number == 1 and step.data is not None:
                     check_threads(self.replicas, self._steps[:index])
             except RestartMistake as mistake:
                 hint = self._hint if IN_MEMORY in mistake.args else ""
                 raise self._fail(index, *mistake.args, hint) from mistake.__cause__
         self._check_results(results)
+        self._check_expiries(plain, len(self._steps))
         if hooks_of(plain.machine).check:
             self._compare_with_leader()
         if not sees_state:
@@ -287,25 +309,28 @@ class _Check:
 
     def _apply_first(self, index: int, step: Step, plain: Replica) -> ApplyOutcome:
         """The command survives its encoding, and the step raises no exception."""
-        command = self._commands[step.number - 1]
+        command = self._messages.commands[step.number - 1]
         if step.data is not None and (difference := command_change(self.replicas.codec, command, step.data)):
             raise self._fail(index, "apply() gets another command than was proposed", difference, NOT_ENCODED)
         outcome = plain.apply(index, step)
-        if outcome.failed:
-            advice = SWITCH_STOPS_CLUSTER if step.data is None else STOPS_CLUSTER
-            raise self._fail(index, f"{step.method} raised {outcome.parts['raised']}", advice) from outcome.value
+        if outcome.stop:
+            raise Stopped(outcome.stop)
         if missing := outcome.missing_guard:
             problem = f"it needs version {missing.version} ({missing.problem})"
             raise self._fail(index, problem, OLD_TABLES, f"{missing.advice(type(command).__qualname__)}.")
         return outcome
+
+    def _check_expiries(self, replica: Replica, index: int) -> None:
+        """Few things expire in the seconds that the commands take."""
+        if stop := replica.let_all_expire(index):
+            raise Stopped(stop)
 
     def _compare_with_leader(self) -> None:
         """A machine whose ``check`` is called stays equal to one that only applies."""
         leader, follower, names = self.replicas.new(), self.replicas.new(), ("after check()", "without")
         for index, step in enumerate(self._steps, start=1):
             if step.data is not None:
-                with leader.here.entered(), suppress(Exception):  # Any error only refuses the command.
-                    leader.machine.check(self.replicas.codec.decode(step.data))
+                leader.check(index, step, step.data)
             if difference := leader.difference(follower, names):
                 raise self._fail(index, "check() changes the state", difference, ONLY_LEADER, self._hint)
             if difference := compare(leader.apply(index, step).parts, follower.apply(index, step).parts, names=names):
@@ -461,6 +486,8 @@ class _Check:
     def compare_reports(self, of_processes: Iterator[list[Report]]) -> None:
         """Take the reports on this timeline, and compare them.  Raises NotRepeatable."""
         for index, reports in enumerate(islice(of_processes, len(self._steps)), start=1):
+            for problem, *details in (report.stop for report in reports if report.stop):
+                raise self._fail(index, f"in a process with another hash seed, {problem}", *details)
             for other in reports[1:]:
                 names = ("in one process", "in another")
                 difference = compare(reports[0].outcome, other.outcome, names=names)
@@ -477,19 +504,22 @@ class _Check:
         return first.difference(second, names)
 
 
-def report_commands(make_machine: MakeMachine, timeline: Timeline) -> Iterator[Report]:
+def report_commands(make_machine: MakeMachine, timeline: Timeline, watchdog: Watchdog) -> Iterator[Report]:
     """Apply the commands to one machine, and report each result and state.  Called in the other processes."""
     # The codec first: annotations in quotes must find the real classes of ``datetime``.
-    with closing(Replicas(make_machine, timeline)) as replicas, replaced_clocks():
+    with closing(Replicas(make_machine, timeline, watchdog)) as replicas, replaced_clocks():
         replica = replicas.new()
         with_snapshot = replicas.equality.by_method and host_of(replica.machine).takes_snapshots()
         for index, step in enumerate(timeline.steps, start=1):
-            outcome = replica.apply(index, step).parts
+            outcome = replica.apply(index, step)
+            if outcome.stop:
+                yield Report.of_stop(outcome.stop)
+                return
             snapshot = b""
             if with_snapshot:
                 with suppress(Exception):  # the check of snapshots reports it
                     snapshot = b"".join(replica.read_snapshot())
-            yield Report(outcome, replica.state(), snapshot, replica.machine.state_version)
+            yield Report(outcome.parts, replica.state(), snapshot, replica.machine.state_version)
 
 
 def _cut(pieces: list[bytes]) -> list[bytes]:

@@ -22,7 +22,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from types import ModuleType
 from typing import IO, Any
 
@@ -32,14 +32,19 @@ import trio
 from trio_raft._errors import error_text
 from trio_raft._values.annotations import signature_of
 from trio_raft.testing._checks.value_comparison import Parts
+from trio_raft.testing._machine_check.stops import Stop
 from trio_raft.testing._machine_check.timelines import Step, Timeline
+from trio_raft.testing._machine_check.watchdog import Interrupted, Watchdog
 from trio_raft.testing._world.own_storage import MakeMachine, OwnStorage
 
 HASH_SEEDS = ("1", "2", "3")
 """Each costs a process.  Two members of a set have the same order in all three with a chance of one in four."""
 
 PROCESS_SECONDS = 60
-"""A process that takes longer ends itself."""
+"""A process that takes longer than this and one ``command_timeout`` ends itself."""
+
+LONGEST_COMMAND_SECONDS = 3600
+"""A longer ``command_timeout`` counts as this there."""
 
 AGAIN = "__mp_main__"
 """Name of the program's module in its second run, as in ``multiprocessing``."""
@@ -52,7 +57,7 @@ from trio_raft.testing._machine_check import check, other_processes
 other_processes.work(job, check.report_commands)
 """
 
-ReportCommands = Callable[[MakeMachine, Timeline], Iterable["Report"]]
+ReportCommands = Callable[[MakeMachine, Timeline, Watchdog], Iterable["Report"]]
 
 
 class NotRepeatable(Exception):
@@ -71,6 +76,7 @@ class Assignment:
     timelines: list[Timeline]
     temporary: str | None
     """A directory for the files of the machines: a killed process cannot remove them."""
+    command_timeout: float
 
 
 @attrs.frozen
@@ -82,6 +88,12 @@ class Report:
     snapshot: bytes
     """Empty unless the machine defines ``__eq__``, so that its attributes do not decide."""
     state_version: int
+    stop: Sequence[str] = ()
+    """The problem, the place and the advice, if the command would stop a node.  Then no report follows."""
+
+    @classmethod
+    def of_stop(cls, stop: Stop) -> "Report":
+        return cls({}, {}, b"", 0, (stop.problem, stop.place, stop.advice))
 
 
 # ------------------------------------------------------------------------------------ in the first process
@@ -94,6 +106,7 @@ def repeat(job: Assignment) -> Generator[list[Report], None, None]:
             **_locate(job.make_machine),
             "path": sys.path,
             "arguments": sys.argv,
+            "command_timeout": job.command_timeout,
             "timelines": [_as_json(timeline) for timeline in job.timelines],
         }
     ).encode()
@@ -171,11 +184,12 @@ def _process(hash_seed: str, question: bytes, temporary: str | None) -> Iterator
 def _read(answer: IO[bytes]) -> Report:
     line = answer.readline()
     if not line:
-        raise NotRepeatable(f"another process ended early, or did not finish within {PROCESS_SECONDS} s.")
+        raise NotRepeatable(f"another process ended early, or took more than {PROCESS_SECONDS} s.")
     found: dict[str, Any] = json.loads(line)
     if "problem" in found:
         raise NotRepeatable(found["problem"])
-    return Report(found["outcome"], found["state"], base64.b64decode(found["snapshot"]), found["state_version"])
+    found["snapshot"] = base64.b64decode(found["snapshot"])
+    return Report(**found)
 
 
 # ------------------------------------------------------------------------------------ in the other processes
@@ -203,18 +217,26 @@ def is_repeating(make_machine: object) -> bool:
 
 def work(job: dict[str, Any], report_commands: ReportCommands) -> None:
     """Apply the commands, and write a line for each."""
-    faulthandler.dump_traceback_later(PROCESS_SECONDS, exit=True)
+    watchdog = Watchdog(job["command_timeout"])
+    faulthandler.dump_traceback_later(PROCESS_SECONDS + min(watchdog.seconds, LONGEST_COMMAND_SECONDS), exit=True)
     answers = sys.stdout
+
+    def write(report: Report) -> None:
+        snapshot = base64.b64encode(report.snapshot).decode()
+        print(json.dumps({**attrs.asdict(report), "snapshot": snapshot}), file=answers, flush=True)
+
     with contextlib.redirect_stdout(sys.stderr):
         try:
             make_machine = _import(job["module"], job["file"], job["name"])
-            for timeline in job["timelines"]:
-                for report in report_commands(make_machine, _from_json(*timeline)):
-                    snapshot = base64.b64encode(report.snapshot).decode()
-                    answers.write(json.dumps({**attrs.asdict(report), "snapshot": snapshot}) + "\n")
-        except Exception as error:
-            answers.write(json.dumps({"problem": f"in another process, {error_text(error)}"}) + "\n")
-        answers.flush()
+            with watchdog.running(lambda stuck: write(Report.of_stop(stuck))):
+                for timeline in job["timelines"]:
+                    for report in report_commands(make_machine, _from_json(*timeline), watchdog):
+                        write(report)
+        except (Exception, Interrupted) as error:
+            if watchdog.stuck is not None:
+                write(Report.of_stop(watchdog.stuck))
+            else:
+                print(json.dumps({"problem": f"in another process, {error_text(error)}"}), file=answers, flush=True)
 
 
 def _import(module_name: str, file: str, name: str) -> Any:

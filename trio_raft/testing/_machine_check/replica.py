@@ -2,8 +2,8 @@
 
 import math
 import weakref
-from collections.abc import Callable, Iterable
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +11,7 @@ import attrs
 
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
-from trio_raft._errors import Rejected, error_text
+from trio_raft._errors import Rejected, text_of
 from trio_raft._server.machine.hooks import expire_of, hooks_of
 from trio_raft._server.machine.host import check_state_version, host_of
 from trio_raft._server.machine.lifetime import next_expiry_of
@@ -23,7 +23,9 @@ from trio_raft.testing._checks.result_comparison import readable
 from trio_raft.testing._checks.sqlite_rows import connections_of, database_of
 from trio_raft.testing._checks.state_comparison import restore_state
 from trio_raft.testing._checks.value_comparison import Parts, parts
+from trio_raft.testing._machine_check.stops import APPLY, MachineCall, Stop, shown, stop_for_error
 from trio_raft.testing._machine_check.timelines import Step, Timeline, Trial
+from trio_raft.testing._machine_check.watchdog import Interrupted, Watchdog
 from trio_raft.testing._world.machine_files import Directory, Image
 from trio_raft.testing._world.own_storage import MakeMachine, Storage, needs_path
 from trio_raft.testing._world.surroundings import Surroundings, replace_sqlite_clock
@@ -34,8 +36,11 @@ if TYPE_CHECKING:
 FIRST_TIME = 1_800_000_000.0
 """The log time of the first command.  Each further one comes a second later."""
 
-SHOWN = 300
-"""Longer texts of exceptions are cut."""
+LAST_TIME = FIRST_TIME + 1e9
+"""What expires later, after some thirty years, is meant to stay."""
+
+MOST_EXPIRIES = 20
+"""So many follow the last command.  A machine may have one in each period, for ever."""
 
 
 @attrs.frozen
@@ -48,17 +53,15 @@ class ApplyOutcome:
     """Its description, made before anything else happened."""
     missing_guard: "MissingGuard | None" = None
     """Of a database's command that was refused."""
-
-    @property
-    def failed(self) -> bool:
-        """Whether it would stop a node."""
-        return isinstance(self.value, Exception) and "raised" in self.parts
+    stop: Stop | None = None
+    """Present if it would stop a node."""
 
 
 class Replicas:
     """Makes replicas with the user's class or function, for one timeline."""
 
-    def __init__(self, make_machine: MakeMachine, timeline: Timeline) -> None:
+    def __init__(self, make_machine: MakeMachine, timeline: Timeline, watchdog: Watchdog) -> None:
+        self.watchdog = watchdog
         self.make_machine = make_machine
         self.timeline = timeline
         self.have_files = needs_path(make_machine)
@@ -113,14 +116,14 @@ class Replicas:
         return find_equality(one.compared, other.compared)
 
 
-def try_out(make_machine: MakeMachine, timeline: Timeline) -> Trial:
+def try_out(make_machine: MakeMachine, watchdog: Watchdog, timeline: Timeline) -> Trial:
     """Apply the steps to a new machine."""
     refused: list[Step] = []
-    with closing(Replicas(make_machine, timeline)) as replicas:
+    with closing(Replicas(make_machine, timeline, watchdog)) as replicas:
         replica = replicas.new()
         for index, step in enumerate(timeline.steps, start=1):
             outcome = replica.apply(index, step)
-            if outcome.failed:
+            if outcome.stop:
                 return Trial(refused, failing=step)
             if "refused" in outcome.parts:
                 refused.append(step)
@@ -147,6 +150,10 @@ class Replica:
         command_type(self.machine)  # Raises for what is no state machine.
         check_state_version(self.machine)
         self.started_at: int | None = None
+        self.expires = True
+        """Is ``expire`` called when it is due?"""
+        self._due = math.inf
+        """The last answer of ``next_expiry``."""
         self.compared = Compared(self.machine, self._storage)
         for connection in connections_of(self.machine):
             replace_sqlite_clock(connection)
@@ -162,39 +169,84 @@ class Replica:
         host_of(self.machine).set_version(self._replicas.timeline.version_at(index))
 
     def apply(self, index: int, step: Step) -> ApplyOutcome:
-        """Apply a command or the switch, as a node does."""
+        """Apply a command or the switch, as a node does.  Raises Interrupted."""
         time, version = FIRST_TIME + index, self._replicas.timeline.version_at(index)
         entry = Committed[Any](LogIndex(index), Term(1), None, time, version)
         self.here.begin()
-        with self.here.entered():
+        with self._calling(index, step, step.method) as call:
             try:
                 if step.data is not None:
                     entry = attrs.evolve(entry, command=self._replicas.codec.decode(step.data))
-                self._expire(time, index - 1)
+                call.when = " before it"
+                self._expire(call, time, index - 1)
+                call.method = step.method
+                call.when = ""
                 result = None
                 if step.data is None:
                     host_of(self.machine).switch_version(entry)
                 else:
                     result = self.machine.apply(entry)
-                self._expire(time, index)
-            except Exception as error:
-                if isinstance(error, Rejected) and step.data is not None:
-                    return ApplyOutcome(error, {"refused": str(error)}, self._missing_guard(entry, error))
-                return ApplyOutcome(error, {"raised": error_text(error)[:SHOWN]})
+                call.when = " after it"
+                self._expire(call, time, index)
+            except BaseException as error:
+                if isinstance(error, Rejected) and call.method == APPLY:
+                    return ApplyOutcome(error, {"refused": text_of(error)}, self._missing_guard(entry, error))
+                return self._stopped(call, error)
             return ApplyOutcome(result, parts(readable(result), "result"))
+
+    def check(self, index: int, step: Step, data: bytes) -> None:
+        """Call ``check``, as a leader does.  Raises Interrupted."""
+        with self._calling(index, step, "check()"), suppress(Exception):  # Any error only refuses the command.
+            self.machine.check(self._replicas.codec.decode(data))
+
+    @contextmanager
+    def _calling(self, index: int, step: Step, method: str) -> Iterator[MachineCall]:
+        call = MachineCall(self._replicas.timeline, index, step, method)
+        with self.here.entered(), self._replicas.watchdog.watching(call, self.machine):
+            yield call
+
+    def _stopped(self, call: MachineCall, error: BaseException) -> ApplyOutcome:
+        if isinstance(error, KeyboardInterrupt | Interrupted):
+            raise error
+        return ApplyOutcome(error, {"raised": shown(error)}, stop=stop_for_error(call, error, self.machine))
 
     def _missing_guard(self, entry: Committed[Any], rejection: Rejected) -> "MissingGuard | None":
         database = database_of(self.machine)
         return None if database is None else database.missing_guard(entry, rejection)
 
-    def pass_time(self, index: int, time: float) -> None:
-        """Apply an entry that has no command."""
-        with self.here.entered():
-            self._expire(time, index)
+    def pass_time(self, index: int, time: float, *, after: int) -> ApplyOutcome:
+        """Apply an entry that has no command.  ``after``: the index of the last step.  Raises Interrupted."""
+        with self._calling(after, self._replicas.timeline.steps[after - 1], "expire()") as call:
+            call.when = " after it"
+            try:
+                self._expire(call, time, index)
+            except BaseException as error:
+                return self._stopped(call, error)
+        return ApplyOutcome(None, {})
 
-    def _expire(self, time: float, index: int) -> None:
-        if next_expiry_of(self.machine) <= time:
+    def let_all_expire(self, after: int) -> Stop | None:
+        """Suppose that no command follows the step with this index.  Raises Interrupted."""
+        if not after:
+            return None
+        time = FIRST_TIME + after
+        for index in range(after + 1, after + 1 + MOST_EXPIRIES):
+            if stop := self.pass_time(index, time, after=after).stop:
+                return stop
+            if not time < self._due < LAST_TIME:
+                break
+            time = self._due
+        return None
+
+    def _expire(self, call: MachineCall, time: float, index: int) -> None:
+        if self.expires and self._ask_expiry(call) <= time:
+            call.method = "expire()"
             host_of(self.machine).expire(time, LogIndex(index), Term(1))
+            self._ask_expiry(call)
+
+    def _ask_expiry(self, call: MachineCall) -> float:
+        call.method = "next_expiry()"
+        self._due = next_expiry_of(self.machine)
+        return self._due
 
     def read_snapshot(self, pieces: Iterable[bytes] | None = None, version: int | None = None) -> Pieces:
         """All pieces of a snapshot that was captured earlier with this version, or of one that is captured now."""
@@ -253,14 +305,16 @@ class StoredReplica(Replica):
         self.note_index(index)
         return index
 
-    def _expire(self, time: float, index: int) -> None:
-        due = next_expiry_of(self.machine)
+    def _expire(self, call: MachineCall, time: float, index: int) -> None:
+        if not self.expires:
+            return
+        due = self._ask_expiry(call)
         if due != self._next_expiry:
             self._changed_at = index
         if due <= time:
             self.expiries.append((index, time, self._changed_at))
-        super()._expire(time, index)
-        self._next_expiry = next_expiry_of(self.machine)
+        super()._expire(call, time, index)
+        self._next_expiry = self._due
 
     @property
     def in_transaction(self) -> bool:

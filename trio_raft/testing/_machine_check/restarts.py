@@ -8,7 +8,8 @@ House rule: a machine may store its state as rarely as it likes, if the index th
 
 import math
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from operator import methodcaller
 
 from trio_raft._errors import Rejected, error_text
@@ -18,13 +19,13 @@ from trio_raft.testing._checks.equality import close_machine
 from trio_raft.testing._checks.value_comparison import compare
 from trio_raft.testing._machine_check.replica import (
     FIRST_TIME,
-    SHOWN,
     ApplyOutcome,
     Pieces,
     Replica,
     Replicas,
     StoredReplica,
 )
+from trio_raft.testing._machine_check.stops import SHOWN, Stopped
 from trio_raft.testing._machine_check.timelines import Step
 from trio_raft.testing._world.machine_files import Image
 
@@ -56,7 +57,7 @@ class RestartMistake(Exception):
 
 
 class Restarts:
-    """Follows the commands of a check.  Its methods raise RestartMistake."""
+    """Follows the commands of a check.  Its methods raise RestartMistake and Stopped."""
 
     def __init__(self, replicas: Replicas) -> None:
         self._replicas = replicas
@@ -118,12 +119,11 @@ class Restarts:
         time = max(next_expiry_of(self._steady.machine), FIRST_TIME + len(self._log))
         if time < math.inf:
             replica = self._restart(self._steady, self._steady.directory.image(), self._log)
-            log: list[Entry] = [*self._log, methodcaller("pass_time", len(self._log) + 1, time)]
-            try:
-                with replica.directory.watched() as crashes:
-                    log[-1](replica)
-            except Exception as error:
-                raise RestartMistake(f"expire() after it raised {error_text(error)[:SHOWN]}") from error
+            expiry = methodcaller("pass_time", len(self._log) + 1, time, after=len(self._log))
+            with replica.directory.watched() as crashes:
+                if stop := expiry(replica).stop:
+                    raise Stopped(stop)
+            log: list[Entry] = [*self._log, expiry]
             self._check_restart(replica, log, "expire()")
             self._check_crashes(crashes, replica, log, "expire()")
 
@@ -152,15 +152,16 @@ class Restarts:
         if index not in range(len(log) + 1):
             raise RestartMistake(f"applied_index() is {index!r} after entry {len(log)} and a restart", TOGETHER)
         index = replica.resume(crashed)
+        entries = list(log[index:])
         if index:
             # The crash may have come between a command and an expiry that it made due.
-            replica.pass_time(index, FIRST_TIME + min(index, len(self._log)))
-        for later, entry in enumerate(log[index:], start=index):
+            last = min(index, len(self._log))
+            entries.insert(0, methodcaller("pass_time", index, FIRST_TIME + last, after=last))
+        for entry in entries:
             outcome = entry(replica)
-            if isinstance(outcome, ApplyOutcome) and outcome.failed:
-                method = self._replicas.timeline.steps[later].method
-                problem = f"after a restart at index {index}, {method} raised {outcome.parts['raised']}"
-                raise RestartMistake(problem, TOGETHER) from outcome.value
+            if isinstance(outcome, ApplyOutcome) and (stop := outcome.stop):
+                problem = f"after a restart at index {index}, {stop.problem}"
+                raise RestartMistake(problem, stop.place, TOGETHER) from stop.error
         return replica
 
     def _open(self, image: Image) -> StoredReplica:
@@ -173,23 +174,41 @@ class Restarts:
 def check_threads(replicas: Replicas, steps: Sequence[Step]) -> None:
     """Make the calls that a node makes in another thread than ``__init__``.  Raises RestartMistake."""
     replica = replicas.construct({})
-    with ThreadPoolExecutor(1) as thread:
-        if replica.machine.runs_in_thread:
-            thread.submit(replica.start)  # A node tolerates the wrong thread here.
-            thread.submit(replica.note_index, 0)
-            calls = [thread.submit(replica.apply, index, step) for index, step in enumerate(steps, start=1)]
-            failures = [(step, call.result()) for step, call in zip(steps, calls, strict=True) if call.result().failed]
-            method, error = next(((step.method, outcome.value) for step, outcome in failures), ("", None))
-            thread.submit(close_machine, replica.machine)
-        elif host_of(replica.machine).takes_snapshots():
-            replica.start()
-            for index, step in enumerate(steps, start=1):
-                replica.apply(index, step)
-            method, error = "restore()", thread.submit(replica.restore, replica.read_snapshot(), len(steps)).exception()
-        else:
-            return
-    if isinstance(error, Exception):
-        raise RestartMistake(f"a node calls {method} in a thread, where it raised {problem_of(error)}") from error
+    if replica.machine.runs_in_thread:
+        work = partial(_apply_and_close, replica, steps)
+    elif host_of(replica.machine).takes_snapshots():
+        replica.start()
+        for index, step in enumerate(steps, start=1):
+            replica.apply(index, step)
+        work = partial(_restore, replica, replica.read_snapshot(), len(steps))
+    else:
+        return
+    with replica.here.entered():  # A thread that is left behind would not put back the state of ``random``.
+        replicas.watchdog.in_thread(work)
+
+
+def _apply_and_close(replica: Replica, steps: Sequence[Step]) -> None:
+    with suppress(Exception):  # A node tolerates the wrong thread here.
+        replica.start()
+    replica.note_index(0)
+    try:
+        for index, step in enumerate(steps, start=1):
+            stop = replica.apply(index, step).stop
+            if stop is not None and isinstance(stop.error, Exception):
+                raise _in_wrong_thread(step.method, stop.error) from stop.error
+    finally:
+        close_machine(replica.machine)
+
+
+def _restore(replica: Replica, pieces: Pieces, index: int) -> None:
+    try:
+        replica.restore(pieces, index)
+    except Exception as error:
+        raise _in_wrong_thread("restore()", error) from error
+
+
+def _in_wrong_thread(method: str, error: Exception) -> RestartMistake:
+    return RestartMistake(f"a node calls {method} in a thread, where it raised {problem_of(error)}")
 
 
 def _nothing(_replica: Replica) -> None:

@@ -8,7 +8,7 @@ from trio_raft._calls.method_results import for_caller
 from trio_raft._calls.outcome_codec import OutcomeCodec
 from trio_raft._errors import Rejected, error_text, fields_of
 from trio_raft.testing._checks.value_comparison import compare, parts
-from trio_raft.testing._machine_check.replica import SHOWN
+from trio_raft.testing._machine_check.stops import SHOWN
 
 
 def command_change(codec: CommandCodec[Any], command: object, data: bytes) -> str:

@@ -88,11 +88,14 @@ class Unanswered(RaftError):
 
 def without_libraries(trace: TracebackType | None) -> TracebackType | None:
     """The traceback without the lines of the libraries that run a test: only the user's own code."""
-    if trace is None:
-        return None
-    inner = without_libraries(trace.tb_next)
-    library = trace.tb_frame.f_globals.get("__name__", "").partition(".")[0]
-    return inner if library in LIBRARIES else TracebackType(inner, trace.tb_frame, trace.tb_lasti, trace.tb_lineno)
+    own: list[TracebackType] = []
+    while trace is not None:  # No recursion: it may be that of a RecursionError.
+        if trace.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in LIBRARIES:
+            own.append(trace)
+        trace = trace.tb_next
+    for each in reversed(own):
+        trace = TracebackType(trace, each.tb_frame, each.tb_lasti, each.tb_lineno)
+    return trace
 
 
 def _raised_by_machine(error: StateMachineError) -> BaseException:

@@ -1,0 +1,141 @@
+"""What would stop a node: an exception of the machine, or a call that does not return.  Says where, and why."""
+
+import linecache
+import os
+import sys
+import traceback
+from collections.abc import Iterable
+from types import FrameType
+
+import attrs
+
+from trio_raft._classes.machine import Replicated
+from trio_raft._errors import error_text, leaves, one_line
+from trio_raft._sqlite.machine import ReplicatedSQLite
+from trio_raft.testing._machine_check.timelines import Step, Timeline
+from trio_raft.testing._world.surroundings import OWN_LIBRARIES
+
+SHOWN = 300
+"""Longer texts of exceptions are cut."""
+
+MOST_CAUSES = 5
+"""So many exceptions of a chain are searched for a line of the program."""
+
+APPLY = "apply()"
+SWITCH = "switch_version()"
+
+STOPS_CLUSTER = (
+    "Every member applies the same command, so the whole cluster would stop. Check a command before you change the "
+    "state, and raise trio_raft.Rejected if it is wrong."
+)
+HOST_FAULT = (
+    "A member takes this exception for a fault of its host, and stops. If the command causes it, the whole cluster "
+    "would stop. Check the arguments first, or catch it and raise trio_raft.Rejected."
+)
+NO_EXCEPTION = (
+    "Only an Exception can reject a command. SystemExit and its like end the node, so the whole cluster would stop. "
+    "Catch it, and raise trio_raft.Rejected."
+)
+EXPIRY_STOPS_CLUSTER = (
+    "expire() and next_expiry() have no caller to reject, so the whole cluster would stop. They must accept every "
+    "state that commands can make."
+)
+SWITCH_STOPS_CLUSTER = (
+    "Every member runs the same migration, so the whole cluster would stop. It must accept every state of the earlier "
+    "version, also an empty one."
+)
+SWITCH_FAILS = "The deploy would fail. A migration must accept every state of the earlier version, also an empty one."
+HANGS = (
+    "A member would apply no later entry, so the whole cluster would hang. Bound the work that an argument can cause. "
+    "If the call is only slow, pass a larger command_timeout."
+)
+
+
+@attrs.define
+class MachineCall:
+    """What the machine is called for."""
+
+    timeline: Timeline
+    index: int
+    step: Step
+    method: str = APPLY
+    """The one that runs now, such as ``expire()``."""
+    when: str = ""
+    """Such as `` before it``, for a method that is not the step's own."""
+
+
+@attrs.frozen
+class Stop:
+    """One finding."""
+
+    call: MachineCall
+    problem: str
+    place: str
+    """Lines of the program; empty if none is known."""
+    advice: str
+    error: BaseException | None = None
+
+
+class Stopped(Exception):
+    """Ends the comparisons, which need a machine that goes on."""
+
+    def __init__(self, stop: Stop) -> None:
+        super().__init__(stop.problem)
+        self.stop = stop
+
+
+def stop_for_error(call: MachineCall, error: BaseException, machine: object) -> Stop:
+    problem = f"{call.method}{call.when} raised {shown(error)}"
+    return Stop(attrs.evolve(call), problem, place_of(error), _advice(call, error, machine), error)
+
+
+def stop_for_hang(call: MachineCall, frames: Iterable[tuple[FrameType, int]], seconds: float) -> Stop:
+    problem = f"{call.method}{call.when} did not return within {seconds:g} s"
+    return Stop(attrs.evolve(call), problem, _place(frames), HANGS)
+
+
+def shown(error: BaseException) -> str:
+    """Its text may be of any size, and have characters that no terminal takes."""
+    return one_line(error_text(error), longest=SHOWN)
+
+
+def _advice(call: MachineCall, error: BaseException, machine: object) -> str:
+    if call.method == SWITCH:
+        return SWITCH_FAILS if isinstance(machine, ReplicatedSQLite) else SWITCH_STOPS_CLUSTER
+    if call.method != APPLY:
+        return EXPIRY_STOPS_CLUSTER
+    if not isinstance(error, Exception):
+        return NO_EXCEPTION
+    return HOST_FAULT if isinstance(machine, Replicated) else STOPS_CLUSTER
+
+
+def place_of(error: BaseException | None) -> str:
+    """A database wraps the exception of its method in another one."""
+    for _ in range(MOST_CAUSES):
+        if error is None:
+            break
+        if place := _place(traceback.walk_tb(error.__traceback__)):
+            return place
+        error = error.__cause__ or error.__context__ or leaves(error)[0]
+    return ""
+
+
+def _place(frames: Iterable[tuple[FrameType, int]]) -> str:
+    """The outermost line of the program, and the innermost, which may be in a library that it uses."""
+    own = [each for each in frames if is_of_program(each[0])]
+    return "\n".join(dict.fromkeys(_line(frame, number) for frame, number in own[:1] + own[-1:]))
+
+
+def _line(frame: FrameType, number: int) -> str:
+    code = frame.f_code
+    source = one_line(linecache.getline(code.co_filename, number).strip(), longest=100)
+    return f"  {os.path.basename(code.co_filename)}:{number}, in {code.co_name}: {source}".removesuffix(": ")
+
+
+def is_of_program(frame: FrameType) -> bool:
+    package = package_of(frame)
+    return package not in sys.stdlib_module_names and package not in OWN_LIBRARIES
+
+
+def package_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]

@@ -1,0 +1,206 @@
+"""Ends a call of the state machine that does not return.
+
+The machine stays in the thread that called ``check_machine``, because it may be bound to it.  So it is interrupted:
+
+    it is stuck in                   in the main thread            in another thread
+    a loop                           a signal's handler raises     an asynchronous exception
+    a sleep or a lock                the same                      nothing ends it
+    a regular expression             the same, by a CPU timer      nothing ends it
+    SQL                              ``Connection.interrupt``      the same
+
+The signal is SIGVTALRM, because timeouts of tests use SIGALRM.  Its timer needs no thread, and so no GIL.
+
+House rule: once a call is overdue, it ends with ``Interrupted``, whatever the machine has made of the interruption.
+"""
+
+import ctypes
+import signal
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import ExitStack, contextmanager, suppress
+from time import monotonic
+from types import FrameType
+from typing import Any, TypeVar
+
+import attrs
+
+from trio_raft.testing._checks.sqlite_rows import connections_of
+from trio_raft.testing._machine_check.stops import MachineCall, Stop, is_of_program, package_of, stop_for_hang
+
+T = TypeVar("T")
+
+TICK_SECONDS = 0.2
+"""Between two looks at a call, and between two interruptions."""
+
+GRACE_SECONDS = 2.0
+"""A call that has not ended so long after its first interruption is given up."""
+
+DEBUGGERS = frozenset({"bdb", "pydevd", "_pydevd_bundle"})
+"""A call that waits in one of these packages is not stuck."""
+
+
+class Interrupted(BaseException):
+    """``Watchdog.stuck`` has the details."""
+
+
+@attrs.define
+class _Watched:
+    call: MachineCall
+    machine: object
+    thread: int
+    overdue_at: float
+    interruptions: int = 0
+
+
+class Watchdog:
+    """Of one check, which makes one call at a time."""
+
+    def __init__(self, seconds: float) -> None:
+        self.seconds = seconds
+        self.stuck: Stop | None = None
+        """The call that was overdue."""
+        self._watched: _Watched | None = None
+        self._signalled_thread: int | None = None
+        self._has_given_up = False
+
+    @contextmanager
+    def running(self, on_giving_up: Callable[[Stop], object]) -> Iterator[None]:
+        """``on_giving_up`` runs in another thread, if nothing ends a call that blocks the check."""
+        has_ended = threading.Event()
+        arguments = has_ended, threading.get_ident(), on_giving_up
+        thread = threading.Thread(target=self._watch, args=arguments, name="check_machine watchdog", daemon=True)
+        with ExitStack() as stack:
+            if _is_signal_free():
+                stack.callback(signal.signal, signal.SIGVTALRM, signal.signal(signal.SIGVTALRM, self._on_signal))
+                stack.callback(signal.setitimer, signal.ITIMER_VIRTUAL, 0)
+                self._signalled_thread = threading.get_ident()
+            thread.start()
+            stack.callback(thread.join)
+            stack.callback(has_ended.set)
+            yield
+
+    @contextmanager
+    def watching(self, call: MachineCall, machine: object) -> Iterator[None]:
+        """The block calls the machine.  Raises Interrupted."""
+        thread = threading.get_ident()
+        tracer = sys.gettrace()
+        has_timer = thread == self._signalled_thread
+        try:
+            self._watched = _Watched(call, machine, thread, monotonic() + self.seconds)
+            if has_timer:
+                signal.setitimer(signal.ITIMER_VIRTUAL, TICK_SECONDS, TICK_SECONDS)
+            yield
+        finally:
+            self._watched = None
+            if has_timer:
+                signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+            if self.stuck is not None:
+                sys.settrace(tracer)
+                raise Interrupted
+
+    def in_thread(self, function: Callable[[], T]) -> T:
+        """Call it in a new thread, which is left behind if nothing ends it.  Raises what it raises, and Interrupted."""
+        outcome = Future[T]()
+
+        def call() -> None:
+            try:
+                outcome.set_result(function())
+            except BaseException as error:
+                outcome.set_exception(error)
+
+        thread = threading.Thread(target=call, name="check_machine", daemon=True)
+        thread.start()
+        while thread.is_alive() and not self._has_given_up:
+            thread.join(TICK_SECONDS)
+        if self.stuck is not None:
+            raise Interrupted
+        return outcome.result()
+
+    def _watch(self, has_ended: threading.Event, caller: int, on_giving_up: Callable[[Stop], object]) -> None:
+        while not has_ended.wait(TICK_SECONDS):
+            watched = self._watched
+            if watched is None:
+                continue
+            frame = sys._current_frames().get(watched.thread)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+            stuck = self._if_overdue(watched, frame)
+            if stuck is None:
+                continue
+            _interrupt_sql(watched.machine, frame)
+            if watched.thread == self._signalled_thread:
+                signal.pthread_kill(watched.thread, signal.SIGVTALRM)
+            elif watched is self._watched:
+                ctypes.pythonapi.PyThreadState_SetAsyncExc(
+                    ctypes.c_ulong(watched.thread), ctypes.py_object(Interrupted)
+                )
+            if not self._has_given_up and monotonic() > watched.overdue_at + GRACE_SECONDS:
+                self._has_given_up = True
+                if watched.thread == caller:
+                    on_giving_up(stuck)
+
+    def _on_signal(self, _number: int, frame: FrameType | None) -> None:
+        watched = self._watched
+        if watched is None or watched.thread != self._signalled_thread or not self._if_overdue(watched, frame):
+            return
+        watched.interruptions += 1
+        if watched.interruptions > 1:
+            _raise_at_next_round(frame)
+        raise Interrupted
+
+    def _if_overdue(self, watched: _Watched, frame: FrameType | None) -> Stop | None:
+        if self.stuck is None and frame is not None and monotonic() > watched.overdue_at:
+            frames = _in_call(frame)
+            if any(package_of(each) in DEBUGGERS for each, _ in frames):
+                watched.overdue_at = monotonic() + self.seconds
+            else:
+                self.stuck = stop_for_hang(watched.call, frames, self.seconds)
+        return self.stuck
+
+
+def _is_signal_free() -> bool:
+    is_possible = hasattr(signal, "SIGVTALRM") and threading.current_thread() is threading.main_thread()
+    return is_possible and signal.getsignal(signal.SIGVTALRM) is signal.SIG_DFL
+
+
+def _in_call(frame: FrameType | None) -> list[tuple[FrameType, int]]:
+    """The frames that a ``Replica`` has called, with their lines.  The outermost comes first."""
+    found: list[tuple[FrameType, int]] = []
+    while frame is not None and frame.f_globals.get("__name__") != f"{__package__}.replica":
+        found.append((frame, frame.f_lineno or frame.f_code.co_firstlineno))
+        frame = frame.f_back
+    return found[::-1]
+
+
+def _interrupt_sql(machine: object, frame: FrameType | None) -> None:
+    """On the connections in the machine's attributes, and in the variables that the call uses."""
+    sqlite3 = sys.modules.get("sqlite3")
+    if sqlite3 is None:
+        return
+    values: list[Any] = []
+    with suppress(Exception):  # The machine is running, and may change what this looks at.
+        for each, _ in _in_call(frame):
+            values += [*each.f_locals.values(), *map(each.f_globals.get, each.f_code.co_names)]
+        values += connections_of(machine)
+    for value in values:
+        with suppress(TypeError, sqlite3.Error):  # It is no connection, or is closed.
+            is_cursor = issubclass(value.__class__, sqlite3.Cursor)
+            sqlite3.Connection.interrupt(value.connection if is_cursor else value)
+
+
+def _raise_at_next_round(frame: FrameType | None) -> None:
+    """The machine catches every exception inside a loop.  This one is raised where the loop begins again.
+
+    At any other line, Python may be halfway through an ``except``, and would keep its exception for good.
+    """
+    offsets = {each: each.f_lasti for each, _ in _in_call(frame) if is_of_program(each)}
+
+    def trace(running: FrameType, event: str, _argument: object) -> Any:
+        if event == "line" and running.f_lasti < offsets[running]:
+            raise Interrupted
+        offsets[running] = running.f_lasti
+        return trace
+
+    sys.settrace(lambda _frame, _event, _argument: None)
+    for each in offsets:
+        each.f_trace = trace
