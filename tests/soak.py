@@ -95,6 +95,7 @@ def steps_of(seed, *, short):
         "deploys": StoreSwarm(f"tests.simulation.deploys {swarm}"),
         "wrong-deploys": StoreSwarm(f"tests.simulation.wrong_deploys {swarm}"),
         "right-deploys": StoreSwarm(f"tests.simulation.right_deploys {swarm}"),
+        "poison": StoreSwarm(f"tests.simulation.poison {swarm}"),
         "replicated": StoreSwarm(f"tests.replicated.faults {swarm}"),
         "sqlite": StoreSwarm(f"tests.sqlite.faults {swarm}"),
         "search": Program(f"tests.search {size('', 'voters=2 learners=1 terms=2 entries=2 changes=1')}"),

@@ -287,7 +287,7 @@ class LogCompacted(RaftError):
 
 
 class RecoveryRefused(RaftError):
-    """A recovery, or the copying of a snapshot, did not begin.  ``reason`` says why, and what to do.
+    """A recovery, the copying of a snapshot or the rejection of an entry did not begin.  ``reason`` says why.
 
     Nothing was changed.
     """
@@ -362,6 +362,16 @@ class MethodFailed(Rejected):
         super().__init__(f"{method} raised {exception}: {text}")
         self.method = method
         self.exception = exception
+
+
+class RejectedByOperator(Rejected):
+    """The outcome of an entry that ``trio-raft reject`` has marked.  Nothing may send its command again by itself."""
+
+    def __init__(self, index: int, term: int) -> None:
+        super().__init__(
+            f"the operator has rejected this command, entry {index} of term {term}, so it had no effect. "
+            f"Do not send it again: it may stop or hang the members"
+        )
 
 
 def _thaw(kind: Any) -> None:
@@ -536,14 +546,15 @@ class StateMachineError(RaftError):
 
     The node cannot skip the entry, because its state would then differ from the others'.  The exception is the
     ``__cause__``.  Every node applies the same entry, so a command on which ``apply`` fails stops the whole cluster.
-    Next step: correct the state machine on every node; the entry is applied again at the next start.  To refuse a
-    command, raise ``Rejected``.
+    Next step: correct the state machine on every node; the entry is applied again at the next start.  Or reject the
+    entry with the command in the error's text (``docs/runbook.md``).  To refuse a command in code, raise ``Rejected``.
     """
 
-    def __init__(self, *, index: int, term: int, problem: str, doing: str = "entry") -> None:
+    def __init__(self, *, index: int, term: int, problem: str, doing: str = "entry", command: str = "") -> None:
+        other_way = command and f" Or, if no member has applied the entry, reject it on each of these nodes: {command}"
         super().__init__(
             f"the state machine failed on {doing} {index} of term {term}: {problem}. The node stopped, because it must "
-            f"not skip an entry. Correct the state machine on every node that stopped, then start it again."
+            f"not skip an entry. Correct the state machine on every node that stopped, then start it again.{other_way}"
         )
         self.index = index
         self.term = term

@@ -28,6 +28,7 @@ from trio_raft._deprecated import add_old_recovery_names
 from trio_raft._recovery.directories import absolute
 from trio_raft._recovery.log import LogReport, SegmentReport, SnapshotMarker, TornTail, open_log
 from trio_raft._recovery.rebuild import NewCluster, Recovery, Restoration, Target, recover_to, restore_to
+from trio_raft._recovery.rejecting import set_mark
 from trio_raft._recovery.snapshots import SavedSnapshot, SnapshotReport, SnapshotsReport, save_newest
 from trio_raft._recovery.snapshots import inspect_snapshot as _inspect_snapshot
 from trio_raft._recovery.snapshots import inspect_snapshots as _inspect_snapshots
@@ -40,6 +41,7 @@ __all__ = [
     "recover",
     "restore_snapshot",
     "save_snapshot",
+    "reject_entry",
     "inspect_log",
     "inspect_snapshot",
     "inspect_snapshots",
@@ -141,6 +143,22 @@ def save_snapshot(
     (the directory does not exist or is not a node's).  After an error nothing is left behind.
     """
     return save_newest(absolute(directory), absolute(file), replace=replace, files=ExportFiles(), progress=progress)
+
+
+def reject_entry(
+    directory: Path | str, *, index: int, term: int, undo: bool = False, progress: ReportProgress = no_progress
+) -> bool:
+    """Durably mark a command that stops or hangs the member with this data directory.  False if it had the mark.
+
+    From its next start on, the member neither decodes nor runs the command, and its outcome is ``Rejected``.  Do this
+    on each member that stops or hangs there, and only if no member has applied the entry (``docs/runbook.md``).
+    ``undo`` removes a mark that the member has not reached yet.
+
+    Raises RecoveryRefused (the log has no such entry, it is no command, a snapshot covers it, or the member has applied
+    it; with ``undo``, there is no mark, or the member has passed it); DirectoryInUse; StorageFull; and the errors of
+    ``inspect_log``.  After an error nothing has changed.
+    """
+    return set_mark(absolute(directory), index=index, term=term, undo=undo, files=OsFiles(), progress=progress)
 
 
 def inspect_log(directory: Path | str, *, verify: bool = False, progress: ReportProgress = no_progress) -> LogReport:

@@ -12,7 +12,7 @@ TASKS = {
     "Periodic work": ("schedule",),
     "Applications that share a store": ("clients", "namespace"),
     "Operate a running cluster": ("status", "events", "member", "transfer", "backup", "verify", "unfence"),
-    "Inspect and recover data directories": ("log", "snapshot", "recover"),
+    "Inspect and recover data directories": ("log", "snapshot", "reject", "recover"),
     "Set up the shell": ("completion",),
 }
 
@@ -89,6 +89,7 @@ EXAMPLES = {
     "snapshot verify": ("trio-raft snapshot verify store.backup",),
     "snapshot save": ("trio-raft snapshot save data/n1 n1.snapshot",),
     "snapshot restore": ("trio-raft snapshot restore store.backup --to new --node-id n1 \\\n    --cluster-id shop-2",),
+    "reject": ("trio-raft reject data/n1 --index 42 --term 3",),
     "recover": (
         "trio-raft recover old/n1 old/n2  # only compares",
         "trio-raft recover old/n1 old/n2 --to new --node-id n1 \\\n    --cluster-id shop-2 --accept-data-loss",

@@ -10,12 +10,13 @@ House rule: nothing that existed before is changed, except by ``write_file``, wh
 """
 
 import contextlib
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
 from trio_raft._errors import ConfigurationError, DirectoryInUse, RecoveryRefused
 from trio_raft._recovery.directories import is_directory, is_there, names_in
-from trio_raft._storage.files import STAGING_NAME, Files, LockHeld, OfflineFiles, storage_errors
+from trio_raft._storage.files import LOCK_NAME, STAGING_NAME, Files, LockHeld, OfflineFiles, OsFiles, storage_errors
 
 
 def partial_path(path: Path) -> Path:
@@ -83,7 +84,7 @@ def _filled_beside(files: OfflineFiles, path: Path) -> Iterator[Path]:
         raise
 
 
-def write_file(files: OfflineFiles, path: Path, data: bytes) -> None:
+def write_file(files: OfflineFiles, path: Path, data: bytes, *, for_owner_of_directory: bool = False) -> None:
     """Create or replace a small file, durably.  Only its owner can read it.  Raises StorageFull, StorageError."""
     partial = partial_path(path)
     with storage_errors(path, "writing", needed=len(data)):
@@ -91,12 +92,22 @@ def write_file(files: OfflineFiles, path: Path, data: bytes) -> None:
             files.remove(partial)  # Of a command that was interrupted.
         descriptor = files.create(partial)
         try:
+            if for_owner_of_directory and isinstance(files, OsFiles):
+                _give_to_owner(descriptor, path.parent)
             files.write(descriptor, data, offset=0)
             files.sync(descriptor)
         finally:
             files.close(descriptor)
         files.rename(partial, path)
         files.sync_directory(path.parent)
+
+
+def _give_to_owner(descriptor: int, directory: Path) -> None:
+    """Root runs the tools, and the node has a user of its own.  Its lock file tells which, also on root's volume."""
+    lock = directory / LOCK_NAME
+    owner = (lock if lock.exists() else directory).stat()
+    if os.geteuid() == 0 and owner.st_uid != 0:
+        os.fchown(descriptor, owner.st_uid, owner.st_gid)
 
 
 def is_empty(names: list[str]) -> bool:

@@ -88,8 +88,8 @@ def is_directory(files: Files, path: Path) -> bool:
 
 
 @contextlib.contextmanager
-def locked_for_reading(files: OfflineFiles, directory: Path) -> Iterator[Callable[[], None]]:
-    """Keep nodes from opening the directory while the block lasts.
+def locked_for_reading(files: OfflineFiles, directory: Path, *, shared: bool = True) -> Iterator[Callable[[], None]]:
+    """Keep nodes from opening the directory while the block lasts, and unless it is ``shared``, other tools too.
 
     Yields a function for the end of the block.  It raises DirectoryInUse if a node has opened the directory after all,
     which is possible only for an older version and without a lock file.  Raises DirectoryInUse, ConfigurationError,
@@ -98,7 +98,7 @@ def locked_for_reading(files: OfflineFiles, directory: Path) -> Iterator[Callabl
     names = names_in(files, directory)
     with contextlib.ExitStack() as stack, storage_errors(directory, "locking"):
         try:
-            stack.callback(files.close, files.lock_directory(directory, shared=True))
+            stack.callback(files.close, files.lock_directory(directory, shared=shared))
             if LOCK_NAME in names:
                 stack.callback(files.close, files.lock_shared(directory / LOCK_NAME))
         except LockHeld as error:

@@ -1,4 +1,4 @@
-"""The notes of a machine that guards its state (``_server/guard.py``), as the tools need them."""
+"""The notes that the tools need: those of a machine that guards its state (``_server/guard.py``), and the marks."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -6,8 +6,10 @@ from typing import Any
 
 from trio_raft._errors import LogCorrupt
 from trio_raft._recovery.directories import names_in, owner_of, segment_headers, segments_in
-from trio_raft._server.core.notes import CLOSING_NOTES, FENCE_NOTES, RECORD_NOTES, Notes, notes_in
+from trio_raft._server.core.notes import APPLIED_NOTES, CLOSING_NOTES, FENCE_NOTES, RECORD_NOTES, Notes, notes_in
+from trio_raft._server.core.rejected_entries import REJECTED_NOTES, marks_in, note_of
 from trio_raft._storage.files import Files, read_file, storage_errors
+from trio_raft._types.entry import LogPosition
 from trio_raft._types.messages import Incarnation
 from trio_raft.abc import LogStore
 
@@ -20,23 +22,36 @@ def is_fenced(files: Files, directory: Path) -> bool:
     if f"{FENCE_NOTES}.notes" not in names_in(files, directory):
         return False
     owner = owner_of(segment_headers(files, directory, segments_in(files, directory)))
-    return any(index for index, *_ in _read(files, directory, FENCE_NOTES, owner.new_incarnation))
+    return any(index for index, *_ in read_notes(files, directory, FENCE_NOTES, owner.new_incarnation))
 
 
 def carry_over(
     files: Files, directory: Path, old: Incarnation, store: LogStore[Any, Any, Any], new: Incarnation
 ) -> None:
     """To a recovered directory, whose replay would otherwise be unchecked.  A node ignores notes on lost entries."""
-    for name in (*CLOSING_NOTES, RECORD_NOTES, FENCE_NOTES):
+    for name in (*CLOSING_NOTES, RECORD_NOTES, FENCE_NOTES, APPLIED_NOTES):
         with suppress(LogCorrupt):
-            if notes := _read(files, directory, name, old):
+            if notes := read_notes(files, directory, name, old):
                 Notes(store, name, new).replace(notes)
+    # If these are damaged, the recovery fails.  Without them, the new node would run the rejected commands.
+    if marks := read_marks(files, directory, old):
+        Notes(store, REJECTED_NOTES, new).replace([note_of(marks)])
 
 
-def _read(files: Files, directory: Path, name: str, incarnation: Incarnation) -> list[Any]:
+def read_marks(files: Files, directory: Path, incarnation: Incarnation) -> dict[LogPosition, bool]:
+    """The rejected entries, and whether each mark is used.  Raises LogCorrupt and StorageError."""
+    path = directory / f"{REJECTED_NOTES}.notes"
+    return marks_in(_contents(files, path), incarnation, path)
+
+
+def read_notes(files: Files, directory: Path, name: str, incarnation: Incarnation) -> list[Any]:
+    """Raises LogCorrupt and StorageError."""
     path = directory / f"{name}.notes"
-    if path.name not in names_in(files, directory):
-        return []
+    return notes_in(_contents(files, path), incarnation, path, appended=name in (RECORD_NOTES, APPLIED_NOTES))
+
+
+def _contents(files: Files, path: Path) -> bytes:
+    if path.name not in names_in(files, path.parent):
+        return b""
     with storage_errors(path, "reading"):
-        data = read_file(files, path, max_bytes=LARGEST_NOTES)
-    return notes_in(data, incarnation, path, appended=name == RECORD_NOTES)
+        return read_file(files, path, max_bytes=LARGEST_NOTES)

@@ -15,6 +15,7 @@ import attrs
 
 from trio_raft._errors import LogCorrupt, RaftError, SnapshotCorrupt
 from trio_raft._recovery.directories import NO_OWNER, locked_for_reading, names_in, quarantine_of, segments_in
+from trio_raft._recovery.guarded import read_marks
 from trio_raft._recovery.snapshots import damaged_among, newest_whole
 from trio_raft._storage.files import Files, OfflineFiles, ReportProgress, no_progress, read_file
 from trio_raft._storage.log_format import (
@@ -117,6 +118,8 @@ class LogReport:
     """Number of records whose own checksums were checked; None if they were not."""
     quarantined_for: str = ""
     """Why this server is quarantined; empty if it is not."""
+    rejected: tuple[LogPosition, ...] = ()
+    """The entries that ``reject_entry`` has marked."""
 
 
 class OpenLog:
@@ -242,6 +245,7 @@ class OpenLog:
             torn_tail=TornTail(file=torn_file, offset=torn.offset, size=torn.size) if torn else None,
             records_checked=records_checked,
             quarantined_for=quarantine_of(self._files, self.directory, self.identity.new_incarnation),
+            rejected=tuple(read_marks(self._files, self.directory, self.identity.new_incarnation)),
         )
 
     def _segment(self, segment: ScannedSegment) -> SegmentReport:
@@ -279,13 +283,15 @@ def _older_than(snapshot: LogPosition | None, positions: Iterable[LogPosition]) 
 
 
 @contextlib.contextmanager
-def open_log(files: OfflineFiles, directory: Path, *, progress: ReportProgress = no_progress) -> Iterator[OpenLog]:
+def open_log(
+    files: OfflineFiles, directory: Path, *, shared: bool = True, progress: ReportProgress = no_progress
+) -> Iterator[OpenLog]:
     """Lock a data directory for reading, and scan its log beside its newest undamaged snapshot.
 
     Raises DirectoryInUse, LogCorrupt, SnapshotCorrupt, IncompatibleVersion, DirectoryMismatch, StorageError;
     ConfigurationError if there is no log.
     """
-    with locked_for_reading(files, directory) as check:
+    with locked_for_reading(files, directory, shared=shared) as check:
         segments_in(files, directory)
         snapshot, damaged = newest_whole(files, directory, progress=progress)
         log = open_beside(files, directory, snapshot, damaged, progress=progress)

@@ -79,6 +79,8 @@ class Services:
     """Closes a machine that has its own storage, while the directory is still locked.  Never raises."""
     keep_state: Callable[[float], Awaitable[None]] | None = None
     """Runs after the work, unless that has failed.  It gets the time by which it must end."""
+    note_end: Callable[[], Awaitable[None]] | None = None
+    """Runs last with the stores, also after a failure.  It shields and bounds itself."""
     _extra_tasks: Sequence[ExtraTask] = attrs.field(default=(), alias="extra_tasks")
     """Part of the work.  They start last, in this order."""
 
@@ -145,6 +147,8 @@ class Services:
         server.close(combined_error(failures) if failures else None)
         try:
             await self._clean_up()
+            if self.note_end is not None:
+                await self.note_end()
             if self._end_machine is not None:
                 await self._end_machine()
             self._close_stores(failures)

@@ -82,7 +82,9 @@ async def recover(
     configurations = _configurations(stores, bootstrap, found.newest, recovered)
     _check_no_new_members(config, bootstrap, configurations[-1])
     stored = StoredData(stores.log, recovered, stores.snapshots, found.newest, run_blocking, codec.decode)
-    stored = attrs.evolve(stored, applied_index=machine.applied_index, accept_replay=config.accept_replay)
+    stored = attrs.evolve(
+        stored, applied_index=machine.applied_index, accept_replay=config.accept_replay, rejected=opened.rejected
+    )
     await host.require_readable(stored)
     await run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
     events = _new_event_hub(config, environment)
@@ -135,6 +137,7 @@ async def recover(
         has_caught_up=recovered.commit_index > 0,
     )
     server.versions = opened.versions
+    server.rejected = opened.rejected
     host.attach(server)
     server.log_clock.note_entry(newest_time)
     _begin_restored_cluster(server, codec, newest_time)
@@ -142,6 +145,15 @@ async def recover(
     await _recover_standing(server)
     environment.observe(server)
     return server
+
+
+def _recover_rejected(server: Server) -> None:
+    """The member has passed the entry of a used mark, so it is committed.  The snapshot after it may be missing."""
+    server.rejected.find_in(server.state.log)
+    if last := server.rejected.last_used:
+        server.raise_start_index(last)
+        if server.snapshots.are_automatic:
+            server.snapshots.want(last)
 
 
 def _begin_restored_cluster(server: Server, codec: CommandCodec[Any], time: LogTime) -> None:
@@ -187,6 +199,7 @@ async def recover_notes(
     state = server.state
     run_blocking = server.environment.run_blocking
     await load_quarantine(server, stores.log, stores.directory)
+    _recover_rejected(server)
     server.vocabularies.use(server.host.machine)
     if server.vocabularies.is_used:
         # Before any task runs: a server that leads at once must already know the members that are down.
@@ -204,6 +217,8 @@ async def recover_notes(
     notes = MachineNotes(Notes(stores.log, "machine", state.incarnation, stores.directory), server, history)
     next_expiry = await ask_next_expiry(server.host, server.versions.at(machine.applied_index), server.environment)
     affected_by = await run_blocking(Worker.JOURNAL, notes.load, machine.applied_index, next_expiry)
+    covered = server.snapshots.restore_index
+    server.rejected.require_unapplied(state.log, snapshot_index=covered, stored_through=notes.stored_through)
     server.raise_start_index(min(affected_by, state.log.last_index))
     return history, notes
 

@@ -16,6 +16,7 @@ from trio_raft._errors import ConfigurationError, LogCorrupt, RaftError
 from trio_raft._rules.bootstrap import incarnation_in
 from trio_raft._runtime.environment import Environment, Worker, random_id
 from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.rejected_entries import REJECTED_NOTES, RejectedEntries, marks_in
 from trio_raft._server.machine.lifetime import MachineInfo
 from trio_raft._server.machine.stored_data import Claim, Owner
 from trio_raft._settings.config import Config
@@ -57,6 +58,7 @@ class Opened:
     snapshots: SnapshotsFound
     log: Recovered
     versions: Versions
+    rejected: RejectedEntries
     claim: Claim
     is_new: bool
     """Has this start created the log?"""
@@ -79,7 +81,7 @@ async def open_stores(config: Config, stores: Stores, machine: MachineInfo, envi
 
     found = await environment.run_blocking(Worker.SNAPSHOT, open_snapshots)
     _check_restore(config, machine, found.newest)
-    recovered, switches = await _open_log(config, stores, identity, found, environment)
+    recovered, switches, rejected = await _open_log(config, stores, identity, found, environment)
     versions = _recovered_versions(machine, found.newest, switches)
     owner = Owner(config.cluster_id, config.node_id, recovered.incarnation)
 
@@ -87,7 +89,8 @@ async def open_stores(config: Config, stores: Stores, machine: MachineInfo, envi
         return Notes(stores.log, name, recovered.incarnation, stores.directory)
 
     claim = Claim(owner, notes, recovered.last_index)
-    return Opened(found, recovered, versions, claim, is_new=recovered.incarnation == identity.new_incarnation)
+    is_new = recovered.incarnation == identity.new_incarnation
+    return Opened(found, recovered, versions, rejected, claim, is_new=is_new)
 
 
 def _new_incarnation(config: Config, stores: Stores, environment: Environment) -> Incarnation:
@@ -115,15 +118,17 @@ def _check_restore(config: Config, machine: MachineInfo, snapshot: StoredSnapsho
 
 async def _open_log(
     config: Config, stores: Stores, identity: StoreIdentity, found: SnapshotsFound, environment: Environment
-) -> tuple[Recovered, list[Switch]]:
+) -> tuple[Recovered, list[Switch], RejectedEntries]:
     point = found.newest.position if found.newest is not None else None
     memory_bytes = min(config.limits.log_memory_bytes, TAIL_MEMORY_BYTES)
 
-    def open_log() -> tuple[Recovered, list[Switch]]:
+    def open_log() -> tuple[Recovered, list[Switch], RejectedEntries]:
         recovered = open_log_store(stores.log, identity, memory_bytes=memory_bytes, snapshot=point)
+        switches: list[Switch] = []
         with suppress(RaftError):  # Without the notes, older code stops when it reaches the switch.
-            return recovered, [Switch(*note) for note in version_notes(stores, recovered.incarnation).read()]
-        return recovered, []
+            switches = [Switch(*note) for note in version_notes(stores, recovered.incarnation).read()]
+        notes = Notes(stores.log, REJECTED_NOTES, recovered.incarnation, stores.directory)
+        return recovered, switches, RejectedEntries(notes, notes.read_with(marks_in), stores.directory)
 
     try:
         return await environment.run_blocking(Worker.JOURNAL, open_log)

@@ -259,6 +259,11 @@ def is_in_session(record: bytes) -> bool:
     return record[_KIND_AT] == _SESSION_COMMAND
 
 
+def has_command(record: bytes) -> bool:
+    """Is it for the state machine?  An entry that opens or closes a session is not."""
+    return bool(session_command_in(record)[0][2]) if is_in_session(record) else record[_KIND_AT] == _COMMAND
+
+
 def session_command_in(record: bytes) -> tuple[tuple[int, int, int, int], bytes]:
     """The fields of the id, and the data, of a command in a session.  No ``CommandId``, because that takes longer."""
     return (

@@ -25,9 +25,11 @@ from trio_raft import Node
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._calls.machine_types import command_type
 from trio_raft._client import client as outside
+from trio_raft._recovery.rejecting import set_mark
 from trio_raft._runtime.environment import Clock, Environment
 from trio_raft._server.core.server import Server
 from trio_raft._settings.config import Config
+from trio_raft._storage.files import OfflineFiles
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import CLIENT, DONE, ClientReplies, ClientReply, Message, ServerId
 from trio_raft.abc import StateMachine
@@ -375,6 +377,17 @@ class Cluster(Generic[MachineT_co]):
             server.state.last_applied >= index and server.versions.at(server.state.last_applied) >= due
             for server in servers
         )
+
+    def reject(self, node_id: str, *, index: int, term: int) -> None:
+        """Run ``trio-raft reject`` on the disk of a member that is down.  ``expect_failure`` lets it stop there first.
+
+        Raises the errors of ``trio_raft.recovery.reject_entry``.
+        """
+        [member] = self._named([node_id])
+        files = cast("OfflineFiles", member.disk)  # It has no lock file, so the further operations are not called.
+        set_mark(DIRECTORY, index=index, term=term, files=files)
+        self.trace.note(node_id, f"gets a mark that rejects entry {index}:{term}")
+        self.invariants.truth.note_rejected(index, term)
 
     def copy_disk(self, *ids: str) -> None:
         """Copy what is durable on these members' disks now, for ``restart(disk="old copy")``."""

@@ -1,4 +1,4 @@
-"""The commands that need no running node: ``init``, ``log``, ``snapshot``, ``recover`` and ``certificates``.
+"""The commands for stopped nodes: ``init``, ``log``, ``snapshot``, ``reject``, ``recover`` and ``certificates``.
 
 Reading order: ``arguments``, ``commands`` (which call ``_recovery/``), ``output`` (text for people), ``certificates``
 (a CA, and the members' certificates).

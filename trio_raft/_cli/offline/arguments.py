@@ -27,6 +27,7 @@ def add_offline_commands(groups: Verbs) -> None:
     _add_init(groups)
     _add_log(groups)
     _add_snapshot(groups)
+    _add_reject(groups)
     _add_recover(groups)
 
 
@@ -161,6 +162,22 @@ def _add_snapshot(groups: Verbs) -> None:
     _add_target(restore, required=True)
 
 
+def _add_reject(groups: Verbs) -> None:
+    reject = _add(
+        groups,
+        "reject",
+        "Reject a command that stops or hangs a member.",
+        "The member's error or status prints this command. Stop the member first. From its next start on, it does not "
+        "run the entry. Do this on each member that stops or hangs there. The command is refused if the member has "
+        "applied the entry. See docs/runbook.md.",
+    )
+    reject.set_defaults(command=lazily("offline.commands", "reject"), check=_check_directory)
+    _add_directory(reject, "the stopped member's data directory")
+    reject.add_argument("--index", type=_positive, required=True, metavar="N", help="the index of the entry")
+    reject.add_argument("--term", type=_positive, required=True, metavar="T", help="the term of the entry")
+    reject.add_argument("--undo", action="store_true", help="remove the mark, unless the member has passed the entry")
+
+
 def _add_recover(groups: Verbs) -> None:
     recover = _add(
         groups,
@@ -286,6 +303,12 @@ def _host(text: str) -> str:
 def _days(text: str) -> int:
     if not (text.isascii() and text.isdigit()) or not 1 <= int(text) <= 7300:
         raise argparse.ArgumentTypeError(f"must be a number of days from 1 to 7300, not {text!r}")
+    return int(text)
+
+
+def _positive(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) <= 20) or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"must be a positive integer, not {shown(text)}")
     return int(text)
 
 

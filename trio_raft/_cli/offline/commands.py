@@ -24,6 +24,7 @@ from trio_raft._recovery.directories import is_directory, is_there
 from trio_raft._recovery.log import entries_after, open_log
 from trio_raft._recovery.loss import LOSS
 from trio_raft._recovery.rebuild import NOT_IN_SNAPSHOT, Target, begin_cluster, recover_to, restore_to
+from trio_raft._recovery.rejecting import set_mark
 from trio_raft._recovery.snapshots import inspect_snapshot, inspect_snapshots, save_newest
 from trio_raft._recovery.survey import Survey, majority_of, opened_all, propose, salvage_text
 from trio_raft._settings.names import canonical_address
@@ -174,6 +175,26 @@ def snapshot_restore(options: argparse.Namespace) -> int:
         say(*snapshot_lines(restored.snapshot))
         say(f"restored. You have accepted: {NOT_IN_SNAPSHOT}.")
         say(*created_lines(restored.created))
+    return 0
+
+
+# ------------------------------------------------------------------------------------ reject
+
+
+def reject(options: argparse.Namespace) -> int:
+    """``reject``."""
+    directory = options.directory or data_directory(options)
+    index = options.index
+    term = options.term
+    with _bar() as bar:
+        changed = set_mark(directory, index=index, term=term, undo=options.undo, files=FILES, progress=bar)
+    if options.json:
+        say_json({"ok": True, "directory": directory, "index": index, "term": term, "changed": changed})
+    elif options.undo:
+        say(f"{directory}: entry {index} of term {term} is no longer marked.")
+    else:
+        say(f"{directory}: entry {index} of term {term} {'is now' if changed else 'was already'} marked as rejected.")
+        say("Start this member. Do the same on each other member that stops or hangs at this entry.")
     return 0
 
 

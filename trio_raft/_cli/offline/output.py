@@ -66,6 +66,8 @@ def log_lines(report: LogReport) -> Iterator[str]:
     source = f"as of entry {report.configuration_index}" if report.configuration_index else confirmed
     yield f"  members      {members_text(report.members)}; {source}"
     yield f"  snapshot     {_newest_snapshot_text(report)}"
+    for position in report.rejected:
+        yield f"  rejected     {position_text(position)}"
     for error in report.damaged_snapshots:
         yield f"  DAMAGED, but not needed by the log: {error_line(error)}"
     for name in report.unread_snapshots:

@@ -8,10 +8,11 @@ House rule: a note is a fact about committed entries, so it stays true.  But it 
 
 import struct
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import attrs
 import msgpack
@@ -20,12 +21,16 @@ from trio_raft._errors import LogCorrupt, RaftError, StorageError, error_text, r
 from trio_raft._types.messages import Incarnation
 from trio_raft.abc import LogStore
 
+T = TypeVar("T")
+
 NOTES_VERSION = 1
 
 CLOSING_NOTES = "closing-1", "closing-2"
 RECORD_NOTES = "replay"
 FENCE_NOTES = "fence"
 """These are of a machine that guards its state.  A recovery carries them over."""
+
+APPLIED_NOTES = "applied"
 
 FENCED_STATE_NOTES = "fenced-state"
 """No notes, but a snapshot file."""
@@ -52,17 +57,21 @@ class Notes:
 
         Notes that were ``appended`` end at the first torn one.  Raises LogCorrupt for any other damage (S3).
         """
+        return self.read_with(partial(notes_in, appended=appended))
+
+    def read_with(self, decode: Callable[[bytes, Incarnation, Path], T]) -> T:
+        """What a function like ``notes_in`` finds."""
         path = Path(self._directory or "", f"{self._name}.notes")
         with self._errors():
-            return notes_in(self._store.read_notes(self._name), self._incarnation, path, appended=appended)
+            return decode(self._store.read_notes(self._name), self._incarnation, path)
 
     def replace(self, notes: Iterable[object]) -> int:
         """Replace all notes, durably.  Returns the bytes written."""
-        return self._write([(NOTES_VERSION, self._incarnation), *notes], append=False, sync=True)
+        return self._write(encode_notes(notes, self._incarnation), append=False, sync=True)
 
     def append(self, *notes: object, sync: bool) -> int:
         """Add to what ``replace`` wrote.  Returns the bytes written."""
-        return self._write(notes, append=True, sync=sync)
+        return self._write(_encode(notes), append=True, sync=sync)
 
     def write_part(self, data: bytes, offset: int) -> bool:
         """Store the next bytes as they are, durably.  False if the store keeps no notes."""
@@ -70,9 +79,7 @@ class Notes:
             self._store.write_notes(self._name, data, append=offset > 0, sync=True)
             return offset > 0 or bool(self._store.read_notes(self._name))
 
-    def _write(self, notes: Iterable[object], *, append: bool, sync: bool) -> int:
-        packed = map(msgpack.Packer().pack, notes)
-        data = b"".join(_HEADER.pack(len(note), zlib.crc32(note)) + note for note in packed)
+    def _write(self, data: bytes, *, append: bool, sync: bool) -> int:
         with repeatable(), self._errors():
             self._store.write_notes(self._name, data, append=append, sync=sync)
         return len(data)
@@ -86,6 +93,16 @@ class Notes:
             raise
         except Exception as error:
             raise StorageError(Path(type(self._store).__name__), "keeping notes", error_text(error)) from error
+
+
+def encode_notes(notes: Iterable[object], incarnation: Incarnation) -> bytes:
+    """What ``Notes.replace`` writes."""
+    return _encode([(NOTES_VERSION, incarnation), *notes])
+
+
+def _encode(notes: Iterable[object]) -> bytes:
+    packed = map(msgpack.Packer().pack, notes)
+    return b"".join(_HEADER.pack(len(note), zlib.crc32(note)) + note for note in packed)
 
 
 def notes_in(data: bytes, incarnation: Incarnation, path: Path, *, appended: bool = False) -> list[Any]:

@@ -63,6 +63,7 @@ from trio_raft._server.core.mismatches import Mismatches
 from trio_raft._server.core.outcomes import Outcomes
 from trio_raft._server.core.pace import PERIOD_OF_LOG, Pace
 from trio_raft._server.core.proposals import Proposals
+from trio_raft._server.core.rejected_entries import RejectedEntries
 from trio_raft._server.core.reply_queue import ReplyQueue
 from trio_raft._server.core.roster import Roster
 from trio_raft._server.core.slow_links import SlowLinks
@@ -190,6 +191,7 @@ class Server:
         self.outcomes = Outcomes()
         self.mismatches = Mismatches(self.outcomes, environment.clock, events.publish)
         self.fence = Fence(self)
+        self.rejected = RejectedEntries()
         self.counts = Counts()
         self.versions = Versions()
         self.stalls = Stalls(environment.clock, config.timeouts.loop_blocked_threshold)

@@ -6,6 +6,7 @@ restore may take long, so it runs in a thread.  No other task changes the machin
 House rules:
 
 * An entry is applied once it is committed *and* durable on this server (S11).  No entry is ever skipped.
+* But the command of an entry that the operator has marked is rejected unseen (``core/rejected_entries.py``).
 * ``Rejected`` is a result.  Any other exception of the machine ends the node, with the index and the term (X4).
 * Entries are applied in bounded batches.  Other tasks run after each one, so a long replay delays no heartbeat (K1).
 * A single call that blocks the event loop for long is reported as an event.
@@ -43,6 +44,7 @@ from trio_raft._runtime.topics import applying
 from trio_raft._server.core.digests import FRESH_SECONDS, MARK
 from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
 from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.rejected_entries import refuse
 from trio_raft._server.core.server import Server
 from trio_raft._server.core.tenancy import Tenancy
 from trio_raft._server.machine.expiry import Expiry
@@ -62,6 +64,7 @@ from trio_raft._types.entry import (
     LogTime,
     Term,
     commands_in,
+    has_command,
     index_and_term,
     is_in_session,
     no_op_data_in,
@@ -125,7 +128,7 @@ class Applier(Generic[CommandT, ResultT]):
         self._stored_through = LogIndex(0) if notes is None else notes.stored_through
         """The machine had applied the entries up to this one before the start.  They only rebuild the table of sessions
         (S8)."""
-        self._decode = None if codec.is_identity else codec.decode_entry
+        self._codec = codec
         self._outcomes = OutcomeCodec[ResultT](
             result_type(machine),
             has_old_readers=lambda: not server.features.is_upgraded,
@@ -135,8 +138,7 @@ class Applier(Generic[CommandT, ResultT]):
         self._replay = replay
         self._closing = closing
         """Until it is restored."""
-        self._apply_new = self._way_to_apply()
-        self._apply = self._apply_new if notes is None else self._apply_unless_stored
+        self._choose_way(is_rejecting=False)
         self._checks_at = LogIndex(0) if replay is None else replay.digest_index
         """A batch ends at this entry, and ``last_applied`` reaches it only after the replay's check.  Or 0."""
         self._checked_through = LogIndex(0) if replay is None else replay.last
@@ -165,9 +167,18 @@ class Applier(Generic[CommandT, ResultT]):
         self._failure: BaseException | None = None
         """An error of ``apply_now``, which the task raises."""
 
+    def _choose_way(self, *, is_rejecting: bool) -> None:
+        """For the next batches.  So no entry has to be looked up among the marks."""
+        self._is_rejecting = is_rejecting
+        self._decode = None if is_rejecting or self._codec.is_identity else self._codec.decode_entry
+        self._apply_new = self._way_to_apply()
+        self._apply = self._apply_new if self._notes is None else self._apply_unless_stored
+
     def _way_to_apply(self) -> Callable[[Committed[Any]], Any]:
         apply: Callable[[Committed[Any]], Any] = self._machine.apply
-        if self._expiry is not None:
+        if self._is_rejecting:
+            apply = refuse
+        elif self._expiry is not None:
             apply = self._expiry.apply if self._notes is None else self._expiry.apply_and_watch
         if self._replay is None:
             return apply
@@ -227,7 +238,7 @@ class Applier(Generic[CommandT, ResultT]):
         first = LogIndex(server.state.last_applied + 1)
         if last - first >= APPLIED_AT_ONCE or self._rest or server.snapshots.restore_due or self._switches.ahead:
             return
-        if first <= self._checked_through or server.fence.is_halted:
+        if first <= self._checked_through or first <= server.rejected.last_marked or server.fence.is_halted:
             return
         if self._notes is not None and self._notes.is_rewrite_due:
             return
@@ -257,6 +268,7 @@ class Applier(Generic[CommandT, ResultT]):
                 self._rest = 0.0
             else:
                 records, term = await self._next_batch()
+                records = await self._cut_at_mark(records, term)
                 if self._notes is not None and self._notes.is_rewrite_due:
                     await server.journal.shortages.wait_for_descriptors(partial(self._rewrite, self._notes))
                 # If a snapshot was installed meanwhile, these entries are no longer needed.
@@ -269,6 +281,17 @@ class Applier(Generic[CommandT, ResultT]):
                 if server.state.last_applied < server.applicable_index:
                     # Let other tasks run.  If there is nothing more to apply, parking does that.
                     await trio.lowlevel.checkpoint()
+
+    async def _cut_at_mark(self, records: list[bytes], term: Term) -> list[bytes]:
+        """The batch ends before a rejected entry, or has only that one.  Raises StorageError."""
+        server = self._server
+        first = LogIndex(server.state.last_applied + 1)
+        if first > server.rejected.last_marked:
+            return records
+        if server.rejected.has(first, term):
+            pause = server.config.timeouts.retry_backoff_cap
+            await server.rejected.use(LogPosition(first, term), server.environment, pause)
+        return records[: server.rejected.batch_size(first, term, len(records))]
 
     async def _check_replay(self) -> None:
         """Raises ReplayDiffers."""
@@ -425,6 +448,9 @@ class Applier(Generic[CommandT, ResultT]):
                     )
                 except Exception as error:
                     settle(ticket, index, term, record, None, error)
+                except BaseException as error:
+                    server.rejected.report_exit(error, index, term)
+                    raise
                 else:
                     if ticket is not None or links:
                         settle(ticket, index, term, record, result, None)
@@ -503,6 +529,10 @@ class Applier(Generic[CommandT, ResultT]):
                     break
             except Exception as error:
                 problem = error
+            except BaseException as error:
+                if has_command(record):
+                    self._server.rejected.report_exit(error, index, term)
+                raise
             outcomes.append((result, problem))
             if _is_failure(problem) or self._stopwatch() - began > THREAD_SECONDS:
                 break
@@ -568,6 +598,8 @@ class Applier(Generic[CommandT, ResultT]):
         state = self._server.state
         self._batch_began = self._stopwatch()
         _check_positions(records, state.last_applied, term)
+        if self._server.rejected.has(state.last_applied + 1, term) != self._is_rejecting:
+            self._choose_way(is_rejecting=not self._is_rejecting)
         if self._replay is not None:
             self._server.outcomes.begin_batch(state.last_applied + len(records))
         if self._expiry is not None:
@@ -591,6 +623,8 @@ class Applier(Generic[CommandT, ResultT]):
 
     def _note_applied(self, index: LogIndex) -> None:
         self._server.note_applied(index)
+        if self._is_rejecting and self._server.snapshots.are_automatic:
+            self._server.snapshots.want(index)
         if self._switches.is_just_applied:
             self._switches.follow_up()
 
@@ -607,7 +641,7 @@ class Applier(Generic[CommandT, ResultT]):
         if self._server.fence.reason and not _is_failure(error):
             error = _Refusal(OutcomeUnknown(self._server.fence.error().why))
         if error is not None:
-            self._handle_exception(ticket, index, term, error)
+            self._handle_exception(ticket, index, term, record, error)
         elif ticket is not None:
             ticket.resolve(result)
         else:
@@ -735,7 +769,9 @@ class Applier(Generic[CommandT, ResultT]):
                 return math.nextafter(self._seconds, math.inf)
         return expiry
 
-    def _handle_exception(self, ticket: Ticket[Any] | None, index: LogIndex, term: Term, error: Exception) -> None:
+    def _handle_exception(
+        self, ticket: Ticket[Any] | None, index: LogIndex, term: Term, record: bytes, error: Exception
+    ) -> None:
         """The machine raised an exception.  ``Rejected`` is the result; for any other, raises StateMachineError."""
         if isinstance(error, Rejected | _Refusal):
             outcome = error.outcome if isinstance(error, _Refusal) else error
@@ -749,7 +785,8 @@ class Applier(Generic[CommandT, ResultT]):
         if isinstance(error, StateMachineError):
             failure = error
         else:
-            failure = machine_failure(error, index, term)
+            command = self._server.rejected.command_for(index, term) if has_command(record) else ""
+            failure = machine_failure(error, index, term, command=command)
         for link in self._server.links.open:
             link.note_applied(index, term, None, failure)
         leadership = self._server.leadership

@@ -130,7 +130,7 @@ class ChangeFeed(Generic[ChangeT]):
             self._done_through = index
             self._found.extend(before)
             try:
-                if data is not None and was_applied:
+                if data is not None and was_applied and not self._server.rejected.has(index, term):
                     time, version = seconds_of(time_in(record)), self._server.versions.at(index)
                     seed = self._server.host.seed
                     self._found.append(Committed(index, term, self._decode(data), time, version, seed))

@@ -59,10 +59,12 @@ def next_expiry_of(machine: StateMachine[Any, Any]) -> float:
     return math.inf if time is None else time
 
 
-def machine_failure(error: Exception, index: int, term: int, doing: str = "entry") -> StateMachineError:
-    """What ends the node after this exception of the machine."""
+def machine_failure(
+    error: Exception, index: int, term: int, doing: str = "entry", *, command: str = ""
+) -> StateMachineError:
+    """What ends the node after this exception of the machine.  ``command``: the operator's, to reject the entry."""
     failure, logged = (
-        StateMachineError(index=index, term=term, problem=problem_of(error, text), doing=doing)
+        StateMachineError(index=index, term=term, problem=problem_of(error, text), doing=doing, command=command)
         for text in (error_text, foreign_log_text)
     )
     failure.__cause__ = error

@@ -9,6 +9,7 @@ import attrs
 from trio_raft._calls.session_table import take_sessions
 from trio_raft._runtime.environment import RunBlocking, Worker
 from trio_raft._server.core.notes import Notes
+from trio_raft._server.core.rejected_entries import RejectedEntries
 from trio_raft._types.entry import COMMAND_ID_BYTES, Entry, EntryKind, LogIndex, sequence_of
 from trio_raft.abc import LogStore, Recovered, SnapshotStore, StoredSnapshot
 
@@ -49,6 +50,7 @@ class StoredData:
     applied_index: LogIndex | None = None
     """Of a machine with its own storage."""
     accept_replay: int = 0
+    rejected: RejectedEntries = attrs.field(factory=RejectedEntries)
 
     def accepts_replay(self, index: int) -> bool:
         """May the entries up to this one have new results?"""
@@ -65,7 +67,8 @@ class StoredData:
         while index < last:
             plan = self.log.plan_read(LogIndex(index + 1), last, max_bytes=READ_BYTES)
             entries = await self.run_blocking(Worker.READ, self.log.execute_read, plan)
-            has_commands |= await self.run_blocking(Worker.READ, _decode_all, entries, self.decode)
+            wanted = [entry for entry in entries if not self.rejected.has(entry.index, entry.term)]
+            has_commands |= await self.run_blocking(Worker.READ, _decode_all, wanted, self.decode)
             index = entries[-1].index
         return has_commands
 

@@ -44,7 +44,17 @@ class Exchange:
             return True
         if index == 1 and self.prefers_fresh_snapshot:
             return True
+        if index <= server.rejected.last_used and self.spares_rejected_entry():
+            return True
         return index <= self.oversized and server.snapshots.covers(self.oversized)
+
+    def spares_rejected_entry(self) -> bool:
+        """Does the follower lack an entry that the operator has rejected, and can a snapshot take its place?"""
+        server = self._server
+        snapshots = server.snapshots
+        rejected = server.rejected.last_used
+        can_give = snapshots.covers(rejected) or (snapshots.supported and not snapshots.has_failed)
+        return self._progress.next_index <= rejected and can_give and not server.fence.reason
 
     async def make_request(self, *, max_entries: int) -> AppendEntries | None:
         """The next request.  Entries that memory no longer has are read back from disk.

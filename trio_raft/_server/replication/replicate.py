@@ -114,6 +114,13 @@ class ReplicateTask:
             exchange.prefers_fresh_snapshot = False  # It may be able to read the log.
         elif exchange.prefers_fresh_snapshot and self._is_empty and self._follower.offer is None:
             exchange.prefers_fresh_snapshot = await wait_for_fresh_snapshot(self._server, self._leadership)
+        while exchange.leads() and exchange.spares_rejected_entry():
+            rejected = self._server.rejected.last_used
+            forget_older_offer(self._server, self._follower, rejected)
+            if self._server.snapshots.covers(rejected):
+                break
+            self._server.snapshots.want(rejected)
+            await self._server.change_lot.park()
         if exchange.leads() and exchange.needs_snapshot():
             forget_older_offer(self._server, self._follower, self._follower.asks_for_snapshot)
             await send_snapshot(self._server, self._leadership, self._follower)

@@ -25,6 +25,7 @@ import attrs
 import trio
 
 from trio_raft import NoLeader, OutcomeUnknown, RaftError, Rejected
+from trio_raft._errors import RejectedByOperator
 from trio_raft.store._client.batcher import Batcher
 from trio_raft.store._client.format_switch import FormatSwitch
 from trio_raft.store._client.namespace import with_prefix, without_prefix
@@ -320,6 +321,8 @@ class Calls:
         try:
             result = await self._until_restore(self._propose, batch_of(commits))
             return outcomes_in(result)
+        except RejectedByOperator:
+            raise  # Sent alone, one of the calls would stop the members again.
         except (Rejected, ValueError):  # For example, a member's limit is smaller.
             return []
 

@@ -116,7 +116,7 @@ class CommitChecks(LifeChecks):
             self._result_before = parts(self._last_result[1], "result")
         slot = self._life.slots[entry.index] if 0 < entry.index < len(self._life.slots) else ROOT
         between = self._not_received(before=entry.index)
-        skipped = [each for each in between if each.kind is EntryKind.COMMAND]
+        skipped = [each for each in between if each.kind is EntryKind.COMMAND and not each.is_rejected]
         self._life.durable.refresh()
         committed = self._truth.committed
         if (
@@ -215,7 +215,7 @@ class CommitChecks(LifeChecks):
             )
         not_received = self._not_received(before=index + 1)
         self.sessions.not_applied(not_received)
-        missing = [each for each in not_received if each.kind is EntryKind.COMMAND]
+        missing = [each for each in not_received if each.kind is EntryKind.COMMAND and not each.is_rejected]
         if missing:
             self._fail(
                 "The state machine received every command up to the applied index (S8, N3, X4)",

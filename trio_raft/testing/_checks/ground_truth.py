@@ -54,6 +54,8 @@ class Slot:
     """The first result from each type of results."""
     not_applied_by: str = ""
     """A member that did not give it to its state machine: it is a repeated or refused command of a session."""
+    is_rejected: bool = False
+    """Has the operator marked it on some member?"""
 
     def __str__(self) -> str:
         return f"{self.index}:{self.term}"
@@ -66,7 +68,7 @@ class Slot:
     @property
     def is_applied(self) -> bool:
         """Whether state machines receive it.  For a command in a session: whether one has received it so far."""
-        return self.kind is EntryKind.COMMAND or bool(self.commands)
+        return not self.is_rejected and (self.kind is EntryKind.COMMAND or bool(self.commands))
 
     @property
     def is_switch(self) -> bool:
@@ -149,6 +151,10 @@ class GroundTruth:
         self._states: dict[int, CapturedState] = {}
         """Index of a command → the first captured state, while there is room."""
         self._state_bytes = 0
+
+    def note_rejected(self, index: int, term: int) -> None:
+        """The operator has marked this entry."""
+        self._slots[index, term].is_rejected = True
 
     def note_captured(self, command: int, digest: str, captured: CapturedState) -> CapturedState | None:
         """Record a state that was captured after this command.  Returns an earlier one to compare it with, or None.

@@ -70,7 +70,7 @@ class SessionChecks(LifeChecks):
     def not_applied(self, slots: Iterable[Slot]) -> None:
         """The state machine has not received these entries, and never will."""
         for slot in slots:
-            if slot.record and is_in_session(slot.record):
+            if slot.record and is_in_session(slot.record) and not slot.is_rejected:
                 slot.not_applied_by = slot.not_applied_by or self._life.id
                 if slot.is_applied:
                     self._fail_differently(slot, "does not apply it", "another member did")
