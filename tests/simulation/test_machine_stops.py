@@ -286,6 +286,7 @@ def test_an_expiry_that_does_not_return():
 
 class Folders(trio_raft.ReplicatedSQLite):
     migrations = ("create table t (x)",)
+    max_command_steps = None
 
     @trio_raft.command
     def count(self) -> None:
@@ -297,6 +298,30 @@ class Folders(trio_raft.ReplicatedSQLite):
 def test_endless_sql_in_a_database():
     failure = failure_of(Folders, [Folders.count()], command_timeout=1.5)
     assert re.search(r"apply\(\) did not return.*\n.*in count: self.db.execute", str(failure))
+
+
+def test_a_command_that_uses_up_its_budget():
+    """A node only rejects it, but all writes wait for that."""
+
+    class Frugal(Folders):
+        max_command_steps = 10_000
+
+    failure = failure_of(Frugal, [Frugal.count()] * 2)
+    assert numbers_in(failure) == [1, 2]
+    assert re.search(r"used up its budget of 10,000 steps.*\n.*in count: self.db.execute", str(failure))
+
+
+@pytest.mark.usefixtures("one_hash_seed")
+def test_an_interrupt_by_the_programs_own_handler_is_a_rejection():
+    class Careful(Folders):
+        def connection_opened(self, db):
+            db.set_progress_handler(lambda: True, 10_000)
+
+        @trio_raft.command
+        def add(self) -> None:
+            self.db.execute("insert into t values (1)")
+
+    check_machine(Careful, [Careful.add(), Careful.count()])
 
 
 class Reentrant(trio_raft.StateMachine[int, None]):

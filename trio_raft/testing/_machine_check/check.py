@@ -23,7 +23,7 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 from pathlib import Path
 from typing import Any, TypeVar, overload
 
@@ -44,7 +44,7 @@ from trio_raft.testing._machine_check.replica import ApplyOutcome, Pieces, Repli
 from trio_raft.testing._machine_check.restarts import IN_MEMORY, RestartMistake, Restarts, check_threads
 from trio_raft.testing._machine_check.round_trips import command_change, outcome_change, results_travel
 from trio_raft.testing._machine_check.stops import SHOWN, MachineCall, Stop, Stopped
-from trio_raft.testing._machine_check.survey import MOST_STOPS, is_same, stops_in
+from trio_raft.testing._machine_check.survey import find_further_stops
 from trio_raft.testing._machine_check.timelines import Step, Timeline, timelines
 from trio_raft.testing._machine_check.watchdog import Interrupted, Watchdog
 from trio_raft.testing._world.errors import without_libraries
@@ -136,8 +136,9 @@ def check_machine(machine: MakeMachine, commands: Iterable[object], *, command_t
     For a ``ReplicatedSQLite``, pass the class.  Its further runs begin with all migrations but the last.  There a
     command must not fail for lack of a table or a column.
 
-    Up to ten exceptions that would stop a node are reported together, each with its command and its line.  So is the
-    first call of a command or a hook that has not returned after ``command_timeout`` seconds; None waits for ever.
+    Up to ten exceptions that would stop a node are reported together, each with its command and its line.  So is a
+    command that uses up a database's ``max_command_steps``.  The check ends at the first call of a command or a hook
+    that has not returned after ``command_timeout`` seconds; None waits for ever.
     That call is interrupted, in the main thread by SIGVTALRM.  In other threads nothing ends a sleep or a lock, so the
     report is printed to ``stderr``, and the wait goes on.
 
@@ -216,13 +217,8 @@ def _compare_runs(checks: "list[_Check]", stops: list[Stop]) -> None:
                 check.compare_runs()
         except Stopped as first:
             stops.append(first.stop)
-        else:
-            return
-        for stop in chain.from_iterable(stops_in(check.replicas) for check in checks):
-            if not any(is_same(stop, known) for known in stops):
-                stops.append(stop)
-            if len(stops) > MOST_STOPS:
-                return
+            for check in checks:
+                find_further_stops(check.replicas, stops)
 
 
 def _compare_processes(checks: "list[_Check]") -> str:

@@ -23,7 +23,7 @@ from trio_raft.testing._checks.result_comparison import readable
 from trio_raft.testing._checks.sqlite_rows import connections_of, database_of
 from trio_raft.testing._checks.state_comparison import restore_state
 from trio_raft.testing._checks.value_comparison import Parts, parts
-from trio_raft.testing._machine_check.stops import APPLY, MachineCall, Stop, shown, stop_for_error
+from trio_raft.testing._machine_check.stops import APPLY, MachineCall, Stop, is_over_budget, shown, stop_for_error
 from trio_raft.testing._machine_check.timelines import Step, Timeline, Trial
 from trio_raft.testing._machine_check.watchdog import Interrupted, Watchdog
 from trio_raft.testing._world.machine_files import Directory, Image
@@ -189,7 +189,7 @@ class Replica:
                 call.when = " after it"
                 self._expire(call, time, index)
             except BaseException as error:
-                if isinstance(error, Rejected) and call.method == APPLY:
+                if isinstance(error, Rejected) and call.method == APPLY and not is_over_budget(error):
                     return ApplyOutcome(error, {"refused": text_of(error)}, self._missing_guard(entry, error))
                 return self._stopped(call, error)
             return ApplyOutcome(result, parts(readable(result), "result"))

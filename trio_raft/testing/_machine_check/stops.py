@@ -10,7 +10,7 @@ from types import FrameType
 import attrs
 
 from trio_raft._classes.machine import Replicated
-from trio_raft._errors import error_text, leaves, one_line
+from trio_raft._errors import MethodFailed, error_text, leaves, one_line
 from trio_raft._sqlite.machine import ReplicatedSQLite
 from trio_raft.testing._machine_check.timelines import Step, Timeline
 from trio_raft.testing._world.surroundings import OWN_LIBRARIES
@@ -45,6 +45,7 @@ SWITCH_STOPS_CLUSTER = (
     "version, also an empty one."
 )
 SWITCH_FAILS = "The deploy would fail. A migration must accept every state of the earlier version, also an empty one."
+OVER_BUDGET = "Each member would spend the whole budget on such a command, and apply no other entry meanwhile."
 HANGS = (
     "A member would apply no later entry, so the whole cluster would hang. Bound the work that an argument can cause. "
     "If the call is only slow, pass a larger command_timeout."
@@ -99,6 +100,12 @@ def shown(error: BaseException) -> str:
     return one_line(error_text(error), longest=SHOWN)
 
 
+def is_over_budget(error: BaseException) -> bool:
+    """Is it the rejection of a command that has used up a database's steps?  Its own handler's interrupt is not."""
+    cause = error.__cause__ if isinstance(error, MethodFailed) else None
+    return getattr(cause, "sqlite_errorname", "") == "SQLITE_INTERRUPT" and "max_command_steps" in str(cause)
+
+
 def _advice(call: MachineCall, error: BaseException, machine: object) -> str:
     if call.method == SWITCH:
         return SWITCH_FAILS if isinstance(machine, ReplicatedSQLite) else SWITCH_STOPS_CLUSTER
@@ -106,6 +113,8 @@ def _advice(call: MachineCall, error: BaseException, machine: object) -> str:
         return EXPIRY_STOPS_CLUSTER
     if not isinstance(error, Exception):
         return NO_EXCEPTION
+    if is_over_budget(error):
+        return OVER_BUDGET
     return HOST_FAULT if isinstance(machine, Replicated) else STOPS_CLUSTER
 
 

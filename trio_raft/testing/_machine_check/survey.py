@@ -4,40 +4,38 @@ House rule: a command that has failed is left out, as if the operator had reject
 before it, because it may have left half of its changes.  So no finding is a consequence of an earlier one.
 """
 
-from collections.abc import Iterator
-
 from trio_raft.testing._machine_check.replica import Replicas
 from trio_raft.testing._machine_check.stops import APPLY, SWITCH, Stop
+from trio_raft.testing._machine_check.timelines import Step
 
 MOST_STOPS = 10
 """So many are reported.  Each costs a run of the commands."""
 
 
-def stops_in(replicas: Replicas) -> Iterator[Stop]:
-    """Those of one timeline, in the order of the log.  Raises Interrupted."""
-    left_out: set[int] = set()
+def find_further_stops(replicas: Replicas, stops: list[Stop]) -> None:
+    """Append those of one timeline, until there are more than a report shows.  Raises Interrupted."""
     expires = True
-    while stop := _first_stop(replicas, left_out, expires=expires):
-        yield stop
-        if stop.call.method == APPLY:
-            left_out.add(stop.call.index)
-        elif stop.call.method != SWITCH and expires:
-            expires = False  # It would fail again at each command.
-        else:
+    while len(stops) <= MOST_STOPS:
+        left_out = {each.call.step for each in stops if each.call.method == APPLY}
+        stop = _first_stop(replicas, left_out, expires=expires)
+        if stop is None:
             return
+        if stop.call.method == APPLY:
+            stops.append(stop)
+            continue
+        # One mistake in a hook is one finding, whatever command it follows.
+        if not any((each.call.method, each.place) == (stop.call.method, stop.place) for each in stops):
+            stops.append(stop)
+        if stop.call.method == SWITCH or not expires:
+            return
+        expires = False  # It would fail again at each command.
 
 
-def _first_stop(replicas: Replicas, left_out: set[int], *, expires: bool) -> Stop | None:
+def _first_stop(replicas: Replicas, left_out: set[Step], *, expires: bool) -> Stop | None:
     replica = replicas.new()
     replica.expires = expires
     steps = replicas.timeline.steps
     for index, step in enumerate(steps, start=1):
-        if index not in left_out and (stop := replica.apply(index, step).stop):
+        if step not in left_out and (stop := replica.apply(index, step).stop):
             return stop
     return replica.let_all_expire(len(steps)) if expires else None
-
-
-def is_same(one: Stop, other: Stop) -> bool:
-    """Each timeline finds it again.  One mistake in a hook is one finding, whatever command it follows."""
-    is_same_step = one.call.method != APPLY or one.call.step == other.call.step
-    return is_same_step and (one.call.method, one.place) == (other.call.method, other.place)

@@ -93,8 +93,8 @@ def _timelines_of_database(steps: list[Step], version: int, try_out: TryOut) -> 
     earlier = version - 1
     if earlier == FIRST_VERSION:
         return [new_cluster]
-    refused = try_out(new_cluster).refused
-    old = [first_switch, *(step for step in steps if step not in refused)]
+    trial = try_out(new_cluster)
+    old = [first_switch, *(step for step in steps if step not in trial.refused and step != trial.failing)]
     while failing := try_out(Timeline(old, earlier, 1)).failing:
         if failing == first_switch:  # No cluster may ever have had this version.
             return [new_cluster]
