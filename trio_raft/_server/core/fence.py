@@ -72,10 +72,11 @@ class Fence:
         return True
 
     async def note_set_aside(self) -> None:
-        """Raises StorageError."""
+        """Durable first: after a crash, the leader's state must not pass for its own.  Raises StorageError."""
+        if self._differs_at:
+            await self._save(is_set_aside=True)
         if self._differs_at:
             self._set(self._differs_at, is_set_aside=True)
-            await self._save()
 
     def require_none(self) -> None:
         """Raises NoLeader."""
@@ -140,13 +141,17 @@ class Fence:
         self.remedy = f"{KEEP_AND_REPLACE}. If its state is the right one instead, {way_out}"
         self._server.note_fence_changed()
 
-    async def _save(self) -> None:
+    async def _save(self, *, is_set_aside: bool = False) -> None:
         """Waits while the disk is full."""
         environment = self._server.environment
         async with self._saving:
             while self._notes is not None:
                 with suppress(StorageFull):
-                    note = self._differs_at, self.is_overruled, self.is_set_aside
+                    note = (
+                        self._differs_at,
+                        self.is_overruled,
+                        bool(self._differs_at) and (is_set_aside or self.is_set_aside),
+                    )
                     await environment.run_blocking(Worker.PREPARE, self._notes.replace, [note])
                     return
                 await environment.clock.sleep(self._server.config.timeouts.retry_backoff_cap)
