@@ -589,6 +589,8 @@ class SnapshotMeta:
     """``Committed.version`` at that position.  A store that lacks this field keeps it in ``configuration``."""
     guest_version: int = 1
     """In a store with a machine of the program's own: the ``state_version`` that this one had."""
+    has_second_format: bool = False
+    """Had a replicated class or database left the rules of release 0.6.0?  It is kept like ``version_in_force``."""
 
 
 @attrs.frozen

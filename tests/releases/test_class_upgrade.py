@@ -80,11 +80,10 @@ async def test_database_is_upgraded(cluster, old):
 
 
 @pytest.mark.soak
-async def test_class_is_upgraded_and_goes_back(cluster, old):
-    """Its format is the same, so a member can go back even after the last upgrade."""
+async def test_class_is_upgraded(cluster, old):
     await upgrade_all_but_n3(cluster, "Class", old)
     await cluster.restart("n3", NEW)
     assert await cluster.call("n3", "keeps_misfit", "after the upgrade")
-    await return_by_snapshot(cluster, "n3", old, leader="n2")
+    await return_by_snapshot(cluster, "n3", NEW, leader="n2")
     await check_equal(cluster)
     await cluster.check_nothing_is_lost()

@@ -281,11 +281,9 @@ ERRORS = {
     "OddError": OddError,
     "NotYet": lambda: trio_raft.NotYet("topic"),
     "PermissionError": lambda: PermissionError("not the owner"),
-    "system": lambda: PermissionError(13, "Permission denied"),
     "secret": lambda: ValueError("password"),
     "memory": MemoryError,
     "disk": lambda: OSError(28, "No space left on device"),
-    "stack": RecursionError,
     "group": lambda: ExceptionGroup("both", [KeyError(), MemoryError()]),
 }
 
@@ -311,7 +309,7 @@ async def test_an_ordinary_bug_stops_nobody_and_is_logged_once_without_data(raft
     assert "password" not in caplog.text
 
 
-@pytest.mark.parametrize("error", ["memory", "disk", "system", "stack", "group"])
+@pytest.mark.parametrize("error", ["memory", "disk", "group"])
 async def test_an_error_of_the_host_stops_the_node(one_node, error):
     with pytest.raises(trio_raft.StateMachineError):
         async with one_node(Faulty()) as node:

@@ -118,7 +118,7 @@ async def test_the_second_format_waits_for_all_members(raft_cluster, monkeypatch
 
 async def test_a_database_without_migrations_and_its_snapshot_have_the_second_format(one_node, path):
     async with one_node(Sql(path)) as node:
-        await node.wait_applied(2)
+        await node.barrier()
         await node.snapshot()
     path.unlink()
     async with one_node(Sql(path)) as node:

@@ -91,8 +91,14 @@ class Versions:
         self.code = Code()
         self.switches: list[Switch] = []
         """Committed ones, in order.  One that only a snapshot has shown has the snapshot's index."""
+        self.second_format_at = math.inf
+        """The index of the first entry or snapshot that has shown it since the start."""
         self.refused: tuple[LogIndex, str] | None = None
         """The last snapshot from a leader that the code cannot read, and the error's text."""
+
+    @property
+    def has_second_format(self) -> bool:
+        return self.second_format_at < math.inf
 
     @property
     def newest(self) -> int:

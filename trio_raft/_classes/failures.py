@@ -2,12 +2,13 @@
 
     the exception                        a command's caller gets        the node
     ``Rejected``                         it                             goes on
-    one of ``HOST_ERRORS``               StateMachineError              stops
+    shows a sick host                    StateMachineError              stops
     any other                            ``MethodFailed``               goes on, and logs the place once
 
-Any other is taken to be the same on every replica, because a command may depend only on the state and its entry.
+Any other is taken to be the same on every replica.  A member that has it alone is found, and fenced (V3).
 """
 
+import errno
 import logging
 
 from trio_raft._calls.arguments import copy_of
@@ -15,20 +16,27 @@ from trio_raft._classes.methods import Method
 from trio_raft._errors import MethodFailed, Rejected, fields_of, leaves, made_from, text_of
 from trio_raft._log_text import foreign_log_text
 
-HOST_ERRORS = (MemoryError, OSError, ImportError, RecursionError, SystemError, Warning)
-"""Another replica may not have them.  The room on the stack differs, too, and so do the filters of warnings."""
+HOST_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EROFS, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 MOST_LOGGED = 100
 """Different failures of one class."""
 
 
-def is_of_this_host(error: Exception) -> bool:
-    return any(isinstance(each, HOST_ERRORS) and not _is_refusal(each) for each in leaves(error))
+def is_of_this_host(error: Exception, *, has_second_format: bool) -> bool:
+    """Commands before the second format keep the rule of release 0.6.0.  So do queries, which stop no node."""
+    return any(map(_shows_sick_host if has_second_format else _may_be_of_host, leaves(error)))
 
 
-def _is_refusal(error: BaseException) -> bool:
-    """As in ``raise PermissionError("not the owner")``.  The system's own always has a number."""
-    return isinstance(error, PermissionError) and error.errno is None
+def _shows_sick_host(error: BaseException) -> bool:
+    if isinstance(error, OSError):
+        return error.errno in HOST_ERRNOS
+    return isinstance(error, MemoryError | ImportError)
+
+
+def _may_be_of_host(error: BaseException) -> bool:
+    if isinstance(error, PermissionError):
+        return error.errno is not None  # The system's own always has a number.
+    return isinstance(error, MemoryError | OSError | ImportError | RecursionError | SystemError | Warning)
 
 
 def rejection_for(error: Exception, method: Method, logged: set[str]) -> Rejected:

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 class ClassHost(MachineHost):
     """Of a ``Replicated``."""
 
+    knows_second_format = True
+
     def __init__(self, machine: StateMachine[Any, Any], declaration: Declaration, *, has_own_digest: bool) -> None:
         """``has_own_digest``: has the program overridden ``state_digest``?"""
         super().__init__(machine)
@@ -74,6 +76,9 @@ class ClassHost(MachineHost):
             yield
         finally:
             object.__setattr__(self.machine, "_raft_entry", None)
+
+    def set_format(self, *, is_second: bool) -> None:
+        object.__setattr__(self.machine, "_raft_has_first_format", not is_second)
 
     @cached_property
     def code_key(self) -> int:

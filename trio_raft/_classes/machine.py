@@ -57,22 +57,24 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
     Snapshots and the comparison of replicas need no code.  The other hooks of ``StateMachine`` work as usual.
 
     An exception in a method reaches the caller as ``MethodFailed``, a ``Rejected`` with its class and text.  The
-    changes before it stay.  But a command's MemoryError, OSError, ImportError or RecursionError stops the node, because
-    other replicas may not have it.
+    changes before it stay.  But a command that meets a sick host stops the node, because other replicas may apply it:
+    MemoryError, ImportError, and an OSError for a full, failing or read-only disk, or too many open files.
 
     The class statement or the first instance raises TypeError for what cannot be replicated.  Setting an attribute
     without an annotation raises AttributeError.
     """
 
-    __slots__ = ("_raft_draws", "_raft_entry", "_raft_guard")
+    __slots__ = ("_raft_draws", "_raft_entry", "_raft_guard", "_raft_has_first_format")
     _raft_draws: Draws
     """Of all entries in a unit test.  These may be equal, but two commands need different ids."""
     _raft_entry: Committed[Any] | None
     _raft_guard: QueryGuard
+    _raft_has_first_format: bool | None
+    """True while a node's cluster keeps the rules of release 0.6.0."""
     # The simulator takes all data of a class for state, except under such names.
     __raft_body__: ClassVar[ClassBody] = ClassBody({}, {})
     __raft_declaration__: ClassVar[Any] = None
-    __raft_slots__: ClassVar[tuple[str, ...]] = ("_raft_entry",)
+    __raft_slots__: ClassVar[tuple[str, ...]] = ("_raft_entry", "_raft_has_first_format")
     """Those that begin as None."""
     __raft_settings__: ClassVar[tuple[str, ...]] = ("state_version", "runs_in_thread", "guards_state")
     """They are no state, also with an annotation."""
@@ -157,7 +159,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
             result = typed.method.run(self, entry.command)
             data = None if result.__class__ in typed.results.plain_results else self._raft_prepare(typed, result)
         except Exception as error:
-            if is_of_this_host(error):
+            if is_of_this_host(error, has_second_format=not self._raft_has_first_format):
                 raise
             raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904  # It has its cause.
         finally:
@@ -175,7 +177,7 @@ class Replicated(StateMachine[Command[Any], object], HasMethods):
                 result = typed.method.run(self, question)
                 data = None if result.__class__ in typed.results.plain_results else typed.results.prepare(result)
             except Exception as error:
-                if isinstance(error, NotYet) or is_of_this_host(error):
+                if isinstance(error, NotYet) or is_of_this_host(error, has_second_format=False):
                     raise
                 raise rejection_for(error, typed.method, declaration.logged_failures)  # noqa: B904
             return result if data is None else declaration.result_class(typed.method.name, data)

@@ -24,7 +24,6 @@ import math
 from trio_raft._calls.versions import FIRST_VERSION, switch_to
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
-from trio_raft._types.messages import Feature
 
 
 class VersionSwitch:
@@ -49,11 +48,10 @@ class VersionSwitch:
         """Call this once per heartbeat interval."""
         server = self._server
         leadership = self._leadership
-        knows_format = server.host.knows_second_format
-        if server.versions.code.announced == FIRST_VERSION and not knows_format:
+        if server.versions.code.announced == FIRST_VERSION and not server.host.knows_second_format:
             return
         announced = [follower.state_version for follower in leadership.followers.values()]
-        has_second_format = knows_format and not server.features.lacking(Feature.SECOND_FORMAT, leadership.followers)
+        has_second_format = server.all_know_second_format(leadership)
         self._note_agreed(min([server.versions.code.announced, *announced]), has_second_format=has_second_format)
         if self._is_due():
             server.append_no_op(leadership, switch_to(self._agreed, second_format=self._has_second_format))
@@ -106,7 +104,8 @@ class VersionSwitch:
 
     def _is_due(self) -> bool:
         leadership = self._leadership
-        lowest = FIRST_VERSION if self._has_second_format else FIRST_VERSION + 1
+        brings_format = self._has_second_format and not self._server.versions.has_second_format
+        lowest = FIRST_VERSION if brings_format else FIRST_VERSION + 1
         if self._agreed < lowest or self._is_appended or not self._may_append():
             return False
         contacts = [follower.progress.last_contact for follower in leadership.followers.values()]

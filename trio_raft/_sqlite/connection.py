@@ -410,8 +410,8 @@ class Connection(sqlite3.Connection):
         self.steps.set_handler(progress_handler, operator.index(n))
 
     def _note_callback_failed(self, error: Exception) -> None:
-        if is_of_this_host(error):  # SQLite would report it like any mistake in SQL, or not at all.
-            self.failure = error
+        if is_of_this_host(error, has_second_format=self.has_second_format):
+            self.failure = error  # SQLite would report it like any mistake in SQL, or not at all.
 
     def _note_aggregate_failed(self, error: Exception) -> None:
         if self.has_second_format:  # Release 0.6.0 went on, and its log may have an entry that always raises this.

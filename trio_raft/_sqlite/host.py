@@ -44,7 +44,6 @@ class DatabaseHost(ClassHost):
     """No release that passes over a switch has a database.  And the hash of the migrations must be checked first."""
     prefers_switch_first = True
     """After a deploy that has stopped all members, a command without its guard would otherwise halt them all."""
-    knows_second_format = True
     notes_changes = True
 
     def __init__(self, machine: "ReplicatedSQLite", *, has_own_digest: bool) -> None:

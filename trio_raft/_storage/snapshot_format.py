@@ -35,6 +35,7 @@ import attrs
 import msgpack
 
 from trio_raft._types.configuration import (
+    FORMAT_MARK,
     GUEST_VERSION_MARK,
     LINEAGE_MARK,
     MAX_MEMBERS,
@@ -190,6 +191,8 @@ def _meta_to_plain(meta: SnapshotMeta) -> Mapping[str, object]:
     for mark, version in (VERSION_MARK, meta.version_in_force), (GUEST_VERSION_MARK, meta.guest_version):
         if version != 1:
             marks[mark] = Incarnation(str(version))
+    if meta.has_second_format:
+        marks[FORMAT_MARK] = Incarnation("2")
     marked = attrs.evolve(meta.configuration, incarnations={**marks, **meta.configuration.incarnations})
     plain = {
         "cluster_id": meta.cluster_id,
@@ -229,6 +232,7 @@ def _meta_from_plain(plain: object) -> SnapshotMeta:
         lineage=_text(marks.get(LINEAGE_MARK, "")),
         version_in_force=_number(int(marks.get(VERSION_MARK, 1))),
         guest_version=_number(int(marks.get(GUEST_VERSION_MARK, 1))),
+        has_second_format=FORMAT_MARK in marks,
     )
 
 

@@ -144,6 +144,9 @@ VERSION_MARK = ServerId("(version in force)")
 GUEST_VERSION_MARK = ServerId("(version of the guest)")
 """Likewise ``SnapshotMeta.version_in_force`` and ``guest_version``, unless they are 1."""
 
+FORMAT_MARK = ServerId("(second format)")
+"""Likewise ``SnapshotMeta.has_second_format``, if it is true."""
+
 
 def _spare_mark(learner: ServerId) -> ServerId:
     """A spare is stored as an extra key of ``incarnations``.  Earlier versions ignore that, but refuse a new field."""
@@ -164,7 +167,7 @@ def configuration_from_plain(plain: object) -> Configuration:
     if not configuration.voters:
         raise ValueError("a configuration needs at least one voter")
     incarnations = dict(configuration.incarnations)
-    for mark in LINEAGE_MARK, VERSION_MARK, GUEST_VERSION_MARK:
+    for mark in LINEAGE_MARK, VERSION_MARK, GUEST_VERSION_MARK, FORMAT_MARK:
         incarnations.pop(mark, None)  # An earlier version may have copied it into an entry.
     spares = tuple(each for each in configuration.learners if incarnations.get(_spare_mark(each)) == "spare")
     for spare in spares:

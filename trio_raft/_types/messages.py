@@ -137,7 +137,7 @@ class Feature(enum.IntFlag):
     """Confirm."""
 
     SECOND_FORMAT = 256
-    """The second format of databases, and the switch that begins it (``_calls/versions.py``)."""
+    """The second format of classes and databases, and the switch that begins it (``_calls/versions.py``)."""
 
 
 # ---------------------------------------------------------------------------------------------- handshake

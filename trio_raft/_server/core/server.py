@@ -29,7 +29,7 @@ import trio
 
 from trio_raft._calls.session_table import Sessions
 from trio_raft._calls.tickets import EndedCalls
-from trio_raft._calls.versions import FIRST_VERSION, Versions
+from trio_raft._calls.versions import FIRST_VERSION, Versions, switch_to
 from trio_raft._errors import ConfigurationChangeInProgress, LeadershipLost, NotLeader, twin_of
 from trio_raft._log_text import log_text
 from trio_raft._rules import append_entries, commit, divergence, membership, request_vote
@@ -80,6 +80,7 @@ from trio_raft._types.messages import (
     AppendEntriesReply,
     Confirm,
     ConfirmReply,
+    Feature,
     Heartbeat,
     HeartbeatReply,
     Incarnation,
@@ -303,9 +304,9 @@ class Server:
     def _begin_leadership(self, term: Term) -> None:
         pace = Pace(self.environment.clock, self.config, PERIOD_OF_LOG)
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
+        is_founding = not self.state.commit_index
         may_switch = self.versions.code.announced > FIRST_VERSION
         is_ahead = self.host.prefers_switch_first and self.versions.code.announced > self.versions.newest
-        leadership.awaits_versions = is_ahead or (may_switch and not self.state.commit_index)
         leadership.needs_switch = self.needs_first_switch()
         self.logs_agree = {}
         self.counts.leader_changes += 1
@@ -313,11 +314,21 @@ class Server:
         if term not in (1, self.candidacy.ordered_term) and not self.is_alone:
             self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
         self._follow_configuration(leadership)
+        lacks_format = not self.versions.has_second_format and self.all_know_second_format(leadership)
+        leadership.awaits_versions = is_ahead or (may_switch if is_founding else lacks_format)
         self.election_timer.elected()
         # In the same step, so that the no-op comes before every command and every read (paper section 8).
-        leadership.no_op_index = self.append_no_op(leadership)
+        leadership.no_op_index = self.append_no_op(leadership, self._founding_data(leadership) if is_founding else b"")
         if self.fence.reason:
             self._lead_only_to_hand_over(leadership)
+
+    def _founding_data(self, leadership: Leadership) -> bytes:
+        """A new cluster has the second format from its first entry on.  Its members have only just met."""
+        return switch_to(FIRST_VERSION, second_format=True) if self.all_know_second_format(leadership) else b""
+
+    def all_know_second_format(self, leadership: Leadership) -> bool:
+        """False if the machine has none."""
+        return self.host.knows_second_format and not self.features.lacking(Feature.SECOND_FORMAT, leadership.followers)
 
     def _lead_only_to_hand_over(self, leadership: Leadership) -> None:
         """A transfer holds back all commands.  It may take long, because the successor needs the whole log."""

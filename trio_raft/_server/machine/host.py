@@ -169,6 +169,9 @@ class MachineHost:
         if hooks_of(self.machine).switch_version:
             object.__setattr__(self.machine, "state_version", version)  # It may be frozen.
 
+    def set_format(self, *, is_second: bool) -> None:
+        """The next entries have the rules of this format: the first at the start, until a switch or a snapshot."""
+
     def switch_version(self, entry: Committed[None]) -> None:
         """The cluster switches to a higher version.  Runs where the machine is called, and raises what it raises."""
         if hooks_of(self.machine).switch_version:
@@ -177,7 +180,7 @@ class MachineHost:
             self.set_version(entry.version)
 
     def take_second_format(self, entry: Committed[None]) -> None:
-        """Its rules hold after this entry.  Runs where the machine is called.  Raises StorageError."""
+        """A machine with its own storage takes it after this entry.  Runs in its thread.  Raises StorageError."""
 
     def needs_first_switch(self) -> bool:
         """Is the machine of no use before it?  Then the leader holds commands back, however long that takes."""

@@ -40,6 +40,7 @@ class Switches:
         self._prepared: Switch | None = None
         self.is_just_applied = False
         host.set_version(server.versions.at(stored_through))
+        host.set_format(is_second=False)
 
     async def prepare_restore(self, meta: SnapshotMeta) -> None:
         """The next entry will follow this snapshot.  Raises IncompatibleVersion if the machine is older than that."""
@@ -49,6 +50,8 @@ class Switches:
         # The notes may know better: an earlier release writes no version into its snapshots.
         self.version = versions.at(meta.position.index)
         self.ahead = None
+        if meta.has_second_format:
+            self._note_second_format(meta.position.index)
 
     def must_prepare(self, index: LogIndex, version: int) -> bool:
         """Must the batch end before this entry?  ``version`` is 0 if it is no switch."""
@@ -73,6 +76,12 @@ class Switches:
         """Before the switch at this index is applied.  Runs where the machine is called.  Raises StorageError."""
         if index > self._stored_through:
             self._host.take_second_format(Committed(LogIndex(index - 1), term, None, time))
+        self._note_second_format(index)
+
+    def _note_second_format(self, index: LogIndex) -> None:
+        versions = self._server.versions
+        versions.second_format_at = min(versions.second_format_at, index)
+        self._host.set_format(is_second=True)
 
     async def prepare(self) -> None:
         """Raises IncompatibleVersion if the machine is older than the switch that is ahead."""

@@ -122,7 +122,8 @@ def require_members_follow(server: Server, leadership: Leadership, changed: Conf
 
 def require_reads_log(server: Server, newcomer: ServerId, features: int) -> None:
     """Raise MembershipRefused if a server with these features is too old to become a member."""
-    if not features & (Feature.EXACT_VALUES if server.features.is_upgraded else Feature.LOG_TIME):
+    needed = Feature.EXACT_VALUES if server.features.is_upgraded else Feature.LOG_TIME
+    if not features & (Feature.SECOND_FORMAT if server.versions.has_second_format else needed):
         raise MembershipRefused(
             f"the version of trio_raft on {newcomer} is too old to read the log of this cluster. Upgrade {newcomer}"
         )

@@ -35,6 +35,7 @@ def meta_at(server: Server, machine: StateMachine[Any, Any], index: LogIndex) ->
         lineage=str(lineage or ""),
         version_in_force=server.versions.at(index),
         guest_version=server.host.guest_version(),
+        has_second_format=server.versions.second_format_at <= index,
     )
 
 

@@ -41,6 +41,7 @@ class _Header(NamedTuple):
     guest_version: int
     time: LogTime
     has_sessions: bool
+    has_second_format: bool = False
 
 
 @attrs.define
@@ -97,6 +98,7 @@ class ClosingSnapshots:
             guest_version=header.guest_version,
             time=header.time,
             has_sessions=header.has_sessions,
+            has_second_format=header.has_second_format,
         )
         return ClosingSnapshot(meta, f"{place.name}.notes", notes[1:])
 
@@ -128,7 +130,9 @@ class ClosingSnapshots:
         pieces = capture() if thread is None else await thread.run("snapshot", capture)
         code = server.host.code_key
         versions = meta.state_version, meta.version_in_force, meta.guest_version
-        header = _Header(index, meta.position.term, code, *versions, meta.time, meta.has_sessions)
+        header = _Header(
+            index, meta.position.term, code, *versions, meta.time, meta.has_sessions, meta.has_second_format
+        )
         notes: list[object] = [header]
         while step := await run_blocking(Worker.SNAPSHOT, next_step, pieces, server.environment.clock.stopwatch):
             notes += step

@@ -1,0 +1,117 @@
+"""Which exceptions of a command stop a node, and from which entry on."""
+
+import errno
+
+import pytest
+import trio
+
+import trio_raft
+from trio_raft import command, query
+from trio_raft._classes.host import ClassHost
+from trio_raft._transport import handshake
+from trio_raft._types.messages import Feature
+from trio_raft.store import open_store
+from trio_raft.testing import ClusterSettings
+
+MISTAKES = {
+    "TimeoutError": lambda: TimeoutError("the auction is over"),
+    "OSError": lambda: OSError(errno.EOVERFLOW, "Value too large"),
+    "PermissionError": lambda: PermissionError(errno.EACCES, "Permission denied"),
+    "ConnectionError": lambda: ConnectionError(["no", "number"], "at all"),
+    "RecursionError": RecursionError,
+    "SystemError": SystemError,
+    "UserWarning": UserWarning,
+    "ExceptionGroup": lambda: ExceptionGroup("both", [KeyError(), FileExistsError("taken")]),
+}
+
+SHORT_LOG = ClusterSettings(snapshots=trio_raft.Snapshots(trailing_entries=0, pinned_entries=0))
+
+
+class Auction(trio_raft.Replicated):
+    calls: int = 0
+
+    @command
+    def fail(self, name: str) -> None:
+        self.calls += 1
+        raise MISTAKES[name]()
+
+    @query
+    def look(self, name: str) -> int:
+        if name:
+            raise MISTAKES[name]()
+        return self.calls
+
+
+async def test_a_mistake_is_a_rejection_from_the_first_command_on_also_with_a_member_down(raft_cluster):
+    async with raft_cluster(Auction) as cluster:
+        leader = await cluster.wait_leader()
+        await cluster.kill(next(name for name in cluster.ids if name != leader.node_id))
+        for name in MISTAKES:
+            with pytest.raises(trio_raft.MethodFailed, match=f"fail raised {name}"):
+                await leader.propose(Auction.fail(name))
+        assert await leader.query(Auction.look("")) == len(MISTAKES)
+
+
+@pytest.mark.parametrize("disk", ["same", "wiped"])
+async def test_a_member_that_starts_from_a_snapshot_has_the_same_rule(raft_cluster, disk):
+    async with raft_cluster(Auction, SHORT_LOG) as cluster:
+        leader = await cluster.wait_leader()
+        follower = next(name for name in cluster.ids if name != leader.node_id)
+        await trio.sleep(1)
+        for node in cluster.nodes.values():
+            await node.snapshot()
+        await cluster.kill(follower)
+        await cluster.restart(follower, disk=disk)
+        with pytest.raises(trio_raft.MethodFailed):
+            await leader.propose(Auction.fail("TimeoutError"))
+        await trio.sleep(10)
+        assert await cluster.nodes[follower].query(Auction.look("")) == 1
+
+
+async def test_a_query_raises_such_an_error_as_it_is(one_node):
+    async with one_node(Auction()) as node:
+        with pytest.raises(PermissionError):
+            await node.query(Auction.look("PermissionError"))
+
+
+async def test_the_rule_outlasts_the_snapshot_of_a_close(one_node):
+    for _ in range(2):
+        async with one_node(Auction()) as node:
+            with pytest.raises(trio_raft.MethodFailed):
+                await node.propose(Auction.fail("TimeoutError"))
+    async with one_node(Auction()) as node:
+        assert await node.query(Auction.look("")) == 2
+
+
+async def test_a_class_beside_a_store_keeps_the_rule_in_snapshots_from_before_its_first_command(tmp_path):
+    async with open_store(tmp_path / "store", machine=Auction()) as store:
+        await store.put("key", "value")
+        await store.node.snapshot()
+    async with open_store(tmp_path / "store", machine=Auction()) as store:
+        with pytest.raises(trio_raft.MethodFailed):
+            await store.propose(Auction.fail("TimeoutError"))
+
+
+async def test_the_rule_begins_when_all_members_know_it(raft_cluster, monkeypatch):
+    """Until then, a member of release 0.6.0 might apply what the others reject."""
+    with monkeypatch.context() as older:
+        older.setattr(handshake, "FEATURES", handshake.FEATURES & ~Feature.SECOND_FORMAT)
+        async with raft_cluster(Auction) as cluster:
+            await trio.sleep(5)
+            leader = await cluster.wait_leader()
+            assert not (await leader.snapshot()).meta.has_second_format
+            older.undo()
+            await cluster.restart(*cluster.ids)
+            with pytest.raises(trio_raft.MethodFailed):
+                await (await cluster.wait_leader()).propose(Auction.fail("TimeoutError"))
+
+
+async def test_an_entry_before_the_switch_still_stops_the_node(one_node, monkeypatch):
+    with monkeypatch.context() as older:
+        older.setattr(ClassHost, "knows_second_format", False)
+        with pytest.raises(trio_raft.StateMachineError):
+            async with one_node(Auction()) as node:
+                await node.propose(Auction.fail("TimeoutError"))
+    with pytest.raises(trio_raft.StateMachineError):
+        async with one_node(Auction()) as node:
+            await node.barrier()
