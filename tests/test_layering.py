@@ -31,6 +31,7 @@ USE_REAL_FILES = (
     "_cli/worker/processes/",  # Pipes and /proc.
     # SQLite's files are real, also in a simulation.
     *("_sqlite/database.py", "_sqlite/snapshots.py", "_sqlite/owned_file.py", "_sqlite/descriptors.py"),
+    "_sqlite/full_disks.py",
     "testing/_faults/database_files.py",
 )
 READ_REAL_FILES = ("_settings/config.py", "_transport/credentials.py", "monitoring/_application.py")

@@ -109,6 +109,22 @@ async def test_an_endless_command_is_rejected_and_its_neighbours_are_not(raft_cl
         assert await cluster.client().query(ROWS) == expected
 
 
+async def test_endless_recursion_with_sql_at_each_level_is_rejected(one_node, path):
+    class Walking(Budgeted):
+        def connection_opened(self, db):
+            db.set_progress_handler(lambda: False, 1)
+
+        @trio_raft.command
+        def walk(self) -> None:
+            self.db.execute("update t set n = n + 1")
+            self.walk()
+
+    async with one_node(Walking(path)) as node:
+        _, rejection, _ = await together(node, add(1), Walking.walk(), add(2))
+        assert isinstance(rejection, trio_raft.MethodFailed)
+        assert await node.query(ROWS) == [(1,), (2,)]
+
+
 def test_an_instance_without_a_node_has_the_budget():
     machine = Budgeted(":memory:")
     with pytest.raises(sqlite3.OperationalError, match="raise max_command_steps"):

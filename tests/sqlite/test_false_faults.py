@@ -66,6 +66,32 @@ async def test_a_full_database_is_a_rejection(raft_cluster, keys):
         assert await node.query(ROWS) == [(number,) for number in range(2 * len(FILLING))]
 
 
+async def test_a_database_that_has_filled_every_page_goes_on(one_node, path):
+    async with one_node(Limited(path)) as node:
+        outcomes = await together(node, *[Sql.run("insert into t values (zeroblob(3000))")] * 25)
+        assert "not the disk" in str(outcomes[-1])
+        assert await node.query(Sql.rows("pragma page_count")) == [(30,)]
+    async with one_node(Limited(path)) as node:
+        assert await together(node, Sql.run("delete from t"), add(1)) == [[], []]
+
+
+async def test_a_migration_that_overflows_a_rowid_is_no_fault_of_the_disk(one_node, path):
+    async with one_node(Limited(path)) as node:
+        await node.propose(add(0))
+    with pytest.raises(trio_raft.ConfigurationError, match="not the disk"):
+        async with one_node(type("Limited", (Limited,), {"migrations": [*Limited.migrations, UPSERT]})(path)):
+            pass
+
+
+async def test_an_error_at_the_end_of_a_command_is_a_rejection(one_node, path):
+    """Full-text search writes its index only then."""
+    async with one_node(Limited(path)) as node:
+        await node.propose(Sql.run("drop table words_idx"))
+        _, rejection, _ = await together(node, add(0), Sql.run("insert into words values ('a')"), add(1))
+        assert isinstance(rejection, trio_raft.MethodFailed)
+        assert await node.query(ROWS) == [(0,), (1,)]
+
+
 def test_a_full_database_without_a_node_raises_the_same():
     with pytest.raises(sqlite3.DataError, match="not the disk"):
         Limited(":memory:").run(UPSERT)
@@ -138,6 +164,17 @@ async def test_an_outdated_index_is_rebuilt(one_node, path, kind, caplog):
         assert await node.query(ROWS) == [(0,), (1,), (2,)]
         assert await node.query(Sql.rows("select id from users order by id")) == [(2,), (3,), (4,), (9,)]
         assert "are rebuilt" in caplog.text
+        assert await node.query(Sql.rows("pragma integrity_check")) == [("ok",)]
+
+
+async def test_a_migration_finds_rebuilt_indexes(one_node, path):
+    async with one_node(release(INDEXES["expression"], str.lower)(path)) as node:
+        await node.propose(add(0))
+    later = release(INDEXES["expression"], str.casefold)
+    later.migrations = [*later.migrations, "delete from users where id = 1"]
+    async with one_node(later(path)) as node:
+        while await node.query(Sql.rows("select 1 from users where id = 1")):  # noqa: ASYNC110
+            await trio.sleep(0.01)
         assert await node.query(Sql.rows("pragma integrity_check")) == [("ok",)]
 
 

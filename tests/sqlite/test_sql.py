@@ -1,9 +1,9 @@
 """The SQL of a command does the same on every member, or is refused."""
 
 import datetime
+import importlib
 import sqlite3
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
@@ -357,9 +357,9 @@ async def test_a_member_that_runs_on_answers_like_one_that_has_restarted(one_nod
 def test_a_fault_of_the_host_in_a_function_cannot_be_caught():
     class Reading(Sql):
         def connection_opened(self, db):
-            db.create_function("read", 0, lambda: Path("/no such file").read_bytes())
+            db.create_function("read", 0, lambda: importlib.import_module("no_such_module"))
 
-    with pytest.raises(FileNotFoundError):
+    with pytest.raises(ImportError):
         Reading(":memory:").careless(["select read()"])
 
 

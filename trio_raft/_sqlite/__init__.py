@@ -9,6 +9,7 @@
 * ``results.py`` and ``result_codec.py``: a result must fit its annotation.
 * ``changes.py``: the checksum of the rows that a command changes.
 * ``descriptors.py``: waits when SQLite cannot open a temporary file.
+* ``full_disks.py`` and ``outdated_indexes.py``: when "full" and "malformed" are no faults of the disk.
 * ``migrations.py``: runs the new ones, and refuses edited ones.
 * ``switching.py``: a switch of the version, and its trial.
 * ``guards.py`` and ``new_commands.py``: a command that needs a later migration.
@@ -26,6 +27,7 @@ What a method gets as ``self.db``:
 * ``write_connection.py``: keeps a command's SQL deterministic.
 * ``refused_sql.py``: the statements that are refused.
 * ``functions.py``: the clock and the random numbers of SQL.
+* ``steps.py``: ends endless SQL.
 * ``callbacks.py``: the program's functions and aggregates.
 * ``schema.py``: the tables that need care.
 * ``scripts.py``: the text of SQL.

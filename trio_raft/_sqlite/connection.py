@@ -260,6 +260,11 @@ class Connection(sqlite3.Connection):
             self.failure = self.failure or self.steps.error()
             raise self.failure
 
+    def count_row(self, row: object) -> object:
+        """Of ``executemany``."""
+        self.spend(ROW_STEPS)
+        return row
+
     def _on_progress(self) -> bool:
         if self._is_trusted:
             return False
@@ -522,6 +527,7 @@ class Cursor(sqlite3.Cursor):
             try:
                 if is_many:
                     connection.check_before_rows(sql)
+                    parameters = map(connection.count_row, parameters)
                 method(self, sql, parameters)
             except Exception as error:
                 raise connection.error_of_statement(sql, error)  # noqa: B904  # Mostly the same one.

@@ -17,7 +17,7 @@ from trio_raft._errors import ConfigurationError, MethodFailed, Rejected, Storag
 from trio_raft._server.machine.stored_data import Claim
 from trio_raft._sqlite import guards, migrations, own_tables, snapshots
 from trio_raft._sqlite.connection import Connection, host_error
-from trio_raft._sqlite.descriptors import lacks_descriptors, patiently
+from trio_raft._sqlite.descriptors import lacks_descriptors
 from trio_raft._sqlite.digest import DatabaseDigest
 from trio_raft._sqlite.owned_file import OwnedFile, keeping_wal
 from trio_raft._sqlite.readers import Pin, QueryRun, ReadConnection, Readers
@@ -269,7 +269,7 @@ class Database:
         with reporting_faults(self._definition.path):
             due = migrations.due_at(entry.version, self.writer.db)
         if due:
-            patiently(Switch(self.writer, self._definition.migrations, due, entry, hook).run)
+            self.writer.persist(Switch(self.writer, self._definition.migrations, due, entry, hook).run)
 
     def take_second_format(self, entry: Committed[None]) -> None:
         writer = self.writer

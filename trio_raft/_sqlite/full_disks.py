@@ -29,7 +29,7 @@ def has_room(database: Path) -> bool:
     candidates = [os.environ.get("SQLITE_TMPDIR"), os.environ.get("TMPDIR"), "/var/tmp", "/usr/tmp", "/tmp"]
     usable = [each for each in candidates if each and os.path.isdir(each) and os.access(each, os.W_OK | os.X_OK)]
     try:
-        return all(shutil.disk_usage(each).free >= LEAST_FREE_BYTES for each in [database.parent, *usable[:1]])
+        return all(shutil.disk_usage(each).free >= LEAST_FREE_BYTES for each in [str(database.parent), *usable[:1]])
     except OSError:
         return False
 

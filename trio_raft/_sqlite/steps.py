@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 STATEMENT_STEPS = 200
 ROW_STEPS = 40
-"""For a row that a method fetches.  So an endless ``fetchall`` ends before the memory does."""
+"""For a row that is fetched, or passed to ``executemany``.  So an endless ``fetchall`` ends before the memory does."""
 CALL_STEPS = 50
 """For a call of a function that we have replaced."""
 DATE_STEPS = 200

@@ -67,7 +67,7 @@ class Switch:
         with _bounded(self.writer.db) as was_cut_short:
             try:
                 with suppress(_Undo):
-                    attrs.evolve(self, is_trial=True).run()
+                    self.writer.persist(attrs.evolve(self, is_trial=True).run)
             except StorageError:
                 if not was_cut_short():
                     raise

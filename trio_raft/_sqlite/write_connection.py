@@ -35,6 +35,9 @@ T = TypeVar("T")
 MOST_STATEMENTS = 1000
 """Whose tables are remembered."""
 
+_SPARE_PAGES = 100
+"""For a table of ours."""
+
 _NO_HIGHEST_ROWID = f"the rowid {HIGHEST_ROWID} is refused, because SQLite would choose random ones after it"
 _FULL = (
     f"the database is full, but not the disk. A table may have reached the rowid {HIGHEST_ROWID}, or the file its "
@@ -131,7 +134,7 @@ class WriteConnection(Connection):
                 self.run("create view _trio_raft_statistics as select 1")
                 self.run("drop view _trio_raft_statistics")
         except sqlite3.Error as error:
-            raise host_error(error, self.path) from error
+            raise self.failure_for(error) from error
 
     def probe(self, call: Callable[[], T], time: float | None) -> T:
         """Call a hook that only reads (``probes.py``).  ``time``: what ``'now'`` means; None for the state's time."""
@@ -181,9 +184,14 @@ class WriteConnection(Connection):
 
     def reload(self) -> None:
         """Outside a transaction: make SQLite read the schema, the statistics and the virtual tables again."""
-        self.run("begin immediate")
-        self.run("create table _trio_raft_reload (unused)")
-        self.run("rollback")
+        [(most_pages,)] = self.run("pragma max_page_count")
+        self.run(f"pragma max_page_count = {most_pages + _SPARE_PAGES}")  # The program's rows may have reached it.
+        try:
+            self.run("begin immediate")
+            self.run("create table _trio_raft_reload (unused)")
+            self.run("rollback")
+        finally:
+            self.run(f"pragma max_page_count = {most_pages}")
         self._is_schema_stale = True
         self.needs_reload = False
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from trio_raft._errors import DESCRIPTOR_ADVICE, Rejected, ReplayDiffers, StorageError
 from trio_raft._sqlite import full_disks, migrations, outdated_indexes
@@ -349,7 +349,7 @@ class Writer:
         try:
             checksum = self.db.checksum()
         except sqlite3.Error as error:
-            raise self._error_of_method(host_error(error, self.db.path)) from error
+            self._fail_after_method(error)
         try:
             self.note_change(index, checksum)
         except ReplayDiffers:
@@ -367,18 +367,24 @@ class Writer:
                 self.db.run("release _trio_raft")
                 self._applied = index
                 return
-            if self.db.is_in_memory:  # Full-text search writes its index now, and not in the commit.
-                self.db.run("savepoint _trio_raft_flush")
-        except sqlite3.IntegrityError:
-            raise
+            if self.db.has_second_format and self.db.current_schema().has_virtual_tables:
+                self.db.run("savepoint _trio_raft_flush")  # Full-text search writes now, and not in the commit.
         except sqlite3.Error as error:
-            raise self._error_of_method(self.db.failure_for(error)) from error
+            self._fail_after_method(error)
         try:
             self._commit(index)  # If a key is violated, the savepoint is still there.
         except sqlite3.IntegrityError:
             raise
         except sqlite3.Error as error:
             raise self._error_of_method(host_error(error, self.db.path)) from error
+
+    def _fail_after_method(self, error: sqlite3.Error) -> NoReturn:
+        """Our statement has finished the method's work, so its error counts like one of the method."""
+        if self.db.in_transaction:
+            self._run("rollback")  # A ``release`` that fails has dropped the savepoint.
+        if self.db.has_second_format and is_callers_mistake(error):
+            raise error
+        raise self._error_of_method(self.db.failure_for(error)) from error
 
     def _undo_after(self, error: BaseException) -> None:
         if isinstance(error, NoTemporaryFile | _SeemsFull | _SeemsDamaged):
