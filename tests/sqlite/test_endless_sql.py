@@ -13,10 +13,10 @@ from tests.sqlite.machines import Sql, together
 NUMBERS = "with recursive numbers (n) as (select 1 union all select n + 1 from numbers)"
 ENDLESS_READ = f"{NUMBERS} select count(*) from numbers"
 ENDLESS_WRITE = f"{NUMBERS} update t set n = (select count(*) from numbers)"
-LONG_READ = f"{NUMBERS} select count(*) from (select n from numbers limit 20000)"
+LONG_READ = f"{NUMBERS} select count(*) from (select n from numbers limit 4000)"
 """It needs more than ``STEPS``."""
 
-STEPS = 100_000
+STEPS = 20_000
 
 ROWS = Sql.rows("select n from t")
 
@@ -90,7 +90,7 @@ class Handled(Budgeted):
 @pytest.mark.parametrize(
     ("cls", "ways", "text"),
     [
-        (Budgeted, [*WAYS, "new statements"], "the command has used up its budget of 100,000 steps"),
+        (Budgeted, [*WAYS, "new statements"], "the command has used up its budget of 20,000 steps"),
         (Handled, WAYS, "interrupted"),
     ],
 )
@@ -130,13 +130,13 @@ def test_an_instance_without_a_node_has_the_budget():
     with pytest.raises(sqlite3.OperationalError, match="raise max_command_steps"):
         machine.spin("stubborn")
     assert machine.rows("select n from t") == []
-    assert machine.db.execute(LONG_READ).fetchall() == [(20000,)]
+    assert machine.db.execute(LONG_READ).fetchall() == [(4000,)]
 
 
 @pytest.mark.parametrize("steps", [None, 100 * STEPS, 2**63 - 1])
 def test_a_class_can_raise_or_remove_the_budget(steps):
     cls = type("Generous", (Budgeted,), {"max_command_steps": steps})
-    assert cls(":memory:").run(LONG_READ) == [(20000,)]
+    assert cls(":memory:").run(LONG_READ) == [(4000,)]
 
 
 @pytest.mark.parametrize("steps", [0, -1, 1e9, True, "many", 2**63])
@@ -150,13 +150,13 @@ def test_the_steps_of_earlier_commands_do_not_count(cls):
     """SQLite goes on counting in a cached statement."""
     machine = cls(":memory:")
     for _ in range(30):
-        assert machine.run(LONG_READ.replace("20000", "2000")) == [(2000,)]
+        assert machine.run(LONG_READ.replace("4000", "400")) == [(400,)]
 
 
 def test_an_entry_of_the_first_format_has_no_budget():
     machine = Budgeted(":memory:")
     machine.db.has_second_format = False
-    assert machine.run(LONG_READ) == [(20000,)]
+    assert machine.run(LONG_READ) == [(4000,)]
 
 
 def test_an_interrupt_in_the_first_format_is_still_a_fault():
@@ -193,7 +193,7 @@ async def test_what_has_no_caller_to_reject_is_not_interrupted(one_node, path, b
 
 async def test_only_a_handler_bounds_a_query(one_node, path):
     async with one_node(Budgeted(path)) as node:
-        assert await node.query(Sql.rows(LONG_READ)) == [(20000,)]
+        assert await node.query(Sql.rows(LONG_READ)) == [(4000,)]
     async with one_node(Handled(path)) as node:
         with pytest.raises(trio_raft.MethodFailed, match="interrupted"):
             await node.query(Sql.rows(ENDLESS_READ))
