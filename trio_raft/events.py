@@ -862,14 +862,43 @@ class DigestFailed(Event, subsystem="node", level=logging.WARNING):
 
 @attrs.frozen
 class MachineStalled(Event, subsystem="node", level=logging.WARNING):
-    """A call of a state machine with ``runs_in_thread`` takes longer than ``replication_stall_timeout``."""
+    """A call of the state machine takes longer than ``replication_stall_timeout``, or a close has given up on it.
+
+    While the call holds the event loop, another thread logs this event, and subscribers get it only afterwards.
+    """
 
     call: str
     """``apply``, another method of the machine, or a query or a read function."""
     seconds: float
+    method: str = ""
+    """The program's function, such as ``Folders.move``; empty if none runs."""
+    place: str = ""
+    """Its file and line, and those of the innermost function that it has called."""
+    index: int | None = None
+    """Of the entry that is being applied, if any."""
+    term: int | None = None
+    reject_command: str = ""
+    """If that entry is a command: the command line that rejects it on this member."""
+    is_abandoned: bool = False
+    """Has a close given up on the call?  Such an event is only logged."""
+
+    @property
+    def cause(self) -> str:
+        """The call, its entry and its place, in words."""
+        entry = "" if self.index is None else f" at entry {self.index} of term {self.term}"
+        method = self.method and f", in {self.method} at {self.place}"
+        return f"{self.call} has not returned for {self.seconds:.0f} s{entry}{method}"
 
     def __str__(self) -> str:
-        return f"the state machine applies nothing, because {self.call} has not returned for {self.seconds:.0f} s"
+        text = f"the state machine applies nothing, because {self.cause}"
+        if self.is_abandoned:
+            text = (
+                f"closing has given up, because {self.cause}. The data directory may stay locked until that call "
+                f"returns or the process ends"
+            )
+        if self.reject_command:
+            text += f". To reject the entry, stop this member and run: {self.reject_command}"
+        return text
 
 
 @attrs.frozen

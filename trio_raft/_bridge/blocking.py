@@ -14,13 +14,15 @@ import threading
 import warnings
 import weakref
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, Generic, TypeVar, TypeVarTuple, cast
 
 import trio
 
 from trio_raft._bridge.thread import Block, Bridge, BridgedCall, bridge_for, refuse_green_threads
 from trio_raft._errors import TimedOutUnsent, is_in_doubt
+from trio_raft._runtime.environment import TrioClock
+from trio_raft._runtime.pulse import LOOK_SECONDS
 from trio_raft._types.ending import Ending, Finish
 
 T = TypeVar("T")
@@ -31,16 +33,39 @@ real_timeout = trio.lowlevel.RunVar[Callable[[float], trio.CancelScope]]("timeou
 """A ``MemoryStore``, whose clock stands still, has its own."""
 
 
-def call(bridge: Bridge, function: Callable[[*Ts], Awaitable[T]], /, *arguments: *Ts) -> T:
-    """Await ``function(*arguments)`` on Trio, and block until it ends.  Ctrl-C cancels it."""
+def call(
+    bridge: Bridge,
+    function: Callable[[*Ts], Awaitable[T]],
+    /,
+    *arguments: *Ts,
+    timeout: float | None = None,
+    patience: float = math.inf,
+    may_write: bool = True,
+) -> T:
+    """Await ``function(*arguments)`` on Trio, and block until it ends.  Ctrl-C cancels it.
+
+    The function must keep its ``timeout`` itself.  This one only stands in while a node's event loop is held, and
+    raises as ``within`` does.  So it does, too, once the loop has been held for ``patience`` seconds.
+    """
     if trio.lowlevel.in_trio_run():
         raise RuntimeError("this call would block Trio's event loop. Use open_client or trio_raft.store instead")
     running = threading.Lock()
     running.acquire()
     made = BridgedCall(function, arguments, lambda _: running.release())
+    pulse = bridge.pulse
+    began = TrioClock.stopwatch()
     try:
         bridge.submit([made])
-        running.acquire()
+        while not running.acquire(timeout=LOOK_SECONDS if pulse.has_limits else -1):
+            if bridge.is_abandoned:
+                raise bridge.give_up(made)
+            waited = TrioClock.stopwatch() - began
+            is_late = isinstance(timeout, int | float) and waited >= timeout
+            limit = pulse.patience.after_timeout if is_late else patience
+            if pulse.is_held_for(limit):
+                made.must_end = True
+                seconds = timeout if is_late and timeout is not None else round(waited, 1)
+                raise timed_out(seconds, pulse.why_held(), may_write=may_write and made.has_begun)
     except BaseException:
         bridge.cancel(made)
         raise
@@ -53,7 +78,21 @@ def call_now(bridge: Bridge, function: Callable[[], T]) -> T:
     async def run() -> T:
         return function()
 
-    return function() if threading.current_thread() is bridge else call(bridge, run)
+    return function() if threading.current_thread() is bridge else call_quick(bridge, run)
+
+
+def call_quick(bridge: Bridge, function: Callable[[*Ts], Awaitable[T]], /, *arguments: *Ts) -> T:
+    """``call`` for what has no timeout, because it takes a moment.  Raises TimeoutError if the node hangs."""
+    return call(bridge, function, *arguments, patience=bridge.pulse.patience.for_quick_call)
+
+
+def leave_block(bridge: Bridge, block: Block[Any], error: BaseException | None) -> None:
+    """``Block.leave``.  Raises TimeoutError if the node hangs, unless the body has an ``error``."""
+    if error is None:
+        call_quick(bridge, block.leave)
+    else:
+        with suppress(TimeoutError):
+            call(bridge, block.leave, error, patience=bridge.pulse.patience.for_close)
 
 
 def start_thread(context: contextvars.Context, function: Callable[[], object], finish: Finish) -> None:
@@ -99,10 +138,14 @@ async def within(
         except trio.Cancelled as cancelled:
             may_write &= is_in_doubt(cancelled)
             raise
+    raise timed_out(seconds, why(), may_write=may_write)
+
+
+def timed_out(seconds: float, why: str, *, may_write: bool) -> TimeoutError:
     if not may_write:
-        raise TimedOutUnsent(seconds, why())
-    reason = f" ({why()})" if why() else ""
-    raise TimeoutError(f"the cluster has not answered within {seconds} s{reason}; a command may still be applied")
+        return TimedOutUnsent(seconds, why)
+    reason = f" ({why})" if why else ""
+    return TimeoutError(f"the cluster has not answered within {seconds} s{reason}; a command may still be applied")
 
 
 class Opened(Generic[ValueT]):
@@ -131,10 +174,11 @@ class Opened(Generic[ValueT]):
             self.bridge.submit([BridgedCall(self._block.leave, (), self._note_left)])
 
     def close(self) -> None:
-        """Close, and wait for the end of the thread."""
+        """Close, and wait for the end of the thread.  If its loop is held for ``close_timeout``, it closes later."""
         if os.getpid() == self._process:
             self.end()
-            self.bridge.join()
+            while self.bridge.is_alive() and not self.bridge.abandon_if_held():
+                self.bridge.join(LOOK_SECONDS)
 
     def _note_left(self, _: BridgedCall) -> None:
         atexit.unregister(self.close)

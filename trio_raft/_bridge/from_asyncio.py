@@ -6,7 +6,7 @@ No cancel is deferred, because a later ``asyncio.timeout`` could take it for its
 CancelledError even if its outcome came first.  That must lose nothing: a block that was entered is left again, and an
 iterator keeps its item on Trio's side until the caller takes it.
 
-House rule: no wait here ends before Trio's side has.
+House rule: no wait here ends before Trio's side has, unless a node's event loop is held (``_runtime/pulse.py``).
 """
 
 import asyncio
@@ -22,10 +22,15 @@ import trio
 
 from trio_raft._bridge.blocking import call_now
 from trio_raft._bridge.thread import Block, BridgedCall, bridge_for
+from trio_raft._runtime.pulse import LOOK_SECONDS, Patience
 from trio_raft._types.ending import Ending, Finish
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
+
+
+class _StillHeld(TimeoutError):
+    """The end of a block has given up on a node that hangs."""
 
 
 class Portal:
@@ -36,11 +41,12 @@ class Portal:
         self._outgoing: list[BridgedCall] = []
         self._finished: list[BridgedCall] = []
         """Filled by Trio's thread."""
+        self._awaited: set[BridgedCall] = set()
         self._for_loop: list[Callable[[], object]] = []
         self._for_trio: list[Callable[[], object]] = []
         """The starts and ends of tasks.  Those of one turn cross together."""
-        self._ended = asyncio.Event()
-        self._bridge = bridge_for(open_one, lambda: self.on_loop(self._ended.set))
+        self._ended: asyncio.Future[None] = self._loop.create_future()
+        self._bridge = bridge_for(open_one, lambda: self.on_loop(self._ended.set_result, None))
 
     async def call(
         self,
@@ -49,30 +55,47 @@ class Portal:
         *arguments: *Ts,
         must_begin: bool = False,
         undo: Callable[[], Awaitable[object]] | None = None,
+        patience: Callable[[Patience], float] | None = None,
     ) -> T:
         """Await ``function(*arguments)`` on Trio.
 
-        ``must_begin``: see ``BridgedCall``.  ``undo`` follows a lost result.
+        ``must_begin``: see ``BridgedCall``.  ``undo`` follows a lost result.  If a node's loop is held for the seconds
+        that ``patience`` chooses, raises ``_StillHeld``, and the call stays queued.
         """
         loop = self._loop
         if asyncio.get_running_loop() is not loop:
             raise RuntimeError("a node or client of trio_raft.aio belongs to the event loop that opened it")
+        if self._bridge.is_abandoned:
+            raise trio.ClosedResourceError("the node is closed")
         call = BridgedCall(function, arguments, self._finish, waiter := loop.create_future(), must_begin)
         if not self._outgoing:
             loop.call_soon(self._hand_over)
         self._outgoing.append(call)
+        self._awaited.add(call)
         try:
-            await waiter
+            await (self._wait_patiently(call, patience) if patience and self._bridge.pulse.has_limits else waiter)
         except asyncio.CancelledError as cancelled:
             cancels = [cancelled]
         else:
             return cast("T", call.outcome())
+        finally:
+            self._awaited.remove(call)
         self._bridge.cancel(call)
         await self._wait_out(call, cancels)
-        if undo is not None and call.error is None:
-            self._bridge.submit([undoing := BridgedCall(undo, (), self._finish, waiter)])
+        if undo is not None and call.waiter is not None:
+            call.waiter = loop.create_future()
+            call.waiter.add_done_callback(lambda _: self._undo(call, undo))
+        elif undo is not None and (undoing := self._undo(call, undo)):
             await self._wait_out(undoing, cancels)
         raise _to_raise(cancels, None if call.was_cancelled else call.error)
+
+    def _undo(self, call: BridgedCall, undo: Callable[[], Awaitable[object]]) -> BridgedCall | None:
+        """Begin to undo a call that has ended, unless it has failed."""
+        if call.error is not None:
+            return None
+        undoing = BridgedCall(undo, (), self._finish, self._loop.create_future())
+        self._bridge.submit([undoing])
+        return undoing
 
     async def checkpoint(self) -> None:
         """Let other tasks run, in place of a call that need not cross."""
@@ -135,8 +158,13 @@ class Portal:
             _call_each(functions)
 
     @asynccontextmanager
-    async def enter(self, open_one: Callable[[], AbstractAsyncContextManager[T]]) -> AsyncIterator[T]:
-        """``async with open_one()`` on Trio.  If that cancels its body, this task is cancelled."""
+    async def enter(
+        self, open_one: Callable[[], AbstractAsyncContextManager[T]], *, only_closes: bool = False
+    ) -> AsyncIterator[T]:
+        """``async with open_one()`` on Trio.  If that cancels its body, this task is cancelled.
+
+        If the node hangs, the end of a block raises TimeoutError, unless it has an error or ``only_closes`` something.
+        """
         body = _Body()
         block = Block(self._bridge, open_one, lambda: self.on_loop(body.interrupt))
         value = await self.call(block.enter, undo=block.withdraw)
@@ -148,7 +176,7 @@ class Portal:
             if cancelled is error:
                 self._bridge.soon(block.cancel)
             try:
-                await self.call(block.leave, None if is_cancel else error, must_begin=True)
+                await self._close_block(block, None if is_cancel else error, hung=error)
             except (Exception, asyncio.CancelledError) as raised:
                 # The caller may catch the context manager's error, as ``run_while_leading`` does.
                 if cancelled is None or raised is error or _repeats_itself(cancelled):
@@ -158,29 +186,65 @@ class Portal:
                 raise cancelled  # noqa: B904  # it has its cause
         else:
             body.end(None)
-            await self.call(block.leave, None, must_begin=True)
+            if only_closes:
+                await self._close_block(block, None, hung=None)
+            else:
+                await self.call(block.leave, None, must_begin=True, patience=lambda each: each.for_quick_call)
+
+    async def _close_block(self, block: Block[Any], error: BaseException | None, *, hung: BaseException | None) -> None:
+        """``Block.leave``.  If the node hangs, raises ``hung``."""
+        try:
+            await self.call(block.leave, error, must_begin=True, patience=lambda each: each.for_close)
+            return
+        except _StillHeld:
+            pass
+        except trio.ClosedResourceError:
+            if not self._bridge.is_abandoned:
+                raise
+        if hung is not None:
+            raise hung
 
     async def aclose(self, error: BaseException | None = None) -> None:
         """End the thread, and the calls that other tasks still make.  ``error``: what the caller is about to raise."""
         self._bridge.stop()
         cancels = [error] if isinstance(error, asyncio.CancelledError) else []
-        while not self._ended.is_set():
+        while not self._ended.done() and not self._bridge.abandon_if_held():
             try:
-                await self._ended.wait()
+                await self._wait_a_while(self._ended)
             except asyncio.CancelledError as cancelled:
                 cancels.append(cancelled)
-        self._bridge.join()
+        if self._ended.done():
+            self._bridge.join()
+        for call in self._awaited:
+            if self._bridge.is_abandoned and call.waiter is not None and not call.waiter.done():
+                call.waiter.set_exception(self._bridge.give_up(call))
         if cancels and (raised := _to_raise(cancels, error)) is not error:
             raise raised
 
     async def _wait_out(self, call: BridgedCall, cancels: list[asyncio.CancelledError]) -> None:
-        """Wait for the end of a call, and collect the cancels that come meanwhile."""
-        while call.waiter is not None:
+        """Wait for the end of a call, and collect the cancels that come meanwhile.  Ends early if the node hangs."""
+        pulse = self._bridge.pulse
+        while call.waiter is not None and not pulse.is_held_for(pulse.patience.after_timeout):
             call.waiter = self._loop.create_future()
             try:
-                await call.waiter
+                await self._wait_a_while(call.waiter)
             except asyncio.CancelledError as another:
                 cancels.append(another)
+
+    async def _wait_patiently(self, call: BridgedCall, patience: Callable[[Patience], float]) -> None:
+        pulse = self._bridge.pulse
+        waiter = call.waiter
+        await self._wait_a_while(waiter)
+        while not waiter.done():
+            if pulse.is_held_for(patience(pulse.patience)):
+                waiter.cancel()
+                raise _StillHeld(f"the block has not ended, because the node hangs ({pulse.why_held()})")
+            await self._wait_a_while(waiter)
+        waiter.result()
+
+    async def _wait_a_while(self, future: "asyncio.Future[None]") -> None:
+        """Until the future is done, or it is time to look at the pulse."""
+        await asyncio.wait([future], timeout=LOOK_SECONDS)
 
     def _hand_over(self) -> None:
         calls, self._outgoing = self._outgoing, []
@@ -223,7 +287,7 @@ async def in_own_thread(
     """``async with open_one()`` in a new thread that runs Trio."""
     portal = Portal(open_one)
     try:
-        async with portal.enter(open_one) as value:
+        async with portal.enter(open_one, only_closes=True) as value:
             yield portal, value
     except BaseException as error:
         await portal.aclose(error)

@@ -2,7 +2,8 @@
 
 A ``BridgedCall`` is one ``await``.  A ``Block`` is one ``async with``, whose body runs in the other thread.
 
-House rule: only this thread touches Trio's objects.  Every call that was submitted is finished exactly once.
+House rule: only this thread touches Trio's objects.  Every call that was submitted is finished exactly once, unless
+a state machine holds the loop for ever.  So a thread that waits for a node also watches the ``pulse``.
 """
 
 import select
@@ -15,6 +16,9 @@ from typing import Any, Generic, TypeVar, cast
 import attrs
 import trio
 
+from trio_raft._errors import OutcomeUnknown
+from trio_raft._runtime.pulse import Pulse, current_pulse
+
 T = TypeVar("T")
 
 IDLE_WORKERS = 1024
@@ -22,6 +26,10 @@ IDLE_WORKERS = 1024
 
 LAST_SECONDS = 1.0
 """At the end, calls get so long to end by themselves: only their own error says whether a command may be applied."""
+
+
+class ClosedInDoubt(OutcomeUnknown, trio.ClosedResourceError):
+    """A close has given up on the node during this call.  Whether it has written anything is not known."""
 
 
 @attrs.define(eq=False)
@@ -37,6 +45,8 @@ class BridgedCall:
     must_begin: bool = False
     """Run it even if it is cancelled before its first step, as ``Block.leave`` needs."""
     must_end: bool = False
+    has_begun: bool = False
+    """If this is False after ``must_end`` was set, only a call with ``must_begin`` will run."""
     was_cancelled: bool = False
     """Has it ended by its cancellation?  Then the function's docstring says what is left behind."""
     result: Any = None
@@ -73,6 +83,9 @@ class Bridge(threading.Thread):
         self.is_replaced = False
         """Was it for a test that has ended?  Then what is opened on demand opens again."""
         self.blocks: set[Block[Any]] = set()
+        self.is_abandoned = False
+        """Has a close given up, because the loop was held?"""
+        self.pulse = cast("Pulse", None)
         self.nursery = cast("trio.Nursery", None)
         try:
             self.start()
@@ -108,6 +121,22 @@ class Bridge(threading.Thread):
         self._is_stopped = True
         self.soon(self._cancel_all)
 
+    def abandon_if_held(self) -> bool:
+        """For a thread that closes, and asks again and again.  True if it must not wait any longer."""
+        pulse = self.pulse
+        if not self.is_abandoned and pulse.is_held_for(pulse.patience.for_close):
+            self.is_abandoned = True
+            pulse.note_abandoned()
+        return self.is_abandoned
+
+    def give_up(self, call: BridgedCall) -> Exception:
+        """Cancel a call of an abandoned node, and return its error."""
+        self.cancel(call)
+        why = self.pulse.why_held()
+        if call.has_begun:
+            return ClosedInDoubt(f"the node was closed ({why})")
+        return trio.ClosedResourceError(f"the node is closed ({why})")
+
     def soon(self, function: Callable[..., object], *arguments: object) -> bool:
         """Call a function in this thread.  False if it does not run."""
         with suppress(trio.RunFinishedError):
@@ -142,6 +171,7 @@ class Bridge(threading.Thread):
 
     async def _serve(self) -> None:
         async with trio.open_nursery() as self.nursery:
+            self.pulse = current_pulse()
             self._token = trio.lowlevel.current_trio_token()
             self._is_ready.set()
             # ``stop`` sets it, and then looks for the token.
@@ -184,7 +214,10 @@ class Bridge(threading.Thread):
 
         try:
             with trio.CancelScope() as scope:
-                while call is not None and (call.must_begin or not call.must_end):
+                while call is not None:
+                    call.has_begun = True
+                    if call.must_end and not call.must_begin:
+                        break
                     call.scope = scope
                     if call.must_end:
                         scope.cancel()

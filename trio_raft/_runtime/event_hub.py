@@ -79,12 +79,24 @@ class EventHub:
         """When each last happened, published or not."""
         self._closed = False
 
-    def publish(self, event: Event) -> None:
+    def publish(self, event: Event, *, is_logged: bool = False) -> None:
         """Log the event and give it to every reader.  If a log handler blocks, that is reported, too."""
         started = self._stopwatch()
         self._recent.append((started, event))
         self._last.pop(type(event), None)
         self._last[type(event)] = started, event
+        if not is_logged:
+            self.log(event)
+        blocked = self._stopwatch() - started
+        for receiver in self._receivers:
+            receiver._put(event)  # noqa: SLF001  # the two classes are one mechanism
+        if blocked > self._blocked_threshold:
+            # Only to the readers, because logging it would use the same slow handler.
+            for receiver in self._receivers:
+                receiver._put(LoopBlocked(f"a log handler of {event.logger}", blocked))  # noqa: SLF001
+
+    def log(self, event: Event) -> None:
+        """Only log the event.  Any thread may call this."""
         try:
             line = one_line(f"{self._node_id}: {event}", longest=LONGEST_LINE)
             logging.getLogger(event.logger).log(
@@ -94,13 +106,6 @@ class EventHub:
             # An exception here would interrupt a change of the node's state.  logging itself reports errors like this.
             if logging.raiseExceptions:
                 traceback.print_exc()
-        blocked = self._stopwatch() - started
-        for receiver in self._receivers:
-            receiver._put(event)  # noqa: SLF001  # the two classes are one mechanism
-        if blocked > self._blocked_threshold:
-            # Only to the readers, because logging it would use the same slow handler.
-            for receiver in self._receivers:
-                receiver._put(LoopBlocked(f"a log handler of {event.logger}", blocked))  # noqa: SLF001
 
     def publish_problem(self, event: Event, *, host: str, kind: str = "", is_stranger: bool = False) -> None:
         """Publish a problem that a peer causes, unless there were ``PROBLEMS_A_MINUTE`` like it already.

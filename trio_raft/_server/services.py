@@ -75,7 +75,9 @@ class Services:
     _serve_status: Callable[[Channel], Awaitable[None]] = attrs.field(default=Channel.drop, alias="serve_status")
     _machine_writes_notes: bool = attrs.field(default=False, alias="machine_writes_notes")
     """Does the machine's thread use the log store?  Then even a forced end gives it a moment to note a result."""
-    _end_machine: Callable[[], Awaitable[None]] | None = attrs.field(default=None, alias="end_machine")
+    is_machine_busy: bool = attrs.field(default=False, init=False)
+    """Has the close given up on the machine's thread?"""
+    _end_machine: Callable[[bool], Awaitable[None]] | None = attrs.field(default=None, alias="end_machine")
     """Closes a machine that has its own storage, while the directory is still locked.  Never raises."""
     keep_state: Callable[[float], Awaitable[None]] | None = None
     """Runs after the work, unless that has failed.  It gets the time by which it must end."""
@@ -150,7 +152,7 @@ class Services:
             if self.note_end is not None:
                 await self.note_end()
             if self._end_machine is not None:
-                await self._end_machine()
+                await self._end_machine(self.is_machine_busy)
             self._close_stores(failures)
             if failures:
                 crash = combined_error(failures)
@@ -264,7 +266,9 @@ class Services:
         usual = Worker.PREPARE, Worker.READ, Worker.SNAPSHOT, Worker.TRANSFER, Worker.MACHINE
         with self._server.environment.clock.move_on_at(until):
             for worker in (*usual, *self._server.host.workers):
+                self.is_machine_busy = worker is Worker.MACHINE
                 await self._server.environment.run_blocking(worker, no_work)
+                self.is_machine_busy = False
 
     async def _run_roles(self) -> None:
         """Run the current role until a transition cancels its scope, and then the next one."""

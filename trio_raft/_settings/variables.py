@@ -15,6 +15,9 @@ PREFIX = "TRIO_RAFT_"
 DEFAULT_ADDRESS = "127.0.0.1:7101"
 DEFAULT_CLUSTER = "store"
 
+TRACE_VARIABLE = "TRIO_RAFT_TRACE_COMMANDS"
+"""If it is 1, a node notes each command before it applies it.  That is slow, but names one that holds the GIL."""
+
 _BOOLEANS = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
 
 

@@ -120,7 +120,10 @@ class LeadershipScope:
         """Raise LeadershipLost if another server may lead by now.  Call it after anything that blocked your loop."""
         if self._inner.is_over:
             raise self._inner.lost()
-        self._portal.call_now(self._inner.check)
+        try:
+            self._portal.call_now(self._inner.check)
+        except TimeoutError as error:  # A node that hangs sends no heartbeats.
+            raise self._inner.lost() from error
 
     async def wait_end_of_leadership(self) -> None:
         """Wait until this server no longer leads the term of this scope."""
@@ -214,7 +217,7 @@ class Node(Generic[MachineT_co]):
             yield EventReceiver(self._portal, receiver)
         finally:
             with suppress(trio.ClosedResourceError):
-                self._portal.call_now(stack.close)
+                self._portal.soon(stack.close)
 
     # ------------------------------------------------------------------------------------ writes
 
@@ -250,7 +253,8 @@ class Node(Generic[MachineT_co]):
         self: "Node[StateMachine[CommandT, ResultT]]", *, lifetime: int = SESSION_LIFETIME, urgent: bool = False
     ) -> AsyncIterator[Session[CommandT, ResultT]]:
         """A session, whose commands are applied exactly once.  ``lifetime`` is in seconds."""
-        async with self._portal.enter(lambda: self._inner.session(lifetime=lifetime, urgent=urgent)) as session:
+        open_one = partial(self._inner.session, lifetime=lifetime, urgent=urgent)
+        async with self._portal.enter(open_one, only_closes=True) as session:
             yield Session(self._portal, session, self._take)
 
     # ------------------------------------------------------------------------------------ reads

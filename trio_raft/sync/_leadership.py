@@ -14,7 +14,7 @@ from typing import Any
 import trio
 
 import trio_raft
-from trio_raft._bridge.blocking import call
+from trio_raft._bridge.blocking import leave_block
 from trio_raft._bridge.thread import Block
 from trio_raft._errors import LeadershipLost
 from trio_raft.store._client.values import Duration, as_seconds
@@ -41,8 +41,11 @@ class LeadershipScope:
 
     def check(self) -> None:
         """Raise LeadershipLost if another server may lead by now.  Call it before each step of the job."""
-        with self._lost_if_closed():
-            self._caller.now(self._inner.check)
+        try:
+            with self._lost_if_closed():
+                self._caller.now(self._inner.check)
+        except TimeoutError as error:  # A node that hangs sends no heartbeats.
+            raise self._inner.lost() from error
 
     def sleep(self, seconds: Duration) -> None:
         """Use this in place of ``time.sleep``: it raises LeadershipLost as soon as the leadership is over."""
@@ -71,7 +74,7 @@ def hold_leadership(caller: Caller, node: "trio_raft.Node[Any]", timeout: Durati
 
     def leave(error: BaseException | None) -> None:
         if not caller.is_forked:
-            call(caller.bridge, block.leave, error)
+            leave_block(caller.bridge, block, error)
 
     try:
         inner = caller.wait(timeout, block.enter, is_ready=lambda: node.role == "leader")

@@ -165,7 +165,7 @@ class Node(Generic[MachineT_co]):
 
         After Ctrl-C, and after a timeout that is not also a NoLeader, the command may still be applied.
         """
-        return self._caller.ask(timeout, partial(_propose, self._inner, self._take(command)))
+        return self._caller.write(timeout, partial(_propose, self._inner, self._take(command)))
 
     @overload
     def submit(
@@ -177,8 +177,12 @@ class Node(Generic[MachineT_co]):
     ) -> Ticket[ResultT]: ...
 
     def submit(self, command: Any, *, timeout: Duration | None = None) -> Ticket[Any]:
-        """Append a command to the leader's log, and return a ticket.  After a timeout, it is not in the log."""
-        return Ticket(self._caller, self._caller.ask(timeout, partial(self._inner.submit, self._take(command))))
+        """Append a command to the leader's log, and return a ticket.
+
+        After a timeout, it is not in the log.  Only if the state machine hangs, that may be unknown: then the
+        TimeoutError is not also a NoLeader.
+        """
+        return Ticket(self._caller, self._caller.write(timeout, partial(self._inner.submit, self._take(command))))
 
     @overload
     def submit_nowait(self: "Node[StateMachine[Command[Any], object]]", command: Command[ValueT]) -> Ticket[ValueT]: ...
@@ -307,7 +311,7 @@ class Node(Generic[MachineT_co]):
         self._change(timeout, partial(self._inner.change_members, dict(voters), expected_index=expected_index))
 
     def _change(self, timeout: Duration | None, function: Callable[[], Awaitable[T]]) -> T:
-        return self._caller.ask(timeout, partial(in_doubt, function))
+        return self._caller.write(timeout, partial(in_doubt, function))
 
     # ------------------------------------------------------------------------------------ leadership
 
@@ -377,6 +381,9 @@ class Node(Generic[MachineT_co]):
         """Close the node, and end its thread.  Calls of other threads end.  Closing twice does no harm.
 
         Raises the error with which the node has failed.  In a forked child, this does nothing.
+
+        If the state machine hangs, this logs that, and returns after ``close_timeout``.  Then the data directory may
+        stay locked until the machine's call returns or the process ends.
         """
         if self._caller.is_forked:
             return

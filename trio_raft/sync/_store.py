@@ -14,7 +14,7 @@ import trio
 
 import trio_raft
 from trio_raft import store as on_trio
-from trio_raft._bridge.blocking import OpenOnDemand, call, start_thread, within
+from trio_raft._bridge.blocking import Opened, OpenOnDemand, call, leave_block, start_thread, within
 from trio_raft._bridge.thread import Block
 from trio_raft._calls.arguments import copy_of
 from trio_raft._client.client import Addresses, Client
@@ -88,7 +88,7 @@ class Store(Generic[OwnT_co]):
         self, key: str, *, value_type: TypeForm[ValueT] = ANY, timeout: Duration | None = None
     ) -> Item[ValueT] | None:
         """Return the key's item, or None."""
-        return self._lone_call(timeout, lambda store: lambda: store.get(key, value_type=value_type))
+        return self._lone_call(timeout, lambda store: lambda: store.get(key, value_type=value_type), may_write=False)
 
     def put(
         self,
@@ -156,7 +156,7 @@ class Store(Generic[OwnT_co]):
         timeout: Duration | None = None,
     ) -> Page[Item[ValueT]]:
         """Return a page of the items whose keys begin with the prefix."""
-        return self._call(timeout, lambda store: store.list(prefix, start=start, limit=limit, value_type=value_type))
+        return self._read(timeout, lambda store: store.list(prefix, start=start, limit=limit, value_type=value_type))
 
     def watch(
         self,
@@ -201,13 +201,13 @@ class Store(Generic[OwnT_co]):
 
     def holders(self, name: str, *, timeout: Duration | None = None) -> tuple[Holder, ...]:
         """Return who has the lock now."""
-        return self._call(timeout, lambda store: store.holders(name))
+        return self._read(timeout, lambda store: store.holders(name))
 
     def list_locks(
         self, prefix: str = "", *, start: str | None = None, limit: int = 1000, timeout: Duration | None = None
     ) -> Page[LockInfo]:
         """Return a page of the locks that are held."""
-        return self._call(timeout, lambda store: store.list_locks(prefix, start=start, limit=limit))
+        return self._read(timeout, lambda store: store.list_locks(prefix, start=start, limit=limit))
 
     def end_lock(self, name: str, token: str, *, timeout: Duration | None = None) -> None:
         """Take a lock from the holder with this token."""
@@ -248,23 +248,23 @@ class Store(Generic[OwnT_co]):
 
     def queue_length(self, queue: str, *, timeout: Duration | None = None) -> int:
         """Return how many jobs wait in a queue."""
-        return self._call(timeout, lambda store: store.queue_length(queue))
+        return self._read(timeout, lambda store: store.queue_length(queue))
 
     def list_queues(
         self, prefix: str = "", *, start: str | None = None, limit: int = 1000, timeout: Duration | None = None
     ) -> Page[QueueInfo]:
         """Return a page of the queues that have jobs."""
-        return self._call(timeout, lambda store: store.list_queues(prefix, start=start, limit=limit))
+        return self._read(timeout, lambda store: store.list_queues(prefix, start=start, limit=limit))
 
     def list_jobs(
         self, queue: str, *, start: str | None = None, limit: int = 1000, timeout: Duration | None = None
     ) -> Page[JobInfo]:
         """Return a page of a queue's jobs."""
-        return self._call(timeout, lambda store: store.list_jobs(queue, start=start, limit=limit))
+        return self._read(timeout, lambda store: store.list_jobs(queue, start=start, limit=limit))
 
     def get_job(self, job_id: str, *, timeout: Duration | None = None) -> JobStatus | None:
         """Return the state of a job, or None if it is finished or deleted."""
-        return self._call(timeout, lambda store: store.get_job(job_id))
+        return self._read(timeout, lambda store: store.get_job(job_id))
 
     def requeue_job(self, job_id: str, *, timeout: Duration | None = None) -> None:
         """Make a job due now, and reset its attempts."""
@@ -381,11 +381,11 @@ class Store(Generic[OwnT_co]):
 
     def query(self: "Store[Any]", question: Any, *, timeout: Duration | None = None) -> Any:
         """Return the answer of your own machine's ``query``."""
-        return self._lone_call(timeout, lambda store: store._own.inquiry(question))  # noqa: SLF001
+        return self._lone_call(timeout, lambda store: store._own.inquiry(question), may_write=False)  # noqa: SLF001
 
     def usage(self, *, timeout: Duration | None = None) -> Usage:
         """Return the store's counts and its size."""
-        return self._call(timeout, lambda store: store.usage())
+        return self._read(timeout, lambda store: store.usage())
 
     def set_quota(self, size: int, *, timeout: Duration | None = None) -> None:
         """Set the quota for keys and jobs, in bytes."""
@@ -393,7 +393,7 @@ class Store(Generic[OwnT_co]):
 
     def usage_by_namespace(self, *, limit: int = 100, timeout: Duration | None = None) -> Sequence[NamespaceUsage]:
         """Return the largest users of each limit."""
-        return self._call(timeout, lambda store: store.usage_by_namespace(limit=limit))
+        return self._read(timeout, lambda store: store.usage_by_namespace(limit=limit))
 
     def block_namespace(self, namespace: str, *, end_leases: bool = False, timeout: Duration | None = None) -> int:
         """Refuse the clients that are limited to this namespace.  Returns the number of leases that were ended."""
@@ -405,27 +405,27 @@ class Store(Generic[OwnT_co]):
 
     def blocked_namespaces(self, *, timeout: Duration | None = None) -> Sequence[str]:
         """Return the blocked namespaces, in order."""
-        return self._call(timeout, lambda store: store.blocked_namespaces())
+        return self._read(timeout, lambda store: store.blocked_namespaces())
 
-    def _lone_call(self, timeout: Duration | None, prepare: Prepare[T]) -> T:
+    def _lone_call(self, timeout: Duration | None, prepare: Prepare[T], *, may_write: bool = True) -> T:
         """For a call that is one command or one query.  A client may make it in this thread."""
         opened = self._store.get()
         direct = self._direct
         if direct is None or direct.opened is not opened:
             source = opened.value._source  # noqa: SLF001
             if type(source) is not Client:  # A member, or the stand-in of a ``MemoryStore``.
-                rest = prepare(opened.value)
-                return call(opened.bridge, within, seconds_of(timeout), lambda: opened.value.why_not_connected, rest)
+                return _call_within(opened, timeout, prepare(opened.value), may_write=may_write)
             direct = DirectStore(opened, source)
             self._direct = direct
         return direct.call(seconds_of(timeout), prepare)
 
     def _call(self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:
         opened = self._store.get()
-        store = opened.value
-        return call(
-            opened.bridge, within, seconds_of(timeout), lambda: store.why_not_connected, lambda: function(store)
-        )
+        return _call_within(opened, timeout, partial(function, opened.value), may_write=True)
+
+    def _read(self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:
+        opened = self._store.get()
+        return _call_within(opened, timeout, partial(function, opened.value), may_write=False)
 
     def _blocks(
         self,
@@ -452,10 +452,10 @@ class Store(Generic[OwnT_co]):
 
         def leave(error: BaseException | None) -> None:
             if os.getpid() == process:  # After a fork, the lease and the thread stay with the parent.
-                call(bridge, block.leave, error)
+                leave_block(bridge, block, error)
 
         try:
-            value = call(bridge, _wait, timeout, store, partial(_try, block.enter) if only_tries else block.enter)
+            value = _call_wait(opened, timeout, partial(_try, block.enter) if only_tries else block.enter)
             try:
                 yield received(value)
             except BaseException as error:
@@ -491,7 +491,7 @@ class Watch(Generic[ValueT]):
             raise RuntimeError("this watch is from before a fork. Make a new one with after=watch.revision")
         timeout = self._timeout
         while not self._batches:
-            call(self._opened.bridge, _wait, timeout, self._opened.value, partial(self._fill, wait=timeout != 0))
+            _call_wait(self._opened, timeout, partial(self._fill, wait=timeout != 0))
             if timeout == 0 and not self._batches:
                 raise nothing_came(0)
         return self._pop()
@@ -502,6 +502,19 @@ def _in_threads(function: Callable[[Any], object]) -> Any:
         raise TypeError("trio_raft.sync runs the function in a thread, so it must not be async. Use trio_raft.aio")
     start = partial(start_thread, contextvars.copy_context())
     return UserFunction(function, start, threading.get_ident(), threading.current_thread)
+
+
+def _call_within(
+    opened: Opened[on_trio.Store], timeout: Duration | None, function: Callable[[], Awaitable[T]], *, may_write: bool
+) -> T:
+    seconds = seconds_of(timeout)
+    timed = partial(within, seconds, lambda: opened.value.why_not_connected, function)
+    return call(opened.bridge, timed, timeout=seconds, may_write=may_write)
+
+
+def _call_wait(opened: Opened[on_trio.Store], seconds: float | None, function: Callable[[], Awaitable[T]]) -> T:
+    longest = ANSWER_SECONDS if seconds == 0 else seconds
+    return call(opened.bridge, _wait, seconds, opened.value, function, timeout=longest, may_write=False)
 
 
 async def _wait(seconds: float | None, store: on_trio.Store, function: Callable[[], Awaitable[T]]) -> T:

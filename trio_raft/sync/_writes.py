@@ -9,10 +9,11 @@ from typing import Any, Generic, Self, TypeVar, overload
 import trio
 
 import trio_raft
-from trio_raft._bridge.blocking import call
+from trio_raft._bridge.blocking import call, timed_out
 from trio_raft._bridge.thread import Block
 from trio_raft._calls.command_key import CommandKey
 from trio_raft._calls.session import SESSION_LIFETIME
+from trio_raft._errors import TimedOutUnsent
 from trio_raft._values.method_calls import Command
 from trio_raft.store._client.values import Duration
 from trio_raft.sync._caller import Caller, in_doubt
@@ -45,10 +46,16 @@ class Ticket(Generic[ResultT]):
         if not self._inner.settled:
             # The end of the node settles every ticket, and only the ticket says what became of the command.
             with suppress(trio.ClosedResourceError):
-                return self._caller.ask(timeout, partial(in_doubt, self._inner.wait))
+                return self._wait(timeout)
         if not self._inner.settled:
             raise trio_raft.OutcomeUnknown("the node ended") from self._caller.failure
         return self._inner.outcome()
+
+    def _wait(self, timeout: Duration | None) -> ResultT:
+        try:
+            return self._caller.write(timeout, partial(in_doubt, self._inner.wait))
+        except TimedOutUnsent as error:  # The node hangs, so this wait has not begun.  But the command was sent.
+            raise timed_out(error.waited, error.why, may_write=True) from None
 
 
 class Session(Generic[CommandT, ResultT]):
@@ -69,7 +76,7 @@ class Session(Generic[CommandT, ResultT]):
         self._is_closed = False
         self._block = Block(caller.bridge, open_one, interrupt=bool)
         weakref.finalize(self, _end_forgotten, caller, self._block).atexit = False
-        self._inner = caller.ask(None, self._block.enter)
+        self._inner = caller.quick(self._block.enter)
 
     def __enter__(self) -> Self:
         return self
@@ -107,13 +114,16 @@ class Session(Generic[CommandT, ResultT]):
         if not self._caller.is_forked:
             self._caller.refuse_own_thread()
             self._is_closed = True
-            with suppress(trio.ClosedResourceError):
-                call(self._caller.bridge, self._block.leave)
+            bridge = self._caller.bridge
+            try:
+                call(bridge, self._block.leave, patience=bridge.pulse.patience.for_close)
+            except (trio.ClosedResourceError, TimeoutError):
+                bridge.soon(self._block.cancel)
 
     def _ask(self, timeout: Duration | None, function: Callable[[], Awaitable[T]]) -> T:
         if self._is_closed:
             raise trio.ClosedResourceError("the session is closed")
-        return self._caller.ask(timeout, function)
+        return self._caller.write(timeout, function)
 
 
 def _end_forgotten(caller: Caller, block: Block[Any]) -> None:

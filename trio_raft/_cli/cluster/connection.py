@@ -17,7 +17,9 @@ from trio_raft._control.address import Address, is_trusted, read_address, user_o
 from trio_raft._errors import ConfigurationError
 from trio_raft._recovery.directories import names_of_node
 from trio_raft._runtime.platform import require_posix
+from trio_raft._settings.variables import TRACE_VARIABLE
 from trio_raft._storage.files import OsFiles
+from trio_raft._storage.stall_note import read_stall_note
 
 Plain = dict[str, Any]
 
@@ -116,6 +118,8 @@ def _lines(connection: socket.socket, directory: Path) -> Iterator[Plain]:
 
 
 def _no_node(directory: Path, advice: str) -> Failure:
+    if note := read_stall_note(directory):
+        advice += f". The last one that ran there had a call that did not return [machine_stalled]. {note}"
     return Failure("NoNode", f"no node runs in {directory}, or it is still starting. {advice}")
 
 
@@ -124,5 +128,11 @@ def _not_permitted(directory: Path) -> Failure:
 
 
 def _hangs(directory: Path, how: str) -> Failure:
-    advice = "Its process is paused or overloaded, or its event loop is blocked; run the command on another member"
+    advice = (
+        "Its process is paused or overloaded, or its event loop is blocked; run the command on another member. If its "
+        "state machine hangs, this command names the call after replication_stall_timeout (10 s by default). If it "
+        f"does not, the call may hold the GIL: restart the member with {TRACE_VARIABLE}=1, and ask again"
+    )
+    if note := read_stall_note(directory):
+        advice = f"Its state machine hangs [machine_stalled]. {note}"
     return Failure("NodeHangs", f"the node in {directory} {how}. {advice}")

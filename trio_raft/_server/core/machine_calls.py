@@ -1,9 +1,10 @@
 """The calls of the state machine that run in a thread, and whether one of them hangs.
 
 Nothing can end such a call, and all others wait behind it.  So this server can only say which one it is.
+On a real node, ``machine/watchdog.py`` does that.  In a simulation, the clock alone tells.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import attrs
@@ -12,6 +13,8 @@ from trio_raft._runtime.environment import Clock, sleep_until_due
 from trio_raft._runtime.event_hub import EventHub
 from trio_raft._settings.config import Timeouts
 from trio_raft.events import MachineResumed, MachineStalled
+
+READ = "a query or a read function"
 
 
 @attrs.frozen(eq=False)
@@ -30,6 +33,7 @@ class MachineCalls:
         """The oldest comes first."""
         self.running_read: MachineCall | None = None
         """Set by the thread, because a read goes on when its caller has given up."""
+        self.stall_of_watchdog: Callable[[], MachineStalled | None] | None = None
 
     @contextmanager
     def waiting_for(self, name: str) -> Iterator[MachineCall]:
@@ -43,27 +47,30 @@ class MachineCalls:
 
     def stall(self) -> MachineStalled | None:
         """The call that has taken ``replication_stall_timeout``, if there is one."""
-        call, now = self._oldest(), self._clock.now()
+        if self.stall_of_watchdog is not None:
+            return self.stall_of_watchdog()
+        call, now = self.oldest(), self._clock.now()
         if call is None or now < call.began + self._timeouts.replication_stall_timeout:
             return None
         return MachineStalled(call.name, now - call.began)
 
     async def watch(self, events: EventHub) -> None:
-        """Publish each stall and its end, until cancelled."""
+        """Publish each stall and its end, until cancelled.  Returns at once if a watchdog does that."""
         clock, interval = self._clock, self._timeouts.heartbeat_interval
-        while True:
+        while self.stall_of_watchdog is None:
             await sleep_until_due(clock, self._stall_due, interval=interval)
-            call, stall = self._oldest(), self.stall()
+            call, stall = self.oldest(), self.stall()
             if call is not None and stall is not None:
                 events.publish(stall)
-                while self._oldest() is call:
+                while self.oldest() is call:
                     await clock.sleep(interval)
                 events.publish(MachineResumed(call.name, clock.now() - call.began))
 
-    def _oldest(self) -> MachineCall | None:
+    def oldest(self) -> MachineCall | None:
+        """Any thread may ask."""
         return self.running_read or next(iter(self._awaited), None)
 
     def _stall_due(self) -> float:
-        call = self._oldest()
+        call = self.oldest()
         began = self._clock.now() if call is None else call.began
         return began + self._timeouts.replication_stall_timeout

@@ -13,7 +13,7 @@ from typing import TypeVar, TypeVarTuple
 import trio
 
 from trio_raft._runtime.environment import RunBlocking, Worker
-from trio_raft._server.core.machine_calls import MachineCall, MachineCalls
+from trio_raft._server.core.machine_calls import READ, MachineCall, MachineCalls
 from trio_raft._server.core.tenancy import Tenancy
 
 T = TypeVar("T")
@@ -52,13 +52,14 @@ class MachineThread:
         try:
             with scope:
                 async with self.turn:
-                    with self._calls.waiting_for("a query or a read function") as call:
-                        return await self._run_blocking(Worker.MACHINE, self._read, call, function, *args)
+                    with self._calls.waiting_for(READ) as call:
+                        return await self._run_blocking(Worker.MACHINE, self.read_here, call, function, *args)
         finally:
             del self._callers[scope]
         raise trio.ClosedResourceError("the node was closed before the state machine answered")
 
-    def _read(self, call: MachineCall, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+    def read_here(self, call: MachineCall, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
+        """The part of ``call`` that runs in the thread."""
         self._calls.running_read = call
         try:
             return function(*args)

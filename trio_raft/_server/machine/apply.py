@@ -58,6 +58,7 @@ from trio_raft._server.machine.machine_notes import MachineNotes
 from trio_raft._server.machine.replay import ReplayCheck
 from trio_raft._server.machine.restoring import ClosingSnapshot, restore_machine
 from trio_raft._server.machine.switches import Switches
+from trio_raft._server.machine.watchdog import Watchdog
 from trio_raft._types.entry import (
     LogIndex,
     LogPosition,
@@ -116,6 +117,7 @@ class Applier(Generic[CommandT, ResultT]):
         tenancy: Tenancy | None = None,
         replay: ReplayCheck | None = None,
         closing: ClosingSnapshot | None = None,
+        watchdog: Watchdog | None = None,
     ) -> None:
         """``notes`` are present if the machine has its own storage, and ``replay`` if it guards its state."""
         machine: StateMachine[CommandT, ResultT] = host.machine
@@ -138,6 +140,9 @@ class Applier(Generic[CommandT, ResultT]):
         self._replay = replay
         self._closing = closing
         """Until it is restored."""
+        self._watchdog = watchdog
+        if watchdog is not None:
+            watchdog.defers_ctrl_c.append(self._apply_batch)
         self._choose_way(is_rejecting=False)
         self._checks_at = LogIndex(0) if replay is None else replay.digest_index
         """A batch ends at this entry, and ``last_applied`` reaches it only after the replay's check.  Or 0."""
@@ -172,6 +177,8 @@ class Applier(Generic[CommandT, ResultT]):
         self._is_rejecting = is_rejecting
         self._decode = None if is_rejecting or self._codec.is_identity else self._codec.decode_entry
         self._apply_new = self._way_to_apply()
+        if self._watchdog is not None:
+            self._apply_new = self._watchdog.traced(self._apply_new)
         self._apply = self._apply_new if self._notes is None else self._apply_unless_stored
 
     def _way_to_apply(self) -> Callable[[Committed[Any]], Any]:

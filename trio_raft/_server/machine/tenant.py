@@ -57,9 +57,10 @@ class Tenant:
             return self._machine.applied_index()
         return index
 
-    async def end(self) -> None:
+    async def end(self, is_busy: bool = False) -> None:
         """Call ``node_closed``, also if cancelled.  Waits for the machine's thread for ``close_timeout`` at most.
 
+        ``is_busy``: the close has spent that time on the thread already, so this waits only a moment.
         Idempotent.  Never raises: see ``failure``.
         """
         if self.tenancy.is_over:
@@ -68,7 +69,8 @@ class Tenant:
             if not self._machine.runs_in_thread:
                 self.tenancy.close_machine()
             elif hooks_of(self._machine).node_closed:
-                with self._environment.clock.move_on_after(self._close_timeout) as scope:
+                seconds = self._close_timeout / 8 if is_busy else self._close_timeout
+                with self._environment.clock.move_on_after(seconds) as scope:
                     scope.shield = True
                     await self._in_thread(self.tenancy.close_machine)
         except Exception as error:

@@ -193,6 +193,7 @@ def _of_member(row: MemberStatus, answers: Answers, heartbeat_timeout: float) ->
         remedy = "Start the member"
         if not row.is_down:
             remedy += ", or check its machine, the network, and whether a call such as apply blocks its event loop"
+            remedy += " (trio-raft status on that member names the call)"
         if answers.leader is not None:
             remedy += ", or replace it: trio-raft member replace"
         yield Problem("unreachable", row.id, failure.reason, remedy_for_refusal(answers, row.id) or remedy)

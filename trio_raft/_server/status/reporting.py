@@ -308,12 +308,18 @@ class Reporter:
 
     def _stalled_machine(self) -> Iterator[Problem]:
         if stall := self.server.machine_calls.stall():
-            text = f"{stall}; the last applied entry is {self.server.state.last_applied}"
+            applied = self.server.state.last_applied
+            text = f"the state machine applies nothing, because {stall.cause}; the last applied entry is {applied}"
             remedy = (
                 "Wait if the call is only slow. Otherwise find what it waits for, for example with py-spy dump, and "
                 "release that or restart the member. If all members hang at one entry, correct the code first: a "
                 "restart applies that entry again"
             )
+            if stall.reject_command:
+                remedy = (
+                    "Wait if the call is only slow. If it never ends, a restart applies that entry again. So unless "
+                    f"another member has applied it, stop this member and run: {stall.reject_command}"
+                )
             yield self._own("machine_stalled", text, remedy)
 
     def _slow_links(self) -> Iterator[Problem]:

@@ -1,0 +1,264 @@
+"""A call of the state machine does not return, on a real node for plain Python or asyncio."""
+
+import asyncio
+import inspect
+import threading
+import time
+from contextlib import contextmanager
+
+import pytest
+import trio
+
+import trio_raft
+from tests.aio.support import PATIENCE, on_asyncio
+from tests.sync.support import in_thread
+from trio_raft import MachineResumed, MachineStalled, aio, sync
+
+pytestmark = pytest.mark.slow
+
+TIMEOUTS = trio_raft.Timeouts(
+    disk_stall_timeout=0.5, request_timeout=0.5, replication_stall_timeout=0.5, close_timeout=0.5
+)
+
+BEGUN = threading.Event()
+RELEASED = threading.Event()
+
+
+def hang():
+    BEGUN.set()
+    RELEASED.wait()
+
+
+def line_of(function, text):
+    lines, first = inspect.getsourcelines(function)
+    return f"{__file__}:{first + next(number for number, line in enumerate(lines) if text in line)}"
+
+
+class Graph(trio_raft.Replicated):
+    count: int = 0
+
+    @trio_raft.command
+    def climb(self) -> None:
+        hang()
+
+    @trio_raft.command
+    def add(self, seconds: float = 0.0) -> int:
+        time.sleep(seconds)
+        self.count += 1
+        return self.count
+
+    @trio_raft.query
+    def search(self) -> None:
+        hang()
+
+
+class Folders(trio_raft.ReplicatedSQLite):
+    migrations = ("create table folders (id)",)
+
+    @trio_raft.command
+    def climb(self) -> None:
+        hang()
+
+
+class ByHand(trio_raft.StateMachine[str, None]):
+    expires_at = None
+
+    def apply(self, entry: trio_raft.Committed[str]) -> None:
+        if entry.command == "climb":
+            hang()
+        self.expires_at = entry.time + 0.05
+
+    def next_expiry(self):
+        return self.expires_at
+
+    def expire(self, time):
+        hang()
+        self.expires_at = None
+
+
+class InThread(ByHand):
+    runs_in_thread = True
+
+
+@pytest.fixture
+def config(tmp_path):
+    """Afterwards, the hung call returns, and an abandoned node finishes its close."""
+    BEGUN.clear()
+    RELEASED.clear()
+    before = set(threading.enumerate())
+    yield trio_raft.Config(
+        node_id="n1",
+        cluster_id="c",
+        members={"n1": "127.0.0.1:7101"},
+        listen="127.0.0.1:0",
+        data_directory=tmp_path / "n1",
+        timeouts=TIMEOUTS,
+    )
+    RELEASED.set()
+    for thread in set(threading.enumerate()) - before:
+        if thread.name == "trio_raft":
+            thread.join(PATIENCE)
+
+
+@contextmanager
+def serving(config, machine):
+    with sync.open_node(config, machine) as node:
+        node.wait_leader(timeout=PATIENCE)
+        node.barrier(timeout=PATIENCE)
+        yield node
+
+
+def logged(caplog, kind=MachineStalled):
+    """Waits for the first."""
+    deadline = time.monotonic() + PATIENCE
+    while True:
+        events = [record.event for record in caplog.records if isinstance(getattr(record, "event", None), kind)]
+        if events:
+            return events
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+def error_of(function, *arguments, **options):
+    return in_thread(lambda: function(*arguments, **options)).exception(PATIENCE)
+
+
+@pytest.mark.parametrize(
+    ("make", "command", "method"),
+    [
+        (lambda _: Graph(), Graph.climb(), "Graph.climb"),
+        (lambda directory: Folders(directory / "folders.db"), Folders.climb(), "Folders.climb"),
+        (lambda _: ByHand(), "climb", "ByHand.apply"),
+        (lambda _: InThread(), "climb", "ByHand.apply"),
+    ],
+)
+def test_a_hung_command_is_named_and_the_close_gives_up(config, tmp_path, caplog, make, command, method):
+    with serving(config, make(tmp_path)) as node:
+        term = node.term
+        ticket = node.submit(command)
+        [stall] = logged(caplog)
+        waiting = in_thread(ticket.wait)
+        assert (stall.call, stall.method, stall.index, stall.term) == ("apply", method, ticket.index, term)
+        assert stall.place.endswith(f"in hang at {line_of(hang, 'wait')}")
+        assert stall.reject_command == f"trio-raft reject {config.data_directory} --index {ticket.index} --term {term}"
+        assert str(stall) in (config.data_directory / "trio-raft.stalled").read_text()
+    assert [(each.is_abandoned, each.method) for each in logged(caplog)] == [(False, method), (True, method)]
+    assert isinstance(waiting.exception(PATIENCE), trio_raft.OutcomeUnknown)
+
+
+def test_the_status_of_a_machine_in_a_thread_has_the_place_and_the_command(config, caplog):
+    with serving(config, InThread()) as node:
+        node.submit("climb")
+        [stall] = logged(caplog)
+        [problem] = [each for each in node.status().problems if each.code == "machine_stalled"]
+        place = line_of(ByHand.apply, "hang()")
+        assert f"at entry {stall.index} of term {stall.term}, in ByHand.apply at {place}," in problem.text
+        assert problem.remedy.endswith(stall.reject_command)
+
+
+@pytest.mark.parametrize("machine", [ByHand, InThread])
+def test_a_hung_expiry_is_named_with_its_entry_but_cannot_be_rejected(config, caplog, machine):
+    with serving(config, machine()) as node:
+        node.propose("lease")
+        [stall] = logged(caplog)
+        assert (stall.call, stall.method, stall.reject_command) == ("expire", "ByHand.expire", "")
+        assert (stall.index, stall.term) == (node.last_applied + 1, node.term)
+        RELEASED.set()
+
+
+def test_a_hung_query_is_named_and_its_end_is_reported(config, caplog):
+    caplog.set_level("INFO")
+    with serving(config, Graph()) as node:
+        assert isinstance(error_of(node.query, Graph.search(), timeout=0.2), trio_raft.NoLeader)
+        [stall] = logged(caplog)
+        assert (stall.call, stall.method, stall.index) == ("a query or a read function", "Graph.search", None)
+        RELEASED.set()
+        logged(caplog, MachineResumed)
+        seen = [type(event) for _, event in node.recent_events() if isinstance(event, MachineStalled | MachineResumed)]
+        assert seen == [MachineStalled, MachineResumed]
+        assert logged(caplog) == [stall]
+        assert not (config.data_directory / "trio-raft.stalled").exists()
+
+
+def test_many_slow_commands_are_no_hang(config):
+    with serving(config, Graph()) as node:
+        tickets = [node.submit(Graph.add(0.02)) for _ in range(50)]
+        assert tickets[-1].wait(timeout=PATIENCE) == 50
+        assert not any(isinstance(event, MachineStalled) for _, event in node.recent_events())
+
+
+def test_every_call_ends_while_the_loop_is_held_and_says_what_it_has_written(config):
+    with serving(config, Graph()) as node:
+        with node.session() as session, node.events(timeout=0.1) as events:
+            changes = node.changes(timeout=0.1)
+            sent = in_thread(lambda: node.propose(Graph.climb(), timeout=1))
+            assert BEGUN.wait(PATIENCE)
+            unsent = [
+                in_thread(lambda: node.propose(Graph.add(), timeout=0.1)),
+                in_thread(lambda: node.submit(Graph.add(), timeout=0.1)),
+                in_thread(lambda: node.submit_nowait(Graph.add())),
+                in_thread(lambda: session.propose(Graph.add(), timeout=0.1)),
+                in_thread(lambda: node.read(len, timeout=0.1)),
+                in_thread(node.statistics),
+                in_thread(node.session),
+            ]
+            waits = [
+                in_thread(lambda: node.status(timeout=0.1)),
+                in_thread(lambda: node.leadership(timeout=0.1).__enter__()),
+                in_thread(list, events),
+                in_thread(next, changes),
+            ]
+            for call in unsent:
+                assert isinstance(call.exception(PATIENCE), TimeoutError)
+                assert isinstance(call.exception(), trio_raft.NoLeader)
+            assert [type(call.exception(PATIENCE)) for call in [sent, *waits]] == [TimeoutError] * 5
+            assert "may still be applied" in str(sent.exception())
+        RELEASED.set()
+        assert node.propose(Graph.add(), timeout=PATIENCE) == 1
+
+
+def test_a_ticket_of_a_held_node_stays_in_doubt_and_the_directory_locked(config):
+    with serving(config, Graph()) as node:
+        ticket = node.submit(Graph.climb())
+        assert BEGUN.wait(PATIENCE)
+        assert type(error_of(ticket.wait, timeout=0.1)) is TimeoutError
+    assert isinstance(error_of(node.barrier), trio.ClosedResourceError)
+    with pytest.raises(trio_raft.DirectoryInUse):
+        sync.open_node(config, Graph())
+
+
+def test_the_calls_and_blocks_of_a_store_end_while_its_own_machine_hangs(config, caplog):
+    with sync.open_store(config, machine=Graph()) as store:
+        with pytest.raises(TimeoutError, match="may still be applied"), store.lock("lock"):
+            store.propose(Graph.climb(), timeout=1)
+        assert isinstance(error_of(store.get, "key", timeout=0.1), trio_raft.NoLeader)
+        assert isinstance(error_of(store.put, "key", 1, timeout=0.1), trio_raft.NoLeader)
+        assert isinstance(error_of(store.lock("other", timeout=0.1).__enter__), TimeoutError)
+        [stall] = logged(caplog)
+        assert (stall.call, stall.method) == ("apply", "Graph.climb")
+        assert stall.reject_command
+
+
+@on_asyncio
+async def test_cancels_and_the_close_end_under_asyncio(config, caplog):
+    async def climb():
+        async with node.session() as session, asyncio.timeout(None) as limit:
+            proposing = asyncio.create_task(session.propose(Graph.climb()))
+            await asyncio.to_thread(BEGUN.wait, PATIENCE)
+            limit.reschedule(0)
+            await proposing
+
+    async with aio.open_node(config, Graph()) as node:
+        await node.wait_leader()
+        waiting = asyncio.create_task(node.wait_applied(99))
+        with node.events():
+            with pytest.raises(TimeoutError):
+                await climb()
+        for call in node.status, node.barrier, node.leadership().__aenter__:
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(call(), 0.05)
+    with pytest.raises(trio.ClosedResourceError):
+        await waiting
+    with pytest.raises(trio.ClosedResourceError):
+        await node.barrier()
+    assert [each.method for each in logged(caplog) if each.is_abandoned] == ["Graph.climb"]

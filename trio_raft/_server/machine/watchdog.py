@@ -1,0 +1,207 @@
+"""A thread that names a call of the state machine which does not return, also if that call holds the event loop.
+
+It reads the stacks only while the loop does not answer, or one call in a thread lasts.  A call that lasts for
+``replication_stall_timeout`` goes into the log, the status, and a note in the data directory.
+
+A call that holds the GIL stops this thread, too.  For that case, ``TRACE_VARIABLE`` writes the note before each
+command.
+
+House rule: this thread only reads the server.  A simulation has no such thread: see ``MachineCalls.watch``.
+"""
+
+import os
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import dropwhile
+from pathlib import Path
+from typing import Any
+
+import attrs
+import trio
+
+from trio_raft._runtime.environment import date_and_time
+from trio_raft._runtime.pulse import GRACE_SECONDS, LOOK_SECONDS, Lapse, Patience, current_pulse
+from trio_raft._server.core.machine_calls import READ, MachineCall
+from trio_raft._server.core.machine_thread import MachineThread
+from trio_raft._server.core.reject_command import reject_command
+from trio_raft._server.core.server import Server
+from trio_raft._server.core.tenancy import Tenancy
+from trio_raft._server.machine.call_frames import SeenCall, call_in, stacks
+from trio_raft._settings.variables import TRACE_VARIABLE
+from trio_raft.abc import Committed
+from trio_raft.events import MachineResumed, MachineStalled
+
+_IN_THREAD = frozenset({Tenancy.call.__code__, MachineThread.read_here.__code__})
+"""Every call in a thread for which the node waits passes one of these."""
+
+
+@attrs.define
+class _LongCall:
+    identity: object
+    stall: MachineStalled
+    """As of the last look."""
+    lapse: Lapse = attrs.field(factory=Lapse)
+    is_reported: bool = False
+
+
+class Watchdog:
+    """Of one server.  Make it in a Trio task."""
+
+    def __init__(self, server: Server, directory: Path | None, write_note: Callable[[Path, str], None]) -> None:
+        """``directory``: None for a log store of the program's own.  ``write_note`` removes it for an empty text."""
+        self._server = server
+        self._directory = directory
+        self._write_to = write_note
+        self._timeouts = server.config.timeouts
+        self._owners = [server.host, *server.host.machines]
+        self._pulse = current_pulse()
+        self._loop_thread = threading.get_ident()
+        self._stopped = threading.Event()
+        self._awaited: MachineCall | None = None
+        """At the last look."""
+        self._long: _LongCall | None = None
+        self._is_traced = directory is not None and os.environ.get(TRACE_VARIABLE, "0") not in ("", "0")
+        self.defers_ctrl_c: list[Callable[..., object]] = []
+        """Functions that call the machine under Trio's protection.  They lose it while a reported call lasts."""
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """The block runs the server, and closes it."""
+        pulse = self._pulse
+        timeouts = self._timeouts
+        pulse.patience = Patience(GRACE_SECONDS, timeouts.close_timeout, timeouts.replication_stall_timeout)
+        pulse.why_held = self._why_held
+        pulse.note_abandoned = self._log_close
+        self._remove_note()
+        with suppress(RuntimeError):  # The system allows no further thread.
+            threading.Thread(target=self._run, name="trio_raft watchdog", daemon=True).start()
+            self._server.machine_calls.stall_of_watchdog = self._stall
+        try:
+            yield
+        finally:
+            self._stopped.set()
+            self._protect()
+            pulse.why_held = str
+            pulse.note_abandoned = bool
+            if self._long is not None and self._find(is_held=False) is not None:
+                self._log_close()
+            elif self._long is not None:
+                self._remove_note()
+
+    def traced(self, apply: Callable[[Committed[Any]], Any]) -> Callable[[Committed[Any]], Any]:
+        """The same function, unless the operator has asked for a note before each command."""
+
+        def apply_with_note(entry: Committed[Any]) -> Any:
+            self._write_note(
+                f"it began to apply entry {entry.index} of term {entry.term}, and that call has not returned. To "
+                f"reject the entry, stop this member and run: {self._reject_command(entry.index, entry.term)}"
+            )
+            try:
+                return apply(entry)
+            finally:
+                self._remove_note()
+
+        return apply_with_note if self._is_traced else apply
+
+    # ------------------------------------------------------------------------------------ in the thread
+
+    def _run(self) -> None:
+        timeouts = self._timeouts
+        interval = min(LOOK_SECONDS, timeouts.replication_stall_timeout / 4, timeouts.close_timeout / 4)
+        while not self._stopped.wait(max(interval, 0.01)):
+            self._look()
+            if self._server.closed:
+                # No command runs any more, and ``node_closed`` may need time to save something.
+                longer = max(timeouts.close_timeout, timeouts.replication_stall_timeout)
+                self._pulse.patience = attrs.evolve(self._pulse.patience, for_close=longer)
+
+    def _look(self) -> None:
+        is_held = self._pulse.held_seconds() > 0
+        awaited = self._server.machine_calls.oldest()
+        lasting = awaited if awaited is self._awaited else None
+        self._awaited = awaited
+        # A close cancels the waits, but not the calls.
+        is_suspect = is_held or lasting is not None or self._long is not None or self._server.closed
+        seen = self._find(is_held=is_held) if is_suspect else None
+        identity = lasting if seen is None else seen.frame
+        if self._long is not None and self._long.identity is not identity:
+            self._end(self._long)
+        if identity is None:
+            return
+        stall = self._describe(seen, READ if awaited is None else awaited.name)
+        long = self._long or _LongCall(identity, stall)
+        long.stall = attrs.evolve(stall, seconds=long.lapse.look())
+        self._long = long
+        if not long.is_reported and long.stall.seconds >= self._timeouts.replication_stall_timeout:
+            long.is_reported = True
+            self._report(long.stall, is_held=is_held)
+
+    def _find(self, *, is_held: bool) -> SeenCall | None:
+        for thread, stack in stacks().items():
+            is_held_loop = is_held and thread == self._loop_thread
+            frames = stack if is_held_loop else list(dropwhile(lambda frame: frame.f_code not in _IN_THREAD, stack))
+            if seen := call_in(frames, self._owners):
+                return seen
+        return None
+
+    def _describe(self, seen: SeenCall | None, name: str) -> MachineStalled:
+        if seen is None:
+            return MachineStalled(name, 0.0)
+        return MachineStalled(
+            seen.hook or name,
+            0.0,
+            method=seen.method,
+            place=seen.place,
+            index=seen.index,
+            term=seen.term,
+            reject_command=self._reject_command(seen.index or 0, seen.term or 0) if seen.is_command else "",
+        )
+
+    def _report(self, stall: MachineStalled, *, is_held: bool) -> None:
+        events = self._server.events
+        if is_held and self._loop_thread == threading.main_thread().ident:
+            for function in self.defers_ctrl_c:
+                trio.lowlevel.disable_ki_protection(function)
+        self._write_note(str(stall))  # First, because the call may hold the lock of a log handler.
+        self._pulse.soon(partial(events.publish, stall, is_logged=is_held))
+        if is_held:
+            events.log(stall)
+
+    def _end(self, long: _LongCall) -> None:
+        self._long = None
+        if long.is_reported:
+            self._protect()
+            self._remove_note()
+            self._pulse.soon(partial(self._server.events.publish, MachineResumed(long.stall.call, long.lapse.look())))
+
+    # ------------------------------------------------------------------------------------ in any thread
+
+    def _stall(self) -> MachineStalled | None:
+        long = self._long
+        return long.stall if long is not None and long.is_reported else None
+
+    def _protect(self) -> None:
+        for function in self.defers_ctrl_c:
+            trio.lowlevel.enable_ki_protection(function)
+
+    def _why_held(self) -> str:
+        long = self._long
+        return "a call holds the node's event loop" if long is None else long.stall.cause
+
+    def _log_close(self) -> None:
+        long = self._long
+        stall = MachineStalled("a call on the event loop", self._pulse.held_seconds()) if long is None else long.stall
+        self._server.events.log(attrs.evolve(stall, is_abandoned=True))
+
+    def _reject_command(self, index: int, term: int) -> str:
+        return "" if self._directory is None else reject_command(self._directory, index, term)
+
+    def _write_note(self, text: str) -> None:
+        if self._directory is not None:
+            self._write_to(self._directory, f"At {date_and_time()}, process {os.getpid()} noted: {text}")
+
+    def _remove_note(self) -> None:
+        if self._directory is not None:
+            self._write_to(self._directory, "")

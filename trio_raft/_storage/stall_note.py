@@ -1,0 +1,47 @@
+"""A line of text in the data directory that names a call of the state machine which has not returned.
+
+``trio-raft status`` prints it when the node cannot answer, or no longer runs.  The end of the call removes it, and so
+does the next start.
+
+House rule: it is only a help, so no function here raises, and none syncs.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+from trio_raft._errors import one_line
+from trio_raft._storage.files import OsFiles
+
+NAME = "trio-raft.stalled"
+LONGEST_NOTE = 16 << 10
+"""Bytes."""
+
+
+def write_stall_note(directory: Path, text: str) -> None:
+    """An empty text removes the note."""
+    files = OsFiles()
+    with suppress(OSError):
+        files.remove(directory / NAME)
+    if not text:
+        return
+    with suppress(OSError):
+        descriptor = files.create(directory / NAME)
+        try:
+            files.write(descriptor, f"{text}\n".encode(errors="backslashreplace"), offset=0)
+        finally:
+            files.close(descriptor)
+
+
+def read_stall_note(directory: Path) -> str:
+    """Empty if there is no whole one."""
+    files = OsFiles()
+    try:
+        descriptor = files.open(directory / NAME, write=False)
+        try:
+            data = files.read(descriptor, size=min(files.size(descriptor), LONGEST_NOTE), offset=0)
+        finally:
+            files.close(descriptor)
+    except OSError:
+        return ""
+    # A part of a command might name another entry.
+    return one_line(data[:-1].decode(errors="replace"), longest=LONGEST_NOTE) if data.endswith(b"\n") else ""
