@@ -18,7 +18,7 @@ from trio_raft.testing._world.environment import test_environment as make_enviro
 from trio_raft.testing._world.network import MemoryNetwork
 
 MANUAL = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
-SECTION = MANUAL.partition("## A command that stops every server")[2].partition("\n## ")[0]
+SECTION = MANUAL.partition("### Correct the code instead")[2].partition("\n## ")[0]
 MEMBERS = {name: f"{name}:1" for name in ("n1", "n2", "n3")}
 
 

@@ -13,8 +13,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-import attrs
-
 from trio_raft._calls.command_codec import CommandCodec
 from trio_raft._errors import ConfigurationError, LogCorrupt, Removed
 from trio_raft._rules.bootstrap import Bootstrap
@@ -81,11 +79,7 @@ async def recover(
     _check_may_start(config, bootstrap, may_begin_alone=may_begin_alone)
     configurations = _configurations(stores, bootstrap, found.newest, recovered)
     _check_no_new_members(config, bootstrap, configurations[-1])
-    stored = StoredData(stores.log, recovered, stores.snapshots, found.newest, run_blocking, codec.decode)
-    stored = attrs.evolve(
-        stored, applied_index=machine.applied_index, accept_replay=config.accept_replay, rejected=opened.rejected
-    )
-    await host.require_readable(stored)
+    await host.require_readable(_stored_data(config, stores, opened, machine, environment, codec))
     await run_blocking(Worker.SNAPSHOT, stores.snapshots.tidy)
     events = _new_event_hub(config, environment)
     _publish_findings(events, config, found, recovered, configurations[-1])
@@ -145,6 +139,27 @@ async def recover(
     await _recover_standing(server)
     environment.observe(server)
     return server
+
+
+def _stored_data(
+    config: Config,
+    stores: Stores,
+    opened: Opened,
+    machine: MachineInfo,
+    environment: Environment,
+    codec: CommandCodec[Any],
+) -> StoredData:
+    return StoredData(
+        stores.log,
+        opened.log,
+        stores.snapshots,
+        opened.snapshots.newest,
+        environment.run_blocking,
+        codec.decode,
+        applied_index=machine.applied_index,
+        accept_replay=config.accept_replay,
+        rejected=opened.rejected,
+    )
 
 
 def _recover_rejected(server: Server) -> None:

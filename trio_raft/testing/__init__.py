@@ -40,6 +40,7 @@ What a test can do to the cluster:
 ``await cluster.restart("n1", disk="wiped")``      crash, then start with an empty disk, an old copy, or the same disk
 ``await cluster.start_new()``                      one more server, which joins when a leader calls ``add_member``
 ``await cluster.deploy(NewCounter, "n1")``         kill and start members with another class, in turn; or ``orderly``
+``cluster.reject("n1", index=4, term=1)``          ``trio-raft reject`` on the disk of a member that is down
 ``cluster.pause("n1")``, ``resume``                SIGSTOP and SIGCONT
 ``cluster.partition(["n1"], ["n2"])``, ``heal``    cut links between groups; ``one_way=True`` cuts one direction
 ``cluster.network``                                slow, narrow, blocked, reset and half-open links: ``MemoryNetwork``

@@ -7,7 +7,7 @@ House rule: it never goes back, although a start applies the log again.  A write
 
 from contextlib import suppress
 
-from trio_raft._errors import LogCorrupt, StorageError, StorageFull
+from trio_raft._errors import LogCorrupt, StateMachineError, StorageError, StorageFull
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
@@ -41,21 +41,23 @@ class AppliedNote:
         while True:
             while server.state.last_applied <= self._noted:
                 await server.change_lot.park()
-            await self._write()
+            await self._write(server.state.last_applied)
             await server.environment.clock.sleep(PAUSE_SECONDS)
 
     async def at_end(self) -> None:
         """The node's tasks have ended, perhaps by a failure or a cancel."""
         server = self._server
         clock = server.environment.clock
-        if server.state.last_applied > self._noted and not server.journal.overdue(clock.now()):
+        applied = server.state.last_applied
+        if isinstance(server.crash, StateMachineError) and applied < server.crash.index <= server.state.commit_index:
+            applied = LogIndex(server.crash.index - 1)  # Its batch was not finished, but callers have their results.
+        if applied > self._noted and not server.journal.overdue(clock.now()):
             with clock.move_on_after(CLOSING_SECONDS) as scope:
                 scope.shield = True
-                await self._write()
+                await self._write(applied)
 
-    async def _write(self) -> None:
+    async def _write(self, applied: LogIndex) -> None:
         state = self._server.state
-        applied = state.last_applied
         if applied >= state.log.base_index:  # Otherwise a snapshot covers it.
             with suppress(StorageError, StorageFull):
                 run_blocking = self._server.environment.run_blocking
