@@ -700,12 +700,17 @@ def error_text(error: BaseException) -> str:
     return text if isinstance(error, RaftError) else f"{type(error).__name__}: {text}"
 
 
+_TOO_DEEP = "maximum recursion depth exceeded"
+
+
 def text_of(value: object) -> str:
     """The text of an object of the program, whose ``__str__`` may have a mistake."""
     try:
-        return str(value)
+        text = str(value)
     except Exception as problem:
         return f"(no text, because its __str__ raised {type(problem).__name__})"
+    # Python adds the operation that has met the limit.  That depends on the stack below, which differs between members.
+    return _TOO_DEEP if type(value) is RecursionError and text.startswith(_TOO_DEEP) else text
 
 
 def one_line(text: str, *, longest: int = 1000) -> str:

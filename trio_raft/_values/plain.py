@@ -19,7 +19,7 @@ import attrs
 
 from trio_raft._errors import leaves
 from trio_raft._log_text import with_log_text
-from trio_raft._values.strict import Numbers, Structure, require, require_integer, strict_converter
+from trio_raft._values.strict import Numbers, Structure, require, require_integer, strict_converter, value_and_type
 
 _LOWEST, _HIGHEST = -(1 << 63), (1 << 64) - 1
 _NUMBERS = Numbers(lowest=_LOWEST, highest=_HIGHEST, finite=False)
@@ -305,7 +305,7 @@ def _checked_json(value: Any, budget: Budget, depth: int = 0) -> Any:
     if kind in _JSON_PRIMITIVES:
         return PRIMITIVES[kind].encode(value, budget)
     if kind is not list and kind is not dict:
-        raise TypeError(f"expected a JSON value, got {reprlib.repr(value)} ({kind.__name__})")
+        raise TypeError(f"expected a JSON value, got {value_and_type(value)}")
     if value and depth >= JSON_DEPTH:
         raise ValueError(f"expected a JSON value, got more than {JSON_DEPTH} lists and dicts inside each other")
     items, count = value, len(value)

@@ -11,6 +11,7 @@ House rule: every hook compares ``type(value)``; ``isinstance`` would accept a b
 import enum
 import functools
 import math
+import re
 import reprlib
 import types
 from collections.abc import Callable, Mapping
@@ -56,7 +57,7 @@ def require(value: object, expected: type) -> None:
     """Raise TypeError unless the value has exactly this type."""
     if type(value) is not expected:
         # Shortened, because the value may be as large as a frame.
-        error = TypeError(f"expected {expected.__name__}, got {reprlib.repr(value)} ({type(value).__name__})")
+        error = TypeError(f"expected {expected.__name__}, got {value_and_type(value)}")
         raise with_log_text(error, f"expected {expected.__name__}, got {type(value).__name__}")
 
 
@@ -164,3 +165,10 @@ def _mapping(kind: Any, converter: cattrs.Converter) -> Structure:
         return {structure_key(key, key_kind): structure_value(item, value_kind) for key, item in value.items()}
 
     return hook
+
+
+def value_and_type(value: object) -> str:
+    """For an error.  It may become a command's outcome, so it has no address, which differs between members."""
+    text = reprlib.repr(value)
+    name = type(value).__name__
+    return name if re.search(r"[0-9a-fA-F]{6}>", text) else f"{text} ({name})"

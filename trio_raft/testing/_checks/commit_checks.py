@@ -3,7 +3,7 @@
 House rule: durable is what the disk holds, not what the server says.
 """
 
-from trio_raft._errors import Rejected
+from trio_raft._errors import Rejected, text_of
 from trio_raft._rules.state import Role
 from trio_raft._types.entry import EntryKind
 from trio_raft.abc import Committed
@@ -154,7 +154,7 @@ class CommitChecks(LifeChecks):
         if self._last_result is not None:
             self._check_last_result(*self._last_result)
         slot = self._life.slots[entry.index]
-        described = {"refused": str(result)} if isinstance(result, Rejected) else parts(readable(result), "result")
+        described = {"refused": text_of(result)} if isinstance(result, Rejected) else parts(readable(result), "result")
         # A result without parts cannot change.
         self._last_result = (slot, result) if len(described) > 1 else None
         outcome = SeenResult(self._id, machine, result_type, described)

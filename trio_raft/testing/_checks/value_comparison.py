@@ -51,7 +51,7 @@ def _add_parts(value: Any, place: str, found: dict[str, str], enclosing: set[int
     if len(found) >= MOST_PARTS:
         return
     if isinstance(value, _PLAIN):
-        found[place] = repr(value)
+        found[place] = _plain_text(value)
         return
     if id(value) in enclosing:
         found[place] = "an object that contains itself"
@@ -88,10 +88,15 @@ def _count(value: Any) -> str:
     return f"{len(value)} item{'' if len(value) == 1 else 's'}"
 
 
+def _plain_text(value: object) -> str:
+    """Python refuses to write a very long integer in decimal."""
+    return hex(value) if isinstance(value, int) and value.bit_length() > 2000 else repr(value)
+
+
 def _as_text(value: Any) -> str:
     """A key or a member of a set, as one text that is the same in every process."""
     if isinstance(value, _PLAIN):
-        return repr(value)
+        return _plain_text(value)
     if issubclass(type(value), tuple):
         return f"({', '.join(map(_as_text, value))})"
     return " ".join(f"{place}={text}" for place, text in sorted(parts(value).items()))
