@@ -111,9 +111,10 @@ class FailingDatabase(trio_raft.ReplicatedSQLite):
     fail = Fails.__dict__["fail"]
 
 
-@pytest.mark.parametrize("machine", [FailingClass, FailingDatabase])
+@pytest.mark.parametrize("machine", [FailingClass, pytest.param(FailingDatabase, marks=pytest.mark.soak)])
 def test_only_faults_of_the_host_stop_a_class(machine):
-    failure = failure_of(machine, map(machine.fail, ["key", "memory", "import", "key", "disk", "group", "exit"]))
+    kinds = ["key", "memory", "import", "timeout", "disk", "group", "exit", "missing", "recursion"]
+    failure = failure_of(machine, map(machine.fail, kinds))
     assert numbers_in(failure) == [2, 3, 5, 6, 7]
     assert str(failure).count(", in fail: raise {") == 5
     assert "a fault of its host" in str(failure)
@@ -296,7 +297,7 @@ class Folders(trio_raft.ReplicatedSQLite):
 @pytest.mark.slow
 @pytest.mark.usefixtures("nothing_left")
 def test_endless_sql_in_a_database():
-    failure = failure_of(Folders, [Folders.count()], command_timeout=1.5)
+    failure = failure_of(Folders, [Folders.count()], command_timeout=1)
     assert re.search(r"apply\(\) did not return.*\n.*in count: self.db.execute", str(failure))
 
 
