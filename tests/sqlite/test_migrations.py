@@ -74,10 +74,11 @@ async def test_a_member_that_replays_the_log_with_an_edited_migration_stops(one_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("raft_seed", [5])  # With it, n3 is elected before it has applied that hash.
+@pytest.mark.parametrize("raft_seed", [1])  # With it, n3 is elected before it has applied that hash.
 async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
     """It must not log its own hash beside that of the last leader, because no class would pass both."""
-    draft, final = (with_migrations(FIRST, f"alter table t add m default {number}") for number in (1, 2))
+    draft = with_migrations(FIRST, "alter table t add m default 1", "-- Only equal versions compare their scripts.")
+    final = with_migrations(FIRST, "alter table t add m default 2")
     async with raft_cluster(with_migrations(FIRST), ClusterSettings(snapshots=trio_raft.Snapshots())) as cluster:
         cluster.expect_divergence()
         cluster.expect_failure("n3", trio_raft.StateMachineError)
@@ -89,9 +90,14 @@ async def test_a_new_leader_with_another_script_stops_alone(raft_cluster):
         await cluster.start("n2")
         [third] = (server for server in cluster.servers() if server.node_id == "n3")
         versions, log = third.versions, third.state.log
-        while versions.newest < 3 or log.last_index == versions.switches[-1].index:  # noqa: ASYNC110
+        while versions.newest < 3:  # noqa: ASYNC110
+            await trio.sleep(0.0001)
+        cluster.partition(["n1", "n3"], ["n2"])  # So n3 will have the longer log.
+        while log.last_index == versions.switches[-1].index:  # noqa: ASYNC110
             await trio.sleep(0.0001)
         await cluster.crash("n1")
+        cluster.heal()
+        await cluster.until(lambda: third.leadership is not None, "n3 leads")
         await trio.sleep(10)
         await cluster.start("n1")
         await trio.sleep(10)

@@ -57,6 +57,8 @@ class Code:
     """Of a snapshot as a whole.  In a store, that is the store format."""
     migrates: bool = False
     """Does it define ``switch_version``?"""
+    scripts: int = 0
+    """Of a database: a hash of its migrations, which is never 0.  The leader tries its switches first."""
 
     @property
     def latest_for_peers(self) -> int:
@@ -84,6 +86,25 @@ class Switch(NamedTuple):
     version: int
 
 
+@attrs.frozen
+class FailedSwitch:
+    """The leader has tried the migrations of this server's class, and logged that they fail."""
+
+    index: LogIndex
+    """Of that record."""
+    problem: str
+    """Without the program's data."""
+
+    remedy = (
+        "Correct the data or switch_version, and run trio-raft migrate. Or deploy a corrected migration, or the "
+        "earlier class"
+    )
+
+    @property
+    def text(self) -> str:
+        return f"the old version stays in force, because {self.problem}"
+
+
 class Versions:
     """Of one server."""
 
@@ -93,6 +114,10 @@ class Versions:
         """Committed ones, in order.  One that only a snapshot has shown has the snapshot's index."""
         self.second_format_at = math.inf
         """The index of the first entry or snapshot that has shown it since the start."""
+        self.failed: FailedSwitch | None = None
+        """The machine's thread sets it."""
+        self.retry_at = LogIndex(0)
+        """The operator has asked here for a new attempt, after all failures up to this index."""
         self.refused: tuple[LogIndex, str] | None = None
         """The last snapshot from a leader that the code cannot read, and the error's text."""
 
@@ -103,6 +128,16 @@ class Versions:
     @property
     def newest(self) -> int:
         return self.switches[-1].version if self.switches else FIRST_VERSION
+
+    @property
+    def is_ahead(self) -> bool:
+        """Has the code a later version than the cluster?"""
+        return self.code.announced > self.newest
+
+    @property
+    def failed_at(self) -> LogIndex:
+        """0 unless the switch to the code's version has failed, and is still due."""
+        return self.failed.index if self.failed is not None and self.is_ahead else LogIndex(0)
 
     def at(self, index: int) -> int:
         """The version in force after this entry."""

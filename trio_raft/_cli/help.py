@@ -11,7 +11,7 @@ TASKS = {
     "Locks, queues and the quota": ("lock", "locks", "unlock", "queue", "worker", "usage", "quota"),
     "Periodic work": ("schedule",),
     "Applications that share a store": ("clients", "namespace"),
-    "Operate a running cluster": ("status", "events", "member", "transfer", "backup", "verify", "unfence"),
+    "Operate a running cluster": ("status", "events", "member", "transfer", "backup", "verify", "unfence", "migrate"),
     "Inspect and recover data directories": ("log", "snapshot", "reject", "recover"),
     "Set up the shell": ("completion",),
 }
@@ -82,6 +82,7 @@ EXAMPLES = {
     "transfer": ("trio-raft transfer", "trio-raft transfer n2 -d data/n1"),
     "backup": ("trio-raft backup store.backup -d data/n1",),
     "verify": ("trio-raft verify -d data/n1",),
+    "migrate": ("trio-raft migrate -d data/n1",),
     "unfence": ("trio-raft unfence -d data/n3",),
     "log inspect": ("trio-raft log inspect data/n1", "trio-raft log inspect --config n1.toml --entries 1:20"),
     "log verify": ("trio-raft log verify data/n1",),

@@ -39,6 +39,7 @@ class Operated(Protocol):
     async def status(self) -> ClusterStatus: ...
     async def verify(self) -> Verification: ...
     async def unfence(self) -> None: ...
+    async def migrate(self) -> int: ...
     async def verify_leader(self) -> str: ...
     async def barrier(self) -> None: ...
     async def snapshot(self) -> StoredSnapshot: ...
@@ -70,7 +71,7 @@ class Request:
 
     VERBS = (
         *("status", "members", "clients", "events", "snapshot", "verify"),
-        *("add", "remove", "replace", "transfer", "unfence"),
+        *("add", "remove", "replace", "transfer", "unfence", "migrate"),
     )
 
     async def status(self) -> Plain:
@@ -139,6 +140,13 @@ class Request:
         except ValueError as error:
             raise Refused(str(error)) from None
         return {"member": own, "was_fenced": was_fenced}
+
+    async def migrate(self) -> Plain:
+        self._step = "waiting for the migrations"
+        try:
+            return {"state_version": await self._node.migrate()}
+        except ValueError as error:
+            raise Refused(str(error)) from None
 
     async def events(self, *, follow: bool) -> Plain:
         """A reader that stalls holds up only this task.  The receiver's buffer is bounded."""

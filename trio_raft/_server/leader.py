@@ -41,10 +41,10 @@ async def lead(server: Server) -> None:
         nursery.start_soon(watch_rounds, server, leadership, name="read rounds")
         nursery.start_soon(run_transfers, server, leadership, name="transfers")
         nursery.start_soon(watch_earlier_jobs, server, leadership, name="earlier jobs")
-        await _watch_contact(server, leadership)
+        await _watch_contact(server, leadership, VersionSwitch(server, leadership, nursery))
 
 
-async def _watch_contact(server: Server, leadership: Leadership) -> None:
+async def _watch_contact(server: Server, leadership: Leadership, version_switch: VersionSwitch) -> None:
     """Step down when no majority has answered heartbeats for ``leader_lease_timeout``.
 
     If this event loop was blocked, or the process paused, no heartbeat was sent and no answer was read.  Then it waits
@@ -56,7 +56,6 @@ async def _watch_contact(server: Server, leadership: Leadership) -> None:
     began = clock.now()
     second_look = excused = -math.inf
     tolerated_skew = REPORTED_SKEW
-    version_switch = VersionSwitch(server, leadership)
     while server.leadership is leadership:
         now = clock.now()
         contact = max(_quorum_contact(server, leadership), began)

@@ -6,6 +6,8 @@ answer now.  A member of an earlier release announces the first version.
     the leader                                  and then
     finds that all announce a higher version    waits until each has answered once more
     has these answers                           appends the switch
+    and its machine is a database               first tries the switch (``switch_trial.py``)
+    hears of a failed trial, or other scripts   waits for a deploy, or for the operator
     and its members know the second format      does the same, with that format in the switch
     knows of no committed entry                 holds commands back until all have answered, or for heartbeat_timeout
     has a later class that prefers its switch   does the same
@@ -21,17 +23,22 @@ release in between has passed over the first.
 import logging
 import math
 
+import trio
+
 from trio_raft._calls.versions import FIRST_VERSION, switch_to
 from trio_raft._server.core.leadership import Leadership
 from trio_raft._server.core.server import Server
+from trio_raft._server.switch_trial import SwitchTrial
+from trio_raft._types.entry import LogIndex
 
 
 class VersionSwitch:
     """Of one leadership."""
 
-    def __init__(self, server: Server, leadership: Leadership) -> None:
+    def __init__(self, server: Server, leadership: Leadership, nursery: trio.Nursery) -> None:
         self._server = server
         self._leadership = leadership
+        self._nursery = nursery
         self._clock = server.environment.clock
         self._began = self._clock.now()
         self._agreed = FIRST_VERSION
@@ -40,6 +47,8 @@ class VersionSwitch:
         self._agreed_since = -math.inf
         self._is_appended = False
         """The switch to ``_agreed``."""
+        self._failed_at = LogIndex(0)
+        """This leader's record of a failed trial, until the members have applied it."""
         self._recorded = FIRST_VERSION
         """The version whose record this leader has appended."""
         self._has_warned = False
@@ -50,15 +59,14 @@ class VersionSwitch:
         leadership = self._leadership
         if server.versions.code.announced == FIRST_VERSION and not server.host.knows_second_format:
             return
-        announced = [follower.state_version for follower in leadership.followers.values()]
-        has_second_format = server.all_know_second_format(leadership)
-        self._note_agreed(min([server.versions.code.announced, *announced]), has_second_format=has_second_format)
+        self._note_agreed(self._agreed_version(), has_second_format=server.all_know_second_format(leadership))
+        if leadership.is_trying_switch:
+            return
         if self._is_due():
-            server.append_no_op(leadership, switch_to(self._agreed, second_format=self._has_second_format))
-            self._is_appended = True
+            self._switch()
         self._append_record()
         is_late = self._clock.now() >= self._began + server.config.timeouts.heartbeat_timeout
-        is_decided = self._is_appended or self._agreed == FIRST_VERSION
+        is_decided = self._is_appended or self._agreed == FIRST_VERSION or leadership.is_trying_switch
         if leadership.awaits_versions and (is_decided or is_late):
             leadership.awaits_versions = False
             server.proposals.admit_waiting(leadership)
@@ -67,6 +75,55 @@ class VersionSwitch:
             server.proposals.admit_waiting(leadership)
         if leadership.needs_switch and is_late:
             self._warn_of_silence()
+
+    def _agreed_version(self) -> int:
+        """0 while a follower does not answer."""
+        versions = self._server.versions
+        followers = self._leadership.followers.values()
+        lowest = min([versions.code.announced, *(each.state_version for each in followers)])
+        if not self._needs_trial(lowest):
+            return lowest
+        # Those of a later class have another hash, and a member of release 0.6.0 tells none.
+        scripts = {each.scripts for each in followers if each.state_version == lowest and each.scripts}
+        if versions.code.announced == lowest:
+            scripts.add(versions.code.scripts)
+        failed_at = max(versions.failed_at, self._failed_at, *(each.switch_failed_at for each in followers))
+        retry_at = max([versions.retry_at, *(each.retry_at for each in followers)])
+        return versions.newest if len(scripts) > 1 or failed_at > retry_at else lowest
+
+    def _needs_trial(self, version: int) -> bool:
+        """A new cluster has no earlier version that could stay in force."""
+        versions = self._server.versions
+        return bool(versions.code.scripts) and version > versions.newest and not self._leadership.needs_switch
+
+    def _switch(self) -> None:
+        server = self._server
+        if not self._needs_trial(self._agreed):
+            server.append_no_op(self._leadership, switch_to(self._agreed, second_format=self._has_second_format))
+            self._is_appended = True
+            return
+        # The trial needs the rules that the switch will have.
+        data = switch_to(FIRST_VERSION, second_format=True) if self._has_second_format else b""
+        trial = SwitchTrial(server, self._leadership, data)
+        self._nursery.start_soon(self._switch_after, trial, self._agreed_since, name="switch trial")
+
+    async def _switch_after(self, trial: SwitchTrial, agreed_since: float) -> None:
+        server = self._server
+        leadership = self._leadership
+        version = self._agreed
+        with trial.holding_commands():
+            await trial.wait_for_state()
+            # The entries of an earlier leader may have decided it.
+            if version != self._agreed_version() or not self._needs_trial(version) or trial.is_void:
+                return
+            failure = await trial.run(version)
+            if server.leadership is not leadership or not self._may_append():
+                return
+            if failure:
+                self._failed_at = server.append_no_op(leadership, failure)
+            elif not trial.is_void and self._agreed_since == agreed_since and version == self._agreed_version():
+                trial.append(switch_to(version, second_format=self._has_second_format))
+                self._is_appended = True
 
     def _append_record(self) -> None:
         """Only once the switch has succeeded here: a migration that fails must be edited."""
@@ -95,7 +152,8 @@ class VersionSwitch:
             )
 
     def _note_agreed(self, version: int, *, has_second_format: bool) -> None:
-        """0 while a follower does not answer."""
+        if not version:
+            self._failed_at = LogIndex(0)  # That follower may return with other code.
         if (version, has_second_format) != (self._agreed, self._has_second_format):
             self._agreed = version
             self._has_second_format = has_second_format

@@ -190,7 +190,7 @@ class Database:
         return label
 
     def _try_migrations(self, numbers: range, hook: Hook) -> None:
-        """So a deploy ends at its first member.  At the switch, a failure would stop all members."""
+        """So a deploy ends at its first member.  Otherwise only the leader would find the failure, after the last."""
         if not numbers:
             return
         entry = Committed(LogIndex(self.writer.committed), Term(0), None)
@@ -266,10 +266,20 @@ class Database:
 
     def switch(self, entry: Committed[None], hook: Hook | None) -> None:
         """Run the migrations of the entry's version.  Raises as ``Switch``."""
+        switch = self._switch_at(entry, hook)
+        if switch.numbers:
+            self.writer.persist(switch.run)
+
+    def rehearse(self, entry: Committed[None], hook: Hook) -> None:
+        """As ``switch``, but without an effect."""
+        switch = self._switch_at(entry, hook)
+        if switch.numbers:
+            self.writer.persist(switch.rehearse)
+
+    def _switch_at(self, entry: Committed[None], hook: Hook | None) -> Switch:
         with reporting_faults(self._definition.path):
             due = migrations.due_at(entry.version, self.writer.db)
-        if due:
-            self.writer.persist(Switch(self.writer, self._definition.migrations, due, entry, hook).run)
+        return Switch(self.writer, self._definition.migrations, due, entry, hook)
 
     def take_second_format(self, entry: Committed[None]) -> None:
         writer = self.writer

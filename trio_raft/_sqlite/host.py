@@ -11,13 +11,16 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from trio_raft._calls.versions import FIRST_VERSION
+import attrs
+
+from trio_raft._calls.versions import FIRST_VERSION, Code
 from trio_raft._classes.host import ClassHost
 from trio_raft._errors import CannotApply, StorageError
 from trio_raft._log_text import with_log_text
 from trio_raft._runtime.environment import Worker
-from trio_raft._sqlite import old_failures
-from trio_raft._types.entry import LogIndex, Term, no_op_data_in
+from trio_raft._runtime.topics import applying
+from trio_raft._sqlite import failed_switch, old_failures
+from trio_raft._types.entry import LogIndex, Term, index_and_term, no_op_data_in
 from trio_raft.abc import Committed
 
 if TYPE_CHECKING:
@@ -86,6 +89,9 @@ class DatabaseHost(ClassHost):
         self._accepts_replay = stored.accepts_replay
         notes = stored.notes(old_failures.NOTES_NAME)
         self._old_failures = await stored.run_blocking(Worker.JOURNAL, old_failures.OldFailures, notes)
+        notes = stored.notes(failed_switch.NOTES_NAME)
+        scripts = self._migration_hash(version)
+        self._failure_memory = await stored.run_blocking(Worker.JOURNAL, failed_switch.FailureMemory, notes, scripts)
 
     def require_restorable(self, pieces: Iterable[bytes]) -> None:
         from trio_raft._sqlite.database import contents_of
@@ -99,6 +105,7 @@ class DatabaseHost(ClassHost):
         self._reads = DatabaseReads(server, self._machine._raft_read)
         self.client_queries = partial(DatabaseQueries, server, self._reads)
         server.snapshots.timing.spaces_small_snapshots = True
+        server.versions.failed = self._failure_memory.failure
         self._server = server
         database = self._machine._raft_open()
         if self.guards_state:
@@ -167,6 +174,22 @@ class DatabaseHost(ClassHost):
 
     # ------------------------------------------------------------------------------------ migrations
 
+    def code(self) -> Code:
+        code = super().code()
+        return attrs.evolve(code, scripts=1 + int(self._migration_hash(code.announced)[:15], 16))
+
+    def try_switch(self, entry: Committed[None]) -> bytes:
+        from trio_raft._sqlite.switching import problem_of
+
+        token = applying.set(lambda _topic: None)
+        try:
+            self._machine._raft_open().rehearse(entry, self._call_switch_version)
+        except Exception as error:  # Also a fault of this host: the next leader may well have it, too.
+            return failed_switch.record_of_failure(self._migration_hash(entry.version), problem_of(error))
+        finally:
+            applying.reset(token)
+        return b""
+
     def switch_version(self, entry: Committed[None]) -> None:
         """Run the migrations up to the entry's version, and the program's ``switch_version``."""
         database = self._machine._raft_open()
@@ -197,6 +220,10 @@ class DatabaseHost(ClassHost):
 
     def check_record(self, record: bytes) -> None:
         data = no_op_data_in(record)
+        if data.startswith(failed_switch.RECORD):
+            index, _ = index_and_term(record)
+            self._failure_memory.note_record(LogIndex(index), data)
+            self._server.versions.failed = self._failure_memory.failure
         if not data.startswith(_MIGRATIONS):
             return
         version = int(data.split()[1])

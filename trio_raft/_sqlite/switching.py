@@ -1,4 +1,4 @@
-"""The switch of a database to a later version, and its trial at a member's start.
+"""The switch of a database to a later version, and its trials: a short one at a member's start, and the leader's.
 
 A switch is one transaction.  It passes through each version: first that version's migration, then ``switch_version``.
 So each of them finds the tables and the rows that it was written for.
@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 import attrs
 
 from trio_raft._errors import StorageError
-from trio_raft._log_text import foreign_log_text
+from trio_raft._log_text import foreign_log_text, log_text
 from trio_raft._sqlite import migrations
 from trio_raft._sqlite.connection import Connection
 from trio_raft._sqlite.writer import Writer
@@ -42,6 +42,8 @@ class Switch:
     hook: Hook | None
     """None for a database without rows, which the machine does not have."""
     is_trial: bool = False
+    """At a start: it leaves out the last call of the hook."""
+    is_kept: bool = True
 
     def run(self) -> None:
         if len(self.numbers) == 1 or not (self.is_trial or self.writer.db.has_second_format):
@@ -62,12 +64,17 @@ class Switch:
                 foreign_log_text(failure),
             )
 
+    def rehearse(self) -> None:
+        """Do all that ``run`` does, and roll it back."""
+        with suppress(_Undo):
+            attrs.evolve(self, is_kept=False).run()
+
     def try_out(self) -> bool:
         """Run the migrations, and roll them back.  False if that was cut short."""
         with _bounded(self.writer.db) as was_cut_short:
             try:
                 with suppress(_Undo):
-                    self.writer.persist(attrs.evolve(self, is_trial=True).run)
+                    self.writer.persist(attrs.evolve(self, is_trial=True, is_kept=False).run)
             except StorageError:
                 if not was_cut_short():
                     raise
@@ -91,7 +98,7 @@ class Switch:
                 self._call_hook(self.numbers.start, self.numbers.stop)
                 if not tried <= done:
                     raise migrations.MigrationFailed("a statement was left out")
-                self._end_if_trial()
+                self._undo_unless_kept()
         except (sqlite3.Error, migrations.MigrationFailed):
             return False
         return True
@@ -105,16 +112,25 @@ class Switch:
             yield
 
     def _finish(self, before: int) -> None:
-        self._end_if_trial()  # No migration needs the last call of the hook.
-        self._call_hook(before, self.numbers.stop)
+        if not self.is_trial:  # No migration needs the last call of the hook.
+            self._call_hook(before, self.numbers.stop)
+        self._undo_unless_kept()
 
-    def _end_if_trial(self) -> None:
-        if self.is_trial:
+    def _undo_unless_kept(self) -> None:
+        if not self.is_kept:
             raise _Undo
 
     def _call_hook(self, before: int, after: int) -> None:
         if self.hook is not None:
             self.hook(before, attrs.evolve(self.entry, version=after))
+
+
+def problem_of(error: Exception) -> str:
+    """Why a switch has failed, without the program's data."""
+    if isinstance(error, migrations.MigrationFailed | StorageError):
+        return log_text(error)
+    text = f": {error}" if hasattr(error, "sqlite_errorcode") else ""
+    return f"switch_version has raised {foreign_log_text(error)}{text}"
 
 
 class _Undo(BaseException):

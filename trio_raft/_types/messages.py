@@ -387,6 +387,12 @@ class HeartbeatReply:
     asks_for_snapshot: LogIndex = LogIndex(0)
     """Its replay has failed the check, so it needs a snapshot that covers this entry, although it has the log (V2)."""
     is_fenced: bool = False
+    scripts: int = 0
+    """The hash of its database's migrations, while some of them are due."""
+    switch_failed_at: LogIndex = LogIndex(0)
+    """The entry that says that they have failed."""
+    retry_at: LogIndex = LogIndex(0)
+    """The operator wants a new attempt after all failures up to this entry."""
 
 
 @attrs.define
@@ -751,6 +757,8 @@ class StatusReply:
     python_version: str = ""
     sqlite_version: str = ""
     """Empty if its machine is no database."""
+    scripts: int = 0
+    """The hash of a database's migrations."""
 
 
 @attrs.frozen

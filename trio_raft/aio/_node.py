@@ -204,6 +204,10 @@ class Node(Generic[MachineT_co]):
         """Lift this member's fence, because its state is right and the majority's is wrong."""
         await self._call(self._inner.unfence)
 
+    async def migrate(self) -> int:
+        """Have the leader try a database's failed migrations again, and return the version that is then in force."""
+        return await self._call(self._inner.migrate)
+
     def recent_events(self) -> list[tuple[float, Event]]:
         """The last hundred events, oldest first, each with its age in seconds."""
         return self._portal.call_now(self._inner.recent_events)

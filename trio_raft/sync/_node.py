@@ -129,6 +129,10 @@ class Node(Generic[MachineT_co]):
         """Lift this member's fence, because its state is right and the majority's is wrong."""
         self._caller.wait(timeout, self._inner.unfence)
 
+    def migrate(self, *, timeout: Duration | None = None) -> int:
+        """Have the leader try a database's failed migrations again, and return the version that is then in force."""
+        return self._caller.wait(timeout, self._inner.migrate)
+
     def recent_events(self) -> list[tuple[float, Event]]:
         """The last hundred events, oldest first, each with its age in seconds."""
         return self._caller.now(self._inner.recent_events)

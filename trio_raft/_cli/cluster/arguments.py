@@ -41,6 +41,7 @@ def add_cluster_commands(verbs: Verbs) -> None:
     backup.add_argument("--force", action="store_true", help="replace FILE if it exists")
     _add(verbs, "verify", "compare the members' states")
     _add(verbs, "unfence", "let this fenced member serve again, because its state is right and the majority's is wrong")
+    _add(verbs, "migrate", "try a database's failed migrations again, after you have corrected the cause")
 
 
 def _add_member(groups: Verbs) -> None:

@@ -1,4 +1,4 @@
-"""``trio-raft status``, ``member``, ``transfer``, ``events``, ``backup``, ``verify`` and ``unfence``."""
+"""``trio-raft status``, ``member``, ``transfer``, ``events``, ``backup``, ``verify``, ``unfence``, ``migrate``."""
 
 import argparse
 import math
@@ -143,6 +143,12 @@ def _unfence(options: argparse.Namespace) -> int:
     return 0
 
 
+def _migrate(options: argparse.Namespace) -> int:
+    found = _ask(options, "migrate", {}, limit=options.timeout)
+    _show(options, found, [f"State version {found['state_version']} is in force."])
+    return 0
+
+
 _VERBS: dict[str, Callable[[argparse.Namespace], int]] = {
     "status": _status,
     "list": _list,
@@ -154,6 +160,7 @@ _VERBS: dict[str, Callable[[argparse.Namespace], int]] = {
     "backup": _backup,
     "verify": _verify,
     "unfence": _unfence,
+    "migrate": _migrate,
 }
 
 

@@ -153,6 +153,10 @@ class Follower:
     """Boot id of the process that answers the heartbeats; empty while there is no connection for them."""
     state_version: int = 0
     """What that process announces; 0 until it has answered."""
+    scripts: int = 0
+    switch_failed_at: LogIndex = LogIndex(0)
+    retry_at: LogIndex = LogIndex(0)
+    """These three are those of its last ``HeartbeatReply``."""
     pipeline_boot_id: str = ""
     """Identifies the process at the other end of the replication connection."""
     pipeline_scope: trio.CancelScope | None = None

@@ -150,6 +150,10 @@ class Leadership:
     """Do commands wait, because the cluster may be about to switch its version (``version_switch.py``)?"""
     needs_switch: bool = False
     """Do they wait for that switch however long it takes, because the machine is of no use before it?"""
+    is_trying_switch: bool = False
+    """Do they wait for the trial of a switch (``switch_trial.py``)?"""
+    reads_after: LogIndex = LogIndex(0)
+    """Reads wait until this entry is committed, as they do for the no-op."""
     needs_lease: bool = False
     """Has a lease read ever asked for the promises of the voters?"""
     lease_until: float = NEVER
@@ -157,6 +161,10 @@ class Leadership:
     successor_asked: bool = False
     """Was another server ever asked to take over?  It may do so at any time, although voters hear this leader.  So this
     leadership has no lease and runs no jobs any more (Q5)."""
+
+    def serves_reads(self, commit_index: LogIndex) -> bool:
+        """Before the no-op is committed, the commit index may lag behind what earlier leaders committed (Q3)."""
+        return commit_index >= self.no_op_index and commit_index >= self.reads_after
 
     def match_indexes(self) -> dict[ServerId, LogIndex]:
         """The match index of each follower whose acknowledgements count (R6)."""

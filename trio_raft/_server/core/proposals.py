@@ -146,6 +146,7 @@ class Proposals:
             or (self._command_check is not None and self._checks_wait(leadership))
             or leadership.awaits_versions
             or leadership.needs_switch
+            or leadership.is_trying_switch
             or not self._server.knows_log_time(leadership)
         )
 

@@ -306,7 +306,7 @@ class Server:
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
         is_founding = not self.state.commit_index
         may_switch = self.versions.code.announced > FIRST_VERSION
-        is_ahead = self.host.prefers_switch_first and self.versions.code.announced > self.versions.newest
+        is_ahead = self.host.prefers_switch_first and self.versions.is_ahead and not self.versions.failed_at
         leadership.needs_switch = self.needs_first_switch()
         self.logs_agree = {}
         self.counts.leader_changes += 1
@@ -375,7 +375,7 @@ class Server:
         """
         self.knows_log_time(leadership)
         busy = self.state.last_applied < self.state.log.last_index or leadership.transfer is not None
-        if busy or self.journal.full is not None:
+        if busy or leadership.is_trying_switch or self.journal.full is not None:
             return
         if seconds_of(self.sessions.time) < self.log_clock.next_expiry() <= seconds_of(leadership.time):
             self.append_no_op(leadership)
@@ -627,6 +627,9 @@ class Server:
             span or (),
             self.snapshots.asks_for,
             bool(self.fence.reason),
+            self.versions.code.scripts if self.versions.is_ahead else 0,
+            self.versions.failed_at,
+            self.versions.retry_at,
         )
 
     def answer_confirm(self, request: Confirm, leader: ServerId) -> ConfirmReply:

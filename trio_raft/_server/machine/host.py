@@ -179,6 +179,13 @@ class MachineHost:
                 self.machine.switch_version(entry)
             self.set_version(entry.version)
 
+    def try_switch(self, entry: Committed[None]) -> bytes:
+        """If its code has ``scripts``: switch, and roll that back.  Runs in the machine's thread, and never raises.
+
+        Returns the data of an entry that records the failure; empty if there is none.
+        """
+        raise NotImplementedError
+
     def take_second_format(self, entry: Committed[None]) -> None:
         """A machine with its own storage takes it after this entry.  Runs in its thread.  Raises StorageError."""
 

@@ -62,7 +62,8 @@ def may_read(server: Server) -> bool:
         leadership.needs_lease = True
         leadership.begin_round()
     # Everything that any server may have shown to a client must be applied (Q3, Q5).
-    return leadership.no_op_index <= state.commit_index <= state.last_applied and has_lease(server, leadership)
+    is_applied = state.commit_index <= state.last_applied
+    return is_applied and leadership.serves_reads(state.commit_index) and has_lease(server, leadership)
 
 
 def is_current(server: Server) -> bool:

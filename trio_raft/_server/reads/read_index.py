@@ -69,7 +69,7 @@ def begin_reads(server: Server, go_on: Callable[[], object]) -> BegunReads | Non
     ``go_on`` is called when the round is confirmed or the leadership has ended, and must not raise.
     """
     leadership = server.leadership
-    if leadership is None or server.state.commit_index < leadership.no_op_index:  # Q3
+    if leadership is None or not leadership.serves_reads(server.state.commit_index):
         return None
     number = join_round(leadership)
     leadership.confirmations.waiting.append(WaitingRead(number, go_on))
@@ -92,8 +92,7 @@ async def confirm_own_entry(server: Server, index: LogIndex) -> None:
 
 
 async def _confirm_read_index(server: Server, leadership: Leadership) -> LogIndex:
-    # Before the no-op is committed, the commit index may lag behind what earlier leaders committed (Q3).
-    while server.state.commit_index < leadership.no_op_index:
+    while not leadership.serves_reads(server.state.commit_index):
         await _park(server, leadership)
     read_index = server.state.commit_index
     await _confirm_round(server, leadership)

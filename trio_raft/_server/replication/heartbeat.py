@@ -163,6 +163,9 @@ class HeartbeatTask:
         self._follower.ready = reply.ready
         self._follower.is_fenced = reply.is_fenced
         self._follower.state_version = reply.state_version
+        self._follower.scripts = reply.scripts
+        self._follower.switch_failed_at = reply.switch_failed_at
+        self._follower.retry_at = reply.retry_at
         self._compare_outcomes(reply)
         note_request(server, self._follower, reply.asks_for_snapshot)
         self._offer(link if reply.ready and link.can_confirm and self._is_member() else None)

@@ -228,6 +228,8 @@ def _holding_back(answers: Answers) -> Iterator[Problem]:
     highest = max(each.state_version for each in answers.reports.values())
     if highest <= in_force:
         return
+    ahead = {member: each for member, each in sorted(answers.reports.items()) if each.state_version == highest}
+    model = answers.leader if answers.leader in ahead else next(iter(ahead))
     for member in answers.members:
         report = answers.reports.get(member)
         if report is None:
@@ -236,6 +238,9 @@ def _holding_back(answers: Answers) -> Iterator[Problem]:
         elif report.state_version <= in_force:
             cause = f"agrees only to version {report.state_version}, with trio_raft {report.version}"
             remedy = "Start it with the new code and trio_raft 0.6 or later. After the switch, no member can go back"
+        elif member in ahead and len({report.scripts, ahead[model].scripts} - {0}) > 1:
+            cause = f"has other migrations than {model}"
+            remedy = "Give all members the same text of each migration"
         else:
             continue
         if any(_reports(each, "fenced") for each in answers.reports.values()):

@@ -134,6 +134,7 @@ class Reporter:
             code_key=server.host.code_key if server.host.guards_state else 0,
             python_version=platform.python_version(),
             sqlite_version=server.host.sqlite_version,
+            scripts=server.versions.code.scripts,
             problems=tuple(attrs.evolve(each, text=_cut(each.text)) for each in found[:MOST_PROBLEMS]),
             commit_seconds=server.counts.commit.seconds,
             commits_timed=sum(server.counts.commit.counts),
@@ -293,6 +294,8 @@ class Reporter:
                 "Check the free space and the permissions of the data directory, and read the member's log. Until a "
                 "snapshot succeeds, the Raft log grows",
             )
+        if self.server.versions.failed_at and (switch := self.server.versions.failed):
+            yield Problem("migration_failed", ServerId(""), switch.text, switch.remedy, degrades=False)
         if failure := self.server.digests.failure:
             yield self._own(
                 "digest_failed",

@@ -1,0 +1,85 @@
+"""The leader tries a database's migrations on the very state that their switch would find (C7).
+
+    the trial     the leader logs           and then
+    passes        the switch                each member migrates, and one that cannot, stops
+    fails         a record of the error     the old version stays in force, and no member has run anything
+
+So a log holds no switch that is known to fail, and a replay needs to know nothing of trials.
+
+House rule: the switch has the index and the time that its trial had.  If another entry takes that index, the trial is
+void.
+"""
+
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import cast
+
+from trio_raft._server.core.leadership import Leadership
+from trio_raft._server.core.machine_thread import MachineThread
+from trio_raft._server.core.server import Server
+from trio_raft._types.entry import LogIndex, seconds_of
+from trio_raft.abc import Committed
+
+
+class SwitchTrial:
+    """Begins at once, with an entry that has this data.  What is due expires there, and commands wait from then on."""
+
+    def __init__(self, server: Server, leadership: Leadership, data: bytes) -> None:
+        self._server = server
+        self._leadership = leadership
+        self._time = leadership.time
+        self._index = LogIndex(server.append_no_op(leadership, data) + 1)
+        leadership.is_trying_switch = True
+        if server.is_alone:
+            leadership.reads_after = self._index  # Its program may expect the new tables in its first query.
+
+    @contextmanager
+    def holding_commands(self) -> Iterator[None]:
+        """Until the end of the block."""
+        try:
+            yield
+        finally:
+            self._leadership.is_trying_switch = False
+        self._leadership.reads_after = min(self._leadership.reads_after, self._server.state.log.last_index)
+        if self._server.leadership is self._leadership:
+            self._leadership.read_lot.unpark_all()
+            self._server.change_lot.unpark_all()
+            self._server.proposals.admit_waiting(self._leadership)
+
+    async def wait_for_state(self) -> None:
+        while self._server.state.last_applied < self._index - 1:
+            await self._server.change_lot.park()
+
+    async def run(self, version: int) -> bytes:
+        """The record of the failure; empty if the switch would pass.  Cancelled: it is still rolled back."""
+        server = self._server
+        thread = cast("MachineThread", server.machine_thread)
+        entry = Committed(self._index, self._leadership.term, None, seconds_of(self._time), version, server.host.seed)
+        async with thread.turn:
+            return await thread.run("switch_version", server.host.try_switch, entry)
+
+    @property
+    def is_void(self) -> bool:
+        return self._server.state.log.last_index >= self._index
+
+    def append(self, switch: bytes) -> None:
+        """Unless it is void.  No log time has passed, so nothing expires before it."""
+        leadership = self._leadership
+        leadership.time = self._time
+        leadership.time_read_at = -math.inf
+        self._server.append_no_op(leadership, switch)
+
+
+async def retry_switch(server: Server) -> int:
+    """See ``Node.migrate``.  The replies to heartbeats tell the leader."""
+    versions = server.versions
+    asked_at = server.state.last_applied
+    versions.retry_at = asked_at
+    while (version := versions.at(server.state.last_applied)) < versions.code.announced:
+        server.check_open()
+        server.fence.require_none()
+        if versions.failed is not None and versions.failed.index > asked_at:
+            raise ValueError(f"{versions.failed.text}. {versions.failed.remedy}")
+        await server.change_lot.park()
+    return version

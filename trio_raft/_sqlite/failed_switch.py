@@ -1,0 +1,65 @@
+"""What a member remembers of a switch whose trial has failed (``_server/switch_trial.py``).
+
+No leader tries again while a member remembers, unless the operator asks.  Otherwise a leader with a corrected
+``switch_version`` would switch while the others still have the faulty one.
+
+House rule: a member forgets when it starts with other migrations, so the deploy after a rollback is a new attempt.
+"""
+
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from trio_raft._calls.versions import FailedSwitch
+from trio_raft._errors import RaftError, one_line
+from trio_raft._types.entry import LogIndex
+
+if TYPE_CHECKING:
+    from trio_raft._server.core.notes import Notes
+
+NOTES_NAME = "failed-switch"
+
+RECORD = b"switch failed "
+"""In a no-op entry.  The hash of the migrations follows, and the error."""
+
+LONGEST_PROBLEM = 300
+"""Characters."""
+
+
+def record_of_failure(scripts: str, problem: str) -> bytes:
+    return RECORD + f"{scripts} {one_line(problem, longest=LONGEST_PROBLEM)}".encode(errors="replace")
+
+
+class FailureMemory:
+    """Of one member, whose migrations have the hash ``scripts``.  Its methods block, and never raise."""
+
+    def __init__(self, notes: "Notes", scripts: str) -> None:
+        self._notes = notes
+        self._scripts = scripts
+        self._read_through = 0
+        """The index of the newest record.  A replay meets it again."""
+        self.failure: FailedSwitch | None = None
+        saved = []
+        with suppress(RaftError):
+            saved = notes.read()
+        for index, failed_scripts, problem in saved:
+            self._note(index, failed_scripts, problem)
+            if failed_scripts and self.failure is None:
+                self._save()
+
+    def note_record(self, index: LogIndex, data: bytes) -> None:
+        if index > self._read_through:
+            scripts, _, problem = data.removeprefix(RECORD).decode(errors="replace").partition(" ")
+            self._note(index, scripts, problem)
+            self._save()
+            if self.failure is not None:
+                logging.getLogger("trio_raft").error("%s. %s", self.failure.text, self.failure.remedy)
+
+    def _note(self, index: LogIndex, scripts: str, problem: str) -> None:
+        self._read_through = index
+        self.failure = FailedSwitch(index, problem) if scripts == self._scripts else None
+
+    def _save(self) -> None:
+        kept = ("", "") if self.failure is None else (self._scripts, self.failure.problem)
+        with suppress(RaftError):  # The other members remember, too.
+            self._notes.replace([(self._read_through, *kept)])
