@@ -7,7 +7,7 @@ House rule: it never goes back, although a start applies the log again.  A write
 
 from contextlib import suppress
 
-from trio_raft._errors import LogCorrupt, StateMachineError, StorageError, StorageFull
+from trio_raft._errors import LogCorrupt, RaftError, StateMachineError
 from trio_raft._runtime.environment import Worker
 from trio_raft._server.core.notes import Notes
 from trio_raft._server.core.server import Server
@@ -59,7 +59,7 @@ class AppliedNote:
     async def _write(self, applied: LogIndex) -> None:
         state = self._server.state
         if applied >= state.log.base_index:  # Otherwise a snapshot covers it.
-            with suppress(StorageError, StorageFull):
+            with suppress(RaftError):
                 run_blocking = self._server.environment.run_blocking
                 await run_blocking(Worker.PREPARE, self._store, applied, state.log.term_at(applied))
         self._noted = applied
