@@ -177,6 +177,22 @@ class Migrates(FailingClass):
         raise trio_raft.Rejected("not today")
 
 
+def test_a_failing_migration_is_a_failed_deploy():
+    class Unique(trio_raft.ReplicatedSQLite):
+        migrations = ("create table t (x)", "create unique index once on t (x)")
+
+        @trio_raft.command
+        def add(self) -> None:
+            self.db.execute("insert into t values (1)")
+
+        def switch_version(self, entry):
+            raise KeyError("not today")
+
+    failure = failure_of(Unique, [Unique.add()])
+    assert "switch_version() raised KeyError" in str(failure)
+    assert "The deploy would fail" in str(failure)
+
+
 def test_exception_of_a_switch_is_reported_once():
     failure = failure_of(Migrates, [Migrates.fail("key")] * 4)
     assert str(failure).count("switch_version() raised not today") == 1
@@ -309,7 +325,9 @@ def test_a_command_that_uses_up_its_budget():
 
     failure = failure_of(Frugal, [Frugal.count()] * 2)
     assert numbers_in(failure) == [1, 2]
-    assert re.search(r"used up its budget of 10,000 steps.*\n.*in count: self.db.execute", str(failure))
+    assert re.search(
+        r"\): count raised .* used up its budget of 10,000 steps.*\n.*in count: self.db.execute", str(failure)
+    )
 
 
 @pytest.mark.usefixtures("one_hash_seed")

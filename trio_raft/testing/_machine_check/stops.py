@@ -86,7 +86,7 @@ class Stopped(Exception):
 
 
 def stop_for_error(call: MachineCall, error: BaseException, machine: object) -> Stop:
-    problem = f"{call.method}{call.when} raised {shown(error)}"
+    problem = shown(error) if is_over_budget(error) else f"{call.method}{call.when} raised {shown(error)}"
     return Stop(attrs.evolve(call), problem, place_of(error), _advice(call, error, machine), error)
 
 
