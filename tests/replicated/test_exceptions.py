@@ -1,6 +1,8 @@
 """Which exceptions of a command stop a node, and from which entry on."""
 
 import errno
+import sys
+from contextlib import suppress
 
 import pytest
 import trio
@@ -115,3 +117,36 @@ async def test_an_entry_before_the_switch_still_stops_the_node(one_node, monkeyp
     with pytest.raises(trio_raft.StateMachineError):
         async with one_node(Auction()) as node:
             await node.barrier()
+
+
+def climb(levels):
+    return 1 + climb(levels - 1) if levels else 0
+
+
+class Climber(trio_raft.Replicated):
+    reached: list[int] = []
+
+    @command
+    def climb(self, levels: int) -> None:
+        self.reached.append(climb(levels))
+
+
+class ClimberInThread(Climber):
+    runs_in_thread = True
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("machine", [Climber, ClimberInThread])
+async def test_no_depth_is_rejected_by_some_members_only(raft_cluster, machine):
+    """A leader, a follower and a replay call the method by different paths."""
+    depths = range(sys.getrecursionlimit() - 170, sys.getrecursionlimit(), 2)
+    async with raft_cluster(machine) as cluster:
+        leader = await cluster.wait_leader()
+        for levels in depths:
+            with suppress(trio_raft.MethodFailed):
+                await leader.propose(machine.climb(levels))
+        await leader.snapshot()
+        await cluster.restart(next(name for name in cluster.ids if name != leader.node_id))
+        reached = [await node.read(lambda climber: list(climber.reached)) for node in cluster.nodes.values()]
+    assert reached == [reached[0]] * 3
+    assert 0 < len(reached[0]) < len(depths)

@@ -286,14 +286,14 @@ async def test_run_applies_entries_of_several_terms(autojump_clock: MockClock, n
 def count_turns(setup: Setup) -> list[int]:
     """A list that gets the number of commands of each batch from now on."""
     turns: list[int] = []
-    step = setup.applier._apply_batch
+    step = setup.applier._apply_on_loop
 
     def counting(records: list[bytes], term: Term) -> None:
         before = len(setup.machine.applied)
         step(records, term)
         turns.append(len(setup.machine.applied) - before)
 
-    setup.applier._apply_batch = counting  # type: ignore[method-assign]
+    setup.applier._apply_on_loop = counting  # type: ignore[method-assign]
     return turns
 
 

@@ -40,6 +40,7 @@ from trio_raft._errors import (
     StorageFull,
 )
 from trio_raft._runtime.environment import Worker
+from trio_raft._runtime.stack import call_at_depth, stack_depth
 from trio_raft._runtime.topics import applying
 from trio_raft._server.core.digests import FRESH_SECONDS, MARK
 from trio_raft._server.core.machine_thread import THREAD_SECONDS, MachineThread
@@ -85,6 +86,9 @@ TURN_SECONDS = 0.005
 
 APPLIED_AT_ONCE = 64
 """Entries, at most, that are applied in the step in which they are committed."""
+
+DEEPEST_PATH = 24
+"""No caller of ``apply_now`` is so many frames deeper than the task."""
 
 READ_AHEAD_BATCHES = 4
 """Batches that one read from the log store brings.  Four times as many make a long replay no faster."""
@@ -143,6 +147,7 @@ class Applier(Generic[CommandT, ResultT]):
         self._watchdog = watchdog
         if watchdog is not None:
             watchdog.defers_ctrl_c.append(self._apply_batch)
+        self._apply_on_loop: Callable[[list[bytes], Term], None] = self._apply_batch
         self._choose_way(is_rejecting=False)
         self._checks_at = LogIndex(0) if replay is None else replay.digest_index
         """A batch ends at this entry, and ``last_applied`` reaches it only after the replay's check.  Or 0."""
@@ -208,6 +213,8 @@ class Applier(Generic[CommandT, ResultT]):
         """
         applying.set(self._server.waiters.notify)
         self._context = trio.lowlevel.current_task().context
+        if self._host.guards_state:
+            self._apply_on_loop = partial(call_at_depth, stack_depth() + DEEPEST_PATH, self._apply_batch)
         wake = self._server.apply_now
         if self._server.machine_thread is None:
             self._server.apply_now = self.apply_now
@@ -252,7 +259,7 @@ class Applier(Generic[CommandT, ResultT]):
         term = log.term_at(first)
         records = log.records(first, last, max_bytes=server.config.limits.max_batch_bytes)
         if records is not None and (first == last or log.term_at(last) == term):
-            self._context.run(self._apply_batch, records, term)
+            self._context.run(self._apply_on_loop, records, term)
             server.features.save_soon()
 
     async def _run(self) -> NoReturn:
@@ -281,7 +288,7 @@ class Applier(Generic[CommandT, ResultT]):
                 # If a snapshot was installed meanwhile, these entries are no longer needed.
                 if not snapshots.restore_due:
                     if server.machine_thread is None:
-                        self._apply_batch(records, term)
+                        self._apply_on_loop(records, term)
                     else:
                         await self._apply_in_thread(server.machine_thread, records, term)
                     server.features.save_soon()

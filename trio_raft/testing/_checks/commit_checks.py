@@ -110,7 +110,7 @@ class CommitChecks(LifeChecks):
 
     # ------------------------------------------------------------------------------------ applying
 
-    def before_apply(self, entry: Committed[object], command_type: object) -> None:
+    def before_apply(self, entry: Committed[object], command_type: object, stack_depth: int) -> None:
         """The state machine is about to receive this command."""
         if self._last_result is not None:
             self._result_before = parts(self._last_result[1], "result")
@@ -135,6 +135,7 @@ class CommitChecks(LifeChecks):
                 seen=f"entry {entry.index}:{entry.term}, where the log has {slot}"
                 + (f"; skipped: {', '.join(map(str, skipped))}" if skipped else ""),
             )
+        slot.stack_depth = stack_depth
         if entry.version != slot.version:
             self._fail(
                 "An entry has the same version on every member, and in every replay (C7)",

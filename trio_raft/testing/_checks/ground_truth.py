@@ -54,6 +54,8 @@ class Slot:
     """The first result from each type of results."""
     not_applied_by: str = ""
     """A member that did not give it to its state machine: it is a repeated or refused command of a session."""
+    stack_depth: int = 0
+    """Of the last member that has applied it.  A replay needs as much room for a deep recursion."""
     is_rejected: bool = False
     """Has the operator marked it on some member?"""
 

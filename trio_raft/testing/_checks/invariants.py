@@ -37,6 +37,7 @@ from trio_raft._calls.machine_types import declared_command_type
 from trio_raft._errors import Rejected, error_text
 from trio_raft._node import Node
 from trio_raft._runtime.environment import TrioClock
+from trio_raft._runtime.stack import call_at_depth, stack_depth
 from trio_raft._server.core.server import Server
 from trio_raft._types.configuration import Configuration
 from trio_raft._types.messages import InstallSnapshot, Message, ServerId, TimeoutNow
@@ -84,6 +85,9 @@ class MachineChecks:
     commit: CommitChecks
     snapshots: SnapshotChecks
     fence: FenceChecks
+
+
+REPLAY_FRAMES = 16
 
 
 class Invariants:
@@ -270,9 +274,11 @@ class Invariants:
         results = cache(partial(ResultType.of, machine))
 
         def apply(entry: Committed[Any]) -> Any:
-            self._violations.guard(node_id, partial(self._before_apply, node_id, machine, entry, command_type()))
+            # A simulated thread has a shorter stack than the replay of the final check, which needs the same depth.
+            depth = stack_depth() + (REPLAY_FRAMES if machine.runs_in_thread else 0)
+            self._violations.guard(node_id, partial(self._before_apply, node_id, machine, entry, command_type(), depth))
             try:
-                result = original(entry)
+                result = call_at_depth(depth, original, entry) if machine.runs_in_thread else original(entry)
             except Rejected as rejection:
                 self._violations.guard(node_id, partial(self._after_apply, node_id, machine, entry, rejection, results))
                 raise
@@ -304,10 +310,12 @@ class Invariants:
         """The checks of this machine, or None if its life has ended."""
         return self._checks.get(node_id) if self._machines.get(node_id) is machine else None
 
-    def _before_apply(self, node_id: str, machine: object, entry: Committed[Any], command_type: object) -> None:
+    def _before_apply(
+        self, node_id: str, machine: object, entry: Committed[Any], command_type: object, depth: int
+    ) -> None:
         checks = self._checks_of(node_id, machine)
         if checks is not None:
-            checks.commit.before_apply(entry, command_type)
+            checks.commit.before_apply(entry, command_type, depth)
 
     def _after_apply(
         self, node_id: str, machine: object, entry: Committed[Any], result: object, results: Callable[[], ResultType]

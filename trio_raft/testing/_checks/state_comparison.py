@@ -19,6 +19,7 @@ from trio_raft._calls.versions import FIRST_VERSION, switch_in
 from trio_raft._errors import Rejected, error_text
 from trio_raft._guest import HasGuest
 from trio_raft._runtime.environment import unix_time
+from trio_raft._runtime.stack import call_at_depth
 from trio_raft._server.machine.hooks import hooks_of
 from trio_raft._server.machine.host import host_of
 from trio_raft._server.machine.lifetime import next_expiry_of
@@ -196,8 +197,9 @@ class Replay:
                 self._expire(slot.time, covered=slot)
             if slot.is_applied:
                 command = self._decode(command_in(slot.record))
+                entry = Committed(index, term, command, slot.time, self._version, self._host.seed)
                 with contextlib.suppress(Rejected):
-                    self.machine.apply(Committed(index, term, command, slot.time, self._version, self._host.seed))
+                    call_at_depth(slot.stack_depth, self.machine.apply, entry)
                 self._expire(slot.time, covered=slot)
 
     def _expire(self, time: float, *, covered: Slot) -> None:
