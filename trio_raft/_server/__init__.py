@@ -7,9 +7,9 @@ Ids such as (S5) or (N7) name the rules of correctness in ``docs/rules.md``.  "T
 those of Raft; ``_rules/__init__.py`` has their titles.
 
 The modules at this level start the tasks, so read them first: ``services`` (all tasks of a node), ``leader`` (those of
-a leadership) with ``leader_jobs`` and ``version_switch``, ``peer_service`` (those of a connection), ``stores`` and
-``startup`` (recovery) with ``recall``, ``guard`` (what keeps a state through deploys), ``listening``, and
-``round_trips``.
+a leadership) with ``leader_jobs``, ``version_switch`` and ``switch_trial``, ``peer_service`` (those of a connection),
+``stores`` and ``startup`` (recovery) with ``recall``, ``guard`` (what keeps a state through deploys), ``listening``,
+and ``round_trips``.
 
 ``core/`` has ``Server`` and its parts.  The tasks that act on it are in one package for each topic, which imports only
 earlier ones: ``machine/``, ``reads/``, ``elections/``, ``snapshots/``, ``replication/``, ``membership/``,

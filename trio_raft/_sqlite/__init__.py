@@ -11,7 +11,8 @@
 * ``descriptors.py``: waits when SQLite cannot open a temporary file.
 * ``full_disks.py`` and ``outdated_indexes.py``: when "full" and "malformed" are no faults of the disk.
 * ``migrations.py``: runs the new ones, and refuses edited ones.
-* ``switching.py``: a switch of the version, and its trial.
+* ``switching.py``: a switch of the version, and its trials.
+* ``failed_switch.py``: what a member remembers of one that has failed.
 * ``guards.py`` and ``new_commands.py``: a command that needs a later migration.
 * ``old_failures.py``: statements that an earlier class has failed at too.
 * ``runtimes.py``: an upgrade of SQLite or Python.
