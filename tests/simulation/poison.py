@@ -1,7 +1,8 @@
 """Commands stop the members, and the operator rejects them: ``python -m tests.simulation.poison --seeds 0:500``.
 
 Under random faults, callers send a few commands that raise ``MemoryError`` after half of their work.  The operator
-knows only each member's error.  Members may be down meanwhile, or lose their disks.
+knows only each member's error.  Members may be down meanwhile, or lose their disks.  In half of the runs, a migration
+is deployed too, and a row makes it fail.  In the end, the operator deletes that row and asks for a new attempt.
 
 * ``trio-raft reject`` never refuses the entry at which a member has stopped, and no member stops there twice.
 * No caller gets a result of such a command.
@@ -19,7 +20,7 @@ import trio
 from tests.simulation.hotel_runs import HotelRun, ledger_of
 from tests.simulation.hotels import HOTEL, INN
 from tests.store.simulated import main
-from trio_raft import RaftError, StateMachineError, StorageError, StorageFull
+from trio_raft import ConfigurationError, RaftError, StateMachineError, StorageError, StorageFull
 from trio_raft.testing import run
 
 POISON = 13
@@ -29,9 +30,32 @@ _SPOIL = f"\n        if nights == {POISON}:\n            raise MemoryError"
 _IN_CLASS = "self.bookings[number] = Booking(70 * nights)"
 _IN_DATABASE = "(number, 70 * nights))"
 
+_HOLDS = """
+    @command
+    def hold(self, times: int) -> None:
+        self.db.execute("delete from holds")
+        self.db.executemany("insert into holds (room) values (?)", [(1,)] * times)
+"""
+_HOOK = """
+    def switch_version(self, entry):
+        if entry.version == 3:
+            self.db.execute("insert into bookings values (0, 0)")
+            if self.db.execute("select count(*) from holds").fetchone()[0] > 1:
+                raise ValueError("held twice")
+            self.db.execute("delete from bookings where number = 0")
+
+    @query"""
+
+DATABASE = INN.replace(_IN_DATABASE, _IN_DATABASE + _SPOIL).replace(
+    'not null)"', 'not null); create table holds (room)"'
+)
+DATABASE += _HOLDS
+
 KINDS = {
     "a class": (HOTEL.replace(_IN_CLASS, _IN_CLASS + _SPOIL),),
-    "a database": (INN.replace(_IN_DATABASE, _IN_DATABASE + _SPOIL),),
+    "a database": (DATABASE,),
+    "a failing script": (DATABASE, "[SCHEMA]", '[SCHEMA, "create unique index one_hold on holds (room)"]'),
+    "a failing hook": (DATABASE, "[SCHEMA]", '[SCHEMA, "alter table holds add column guest"]', "\n    @query", _HOOK),
 }
 """A program, and the changes of ``hotel`` that make its next version."""
 
@@ -48,25 +72,78 @@ class PoisonRun(HotelRun):
     async def run(self):
         async with self.running() as cluster:
             for member in cluster.ids:
-                cluster.expect_failure(member, StateMachineError)
+                cluster.expect_failure(member, StateMachineError, ConfigurationError)
             self.nursery.start_soon(self.operate)
+            await cluster.until(lambda: self.past, "a first call, for which a database needs all members")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.nemesis.run)
-                await self.make_mistakes()
+                async with trio.open_nursery() as mistakes:
+                    mistakes.start_soon(self.send_poison)
+                    mistakes.start_soon(self.deploy_with_a_duplicate)
+                await trio.sleep(self.random.uniform(0.3, 1.2))
                 self.nemesis.stop()
             cluster.repair()
             self.is_writing = False
             await self.wait_until_calm()
             await self.check_ledgers()
+            if self.new is not self.old:
+                await self.finish_deploy()
+                await self.check_ledgers()
             await self.check_finally()
         return self.counts
 
-    async def make_mistakes(self):
-        """Faults strike meanwhile."""
+    async def send_poison(self):
         for _ in range(self.random.randint(1, 3)):
             await trio.sleep(self.random.uniform(0.8, 2))
+            await self.wait_for_service()
             await self.poison_perhaps_without_a_member()
-        await trio.sleep(self.random.uniform(0.3, 1.2))
+
+    async def deploy_with_a_duplicate(self):
+        """It is written while the last member is down, so the trial at that one's start does not see it."""
+        cluster = self.cluster
+        if self.new is self.old:
+            return
+        await trio.sleep(self.random.uniform(0.5, 2))
+        if self.size == 1:
+            await self.try_to_hold_twice()
+        *first, last = self.random.sample(cluster.ids, self.size)
+        for member in (*first, last):
+            if member == last:
+                await self.wait_for_service()
+            await cluster.until(lambda member=member: not self.nemesis.is_reserved(member), f"{member} is free")
+            with self.nemesis.reserve(member):
+                await cluster.kill(member)
+                if member == last and first:
+                    await self.try_to_hold_twice()
+                await cluster.deploy(self.new, member)
+                await cluster.start(member)
+            await trio.sleep(self.random.uniform(0, 0.5))
+
+    async def wait_for_service(self):
+        """Otherwise most mistakes would not reach the log."""
+        with trio.move_on_after(4):
+            await self.cluster.until(self.are_current, "all members serve")
+
+    async def try_to_hold_twice(self):
+        with trio.move_on_after(5):
+            while True:
+                await trio.sleep(0.1)
+                with suppress(RaftError, trio.ClosedResourceError):
+                    if leader := self.cluster.leader():
+                        await leader.propose(self.old.hold(2))
+                        self.counts["duplicates"] += 1
+                        return
+
+    async def finish_deploy(self):
+        cluster = self.cluster
+        await trio.sleep(1)
+        self.counts["runs with a failed switch"] += any(server.versions.failed_at for server in cluster.servers())
+        await (await cluster.wait_leader()).propose(self.old.hold(1))
+        await self.wait_until_calm()
+        if behind := [member for member, machine in cluster.machines.items() if type(machine) is self.old]:
+            await cluster.deploy(self.new, *behind)
+        assert await (await cluster.wait_leader()).migrate() == 3
+        await self.wait_until_calm()
 
     async def poison_perhaps_without_a_member(self):
         """That member returns late, with or without the entry, or with an empty disk."""
@@ -110,6 +187,10 @@ class PoisonRun(HotelRun):
             else:
                 raise AssertionError("a poisoned command has succeeded")
 
+    def note_apply(self, member, kind, entry):
+        if type(entry.command).__name__ != "hold":
+            super().note_apply(member, kind, entry)
+
     async def call(self, caller):
         with suppress(trio.ClosedResourceError):
             await super().call(caller)
@@ -131,6 +212,12 @@ class PoisonRun(HotelRun):
                     with self.nemesis.reserve(member):
                         self.reject(member, failure)
                         await cluster.start(member)
+                elif isinstance(failure, ConfigurationError) and not self.nemesis.is_reserved(member):
+                    assert "in a trial on" in str(failure), failure
+                    self.counts["starts that refuse the migration"] += 1
+                    with self.nemesis.reserve(member):
+                        await cluster.deploy(self.old, member)
+                        await cluster.start(member)
 
     def reject(self, member, failure):
         assert "MemoryError" in str(failure), failure
@@ -149,7 +236,7 @@ class PoisonRun(HotelRun):
             while not self.are_current():
                 idle = [member for member in cluster.ids if not self.nemesis.is_reserved(member)]
                 for member in idle:
-                    if not isinstance(cluster.failures.get(member), StateMachineError):
+                    if not isinstance(cluster.failures.get(member), StateMachineError | ConfigurationError):
                         await cluster.start(member)
                 await trio.sleep(0.1)
             return
@@ -167,7 +254,7 @@ class PoisonRun(HotelRun):
         first, *others = [await ledger_of(node) for node in self.cluster.nodes.values()]
         assert others == [first] * len(others)
         assert {number: first.get(number) for number in self.past} == self.past
-        assert not self.poisoned & set(first)
+        assert not {0, *self.poisoned} & set(first)
 
 
 def run_seed(seed):
