@@ -1,6 +1,7 @@
 """Real processes whose state machine holds the event loop, as an operator sees them."""
 
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -83,14 +84,18 @@ def read_until(process, text):
 
 
 def status(tmp_path):
-    arguments = [sys.executable, "-m", "trio_raft", "status", "-d", str(tmp_path / "n1"), "--timeout", "0.3"]
+    return trio_raft("status", "-d", str(tmp_path / "n1"), "--timeout", "0.3")
+
+
+def trio_raft(*words):
+    arguments = [sys.executable, "-m", "trio_raft", *words]
     with warmly():
         return subprocess.run(
             arguments, capture_output=True, text=True, timeout=PATIENCE, cwd=ROOT, env=environment(), check=False
         )
 
 
-def test_status_names_the_command_before_and_after_the_end_and_in_the_replay(tmp_path):
+def test_status_names_the_command_at_each_start_until_it_is_rejected(tmp_path):
     with member(tmp_path, "climb") as process:
         line = read_until(process, "has not returned").splitlines()[-1]
         [(index, term)] = re.findall(r"at entry (\d+) of term (\d+), in Graph.climb at \S+program.py:7\.", line)
@@ -106,6 +111,10 @@ def test_status_names_the_command_before_and_after_the_end_and_in_the_replay(tmp
     with member(tmp_path) as process:
         assert command in read_until(process, "has not returned")
         assert command in status(tmp_path).stderr
+    assert trio_raft(*shlex.split(command)[1:]).returncode == 0
+    with member(tmp_path, "rest") as process:
+        assert "has not returned" not in read_until(process, "done")
+        assert not (tmp_path / "n1" / "trio-raft.stalled").exists()
 
 
 def test_ctrl_c_ends_a_trio_program_and_its_next_start_replays_the_command(tmp_path):

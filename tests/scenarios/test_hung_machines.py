@@ -51,6 +51,21 @@ async def test_a_machine_that_is_only_far_behind_is_not_stalled(autojump_clock):
         assert cluster.seen("n1", MachineStalled) == []
 
 
+async def test_a_close_waits_for_a_hung_thread_only_once(autojump_clock):
+    class Closing(InThread):
+        def node_closed(self):
+            pass
+
+    async with running_scenario(1, machine=Closing) as cluster:
+        node = await cluster.elected()
+        cluster.workers["n1"].stall(math.inf, Worker.MACHINE)
+        await node.submit(b"a")
+        await trio.sleep(1)
+        began = trio.current_time()
+        await cluster.stop("n1")
+        assert trio.current_time() - began < 1.25 * trio_raft.Timeouts().close_timeout
+
+
 async def test_a_hung_restore_is_named(autojump_clock):
     """Every machine is restored in a thread."""
     async with running_scenario(machine=SavedJournal) as cluster:

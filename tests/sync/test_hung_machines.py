@@ -166,6 +166,33 @@ def test_a_hung_expiry_is_named_with_its_entry_but_cannot_be_rejected(config, ca
         RELEASED.set()
 
 
+def test_a_hung_switch_is_named_with_its_entry_but_cannot_be_rejected(config, caplog):
+    class Migrating(Graph):
+        state_version = 2
+
+        def switch_version(self, entry):
+            hang()
+
+    with sync.open_node(config, Migrating()) as node:
+        [stall] = logged(caplog)
+        assert (stall.call, stall.index, stall.reject_command) == ("switch_version", node.last_applied + 1, "")
+        assert stall.method.endswith("Migrating.switch_version")
+        RELEASED.set()
+
+
+async def test_a_loop_that_the_program_itself_holds_is_not_blamed_on_the_machine(config, caplog):
+    RELEASED.set()
+    async with trio_raft.open_node(config, InThread()) as node:
+        await node.wait_leader()
+        await node.barrier()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(node.read, lambda _: (BEGUN.set(), time.sleep(0.1)))
+            while not BEGUN.is_set():
+                await trio.lowlevel.checkpoint()
+            time.sleep(1.2)  # noqa: ASYNC251
+    assert "has not returned" not in caplog.text
+
+
 def test_a_hung_query_is_named_and_its_end_is_reported(config, caplog):
     caplog.set_level("INFO")
     with serving(config, Graph()) as node:

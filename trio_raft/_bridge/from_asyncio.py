@@ -83,8 +83,9 @@ class Portal:
         self._bridge.cancel(call)
         await self._wait_out(call, cancels)
         if undo is not None and call.waiter is not None:
-            call.waiter = loop.create_future()
-            call.waiter.add_done_callback(lambda _: self._undo(call, undo))
+            ended: asyncio.Future[None] = loop.create_future()
+            ended.add_done_callback(lambda _: self._undo(call, undo))
+            call.waiter = ended
         elif undo is not None and (undoing := self._undo(call, undo)):
             await self._wait_out(undoing, cancels)
         raise _to_raise(cancels, None if call.was_cancelled else call.error)

@@ -120,7 +120,8 @@ class Watchdog:
     def _look(self) -> None:
         is_held = self._pulse.held_seconds() > 0
         awaited = self._server.machine_calls.oldest()
-        lasting = awaited if awaited is self._awaited else None
+        # A held loop cannot notice that a call in a thread has returned.
+        lasting = awaited if awaited is self._awaited and not is_held else None
         self._awaited = awaited
         # A close cancels the waits, but not the calls.
         is_suspect = is_held or lasting is not None or self._long is not None or self._server.closed
