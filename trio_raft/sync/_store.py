@@ -419,13 +419,14 @@ class Store(Generic[OwnT_co]):
             self._direct = direct
         return direct.call(seconds_of(timeout), prepare)
 
-    def _call(self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:
+    def _call(
+        self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]], *, may_write: bool = True
+    ) -> T:
         opened = self._store.get()
-        return _call_within(opened, timeout, partial(function, opened.value), may_write=True)
+        return _call_within(opened, timeout, partial(function, opened.value), may_write=may_write)
 
     def _read(self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:
-        opened = self._store.get()
-        return _call_within(opened, timeout, partial(function, opened.value), may_write=False)
+        return self._call(timeout, function, may_write=False)
 
     def _blocks(
         self,

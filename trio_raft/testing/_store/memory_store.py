@@ -190,13 +190,15 @@ class MemoryStore(sync.Store):
         open_one = partial((host := self._opened()).connect, timeouts, machine, fail_fast, namespace)
         return open_one() if threading.current_thread() is host else from_trio.connect(host, open_one)
 
-    def _call(self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]]) -> T:
+    def _call(
+        self, timeout: Duration | None, function: Callable[[on_trio.Store], Awaitable[T]], *, may_write: bool = True
+    ) -> T:
         self._opened()
-        return _outside_trio(partial(super()._call, timeout, function))
+        return _outside_trio(partial(super()._call, timeout, function, may_write=may_write))
 
-    def _lone_call(self, timeout: Duration | None, prepare: Prepare[T]) -> T:
+    def _lone_call(self, timeout: Duration | None, prepare: Prepare[T], *, may_write: bool = True) -> T:
         self._opened()
-        return _outside_trio(partial(super()._lone_call, timeout, prepare))
+        return _outside_trio(partial(super()._lone_call, timeout, prepare, may_write=may_write))
 
     def _blocks(self, *arguments: Any, **options: Any) -> Blocks[Any]:
         make = super()._blocks(*arguments, **options)._make
