@@ -201,3 +201,10 @@ async def test_the_first_query_of_a_lone_node_finds_the_new_tables(one_node, pat
         await node.barrier()
     async with one_node(Mended(path)) as node:
         assert await node.query(Sql.rows("select domain from users")) == [("example.org",)]
+
+
+async def test_a_leader_job_of_a_lone_node_finds_the_new_tables(one_node, path):
+    async with one_node(OLD(path)) as node:
+        await node.barrier()
+    async with one_node(Mended(path)) as node, node.leadership():
+        assert await node.query(Sql.rows("select * from users")) == [("ada", "example.org")]

@@ -45,6 +45,7 @@ class SwitchTrial:
         if self._server.leadership is self._leadership:
             self._leadership.read_lot.unpark_all()
             self._server.change_lot.unpark_all()
+            self._server.jobs.lot.unpark_all()
             self._server.proposals.admit_waiting(self._leadership)
 
     async def wait_for_state(self) -> None:
