@@ -59,6 +59,14 @@ class Folders(trio_raft.ReplicatedSQLite):
     def climb(self) -> None:
         hang()
 
+    @trio_raft.command
+    def drop(self) -> None:
+        self.db.execute("insert into folders values (1), (2)")
+        unfinished = self.db.execute("select * from folders")
+        hang()
+        del unfinished
+        self.db.execute("drop table folders")
+
 
 class ByHand(trio_raft.StateMachine[str, None]):
     expires_at = None
@@ -205,6 +213,14 @@ def test_a_hung_query_is_named_and_its_end_is_reported(config, caplog):
         assert seen == [MachineStalled, MachineResumed]
         assert logged(caplog) == [stall]
         assert not (config.data_directory / "trio-raft.stalled").exists()
+
+
+def test_looking_at_a_slow_command_keeps_none_of_its_cursors_open(config, tmp_path, caplog):
+    with serving(config, Folders(tmp_path / "folders.db")) as node:
+        ticket = node.submit(Folders.drop())
+        logged(caplog)
+        RELEASED.set()
+        assert ticket.wait(timeout=PATIENCE) is None
 
 
 def test_many_slow_commands_are_no_hang(config):

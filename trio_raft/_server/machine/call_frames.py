@@ -4,7 +4,11 @@ The *call* is the outermost function that this package has called with the machi
 Its *entry* is the outermost ``Committed`` among the arguments.  An expiry has none, so there it is the parameters
 ``index`` and ``term`` of this package's outermost function that has both.
 
-House rule: only arguments are read, none of their methods is called, and no value of the program gets into a text.
+House rules:
+
+* Only arguments are read, none of their methods is called, and no value of the program gets into a text.
+* The program's frames inside the call are not read.  Before Python 3.13, that keeps the values of all their variables
+  alive.  A cursor that the method has dropped would go on locking its table, on this member alone.
 """
 
 import gc
@@ -64,9 +68,17 @@ def _stack_of(frame: FrameType | None) -> list[FrameType]:
 def call_in(stack: Sequence[FrameType], owners: Sequence[object]) -> SeenCall | None:
     """``owners``: the machine, those inside it, and its host."""
     ours = list(dropwhile(lambda frame: not _is_ours(frame), stack))
-    arguments = {frame: _arguments_of(frame) for frame in ours if not frame.f_code.co_flags & _IS_ASYNC}
     identities = {id(owner) for owner in owners}
-    owned = [frame for frame, given in arguments.items() if not identities.isdisjoint(map(id, given.values()))]
+    arguments: dict[FrameType, dict[str, Any]] = {}
+    owned: list[FrameType] = []
+    for frame in ours:
+        if owned and not _is_ours(frame):
+            if frame.f_code.co_varnames[:1] == ("self",) and not _is_standard(frame):
+                owned.append(frame)  # Presumably a method of the machine.
+        elif not frame.f_code.co_flags & _IS_ASYNC:
+            arguments[frame] = _arguments_of(frame)
+            if not identities.isdisjoint(map(id, arguments[frame].values())):
+                owned.append(frame)
     if not owned:
         return None
     hook = next((frame.f_code.co_name for frame in owned if frame.f_code.co_name in _HOOKS), "")
