@@ -150,3 +150,14 @@ async def test_no_depth_is_rejected_by_some_members_only(raft_cluster, machine):
         reached = [await node.read(lambda climber: list(climber.reached)) for node in cluster.nodes.values()]
     assert reached == [reached[0]] * 3
     assert 0 < len(reached[0]) < len(depths)
+
+
+class Positions(trio_raft.Replicated):
+    @trio_raft.command
+    def position(self) -> int:
+        return self.entry.index
+
+
+async def test_the_second_format_costs_a_new_lone_node_no_entry(one_node):
+    async with one_node(Positions()) as node:
+        assert await node.propose(Positions.position()) == 2

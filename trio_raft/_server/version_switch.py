@@ -162,7 +162,9 @@ class VersionSwitch:
 
     def _is_due(self) -> bool:
         leadership = self._leadership
-        brings_format = self._has_second_format and not self._server.versions.has_second_format
+        # A new cluster's no-op has that format already.
+        knows_state = leadership.awaits_versions or self._server.state.last_applied >= leadership.no_op_index
+        brings_format = self._has_second_format and knows_state and not self._server.versions.has_second_format
         lowest = FIRST_VERSION if brings_format else FIRST_VERSION + 1
         if self._agreed < lowest or self._is_appended or not self._may_append():
             return False
