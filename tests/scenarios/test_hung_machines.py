@@ -53,6 +53,9 @@ async def test_a_machine_that_is_only_far_behind_is_not_stalled(autojump_clock):
 
 async def test_a_close_waits_for_a_hung_thread_only_once(autojump_clock):
     class Closing(InThread):
+        def applied_index(self):
+            return 0
+
         def node_closed(self):
             pass
 
@@ -62,7 +65,7 @@ async def test_a_close_waits_for_a_hung_thread_only_once(autojump_clock):
         await node.submit(b"a")
         await trio.sleep(1)
         began = trio.current_time()
-        await cluster.stop("n1")
+        await node.aclose()
         assert trio.current_time() - began < 1.25 * trio_raft.Timeouts().close_timeout
 
 
