@@ -186,13 +186,14 @@ async def test_the_switch_finds_what_its_trial_has_found(raft_cluster):
     assert len(set(SEEN)) == 1
 
 
-async def test_a_lone_node_serves_the_old_version_after_a_failure(one_node, path):
+async def test_a_lone_node_serves_the_old_version_after_a_failure_and_tries_at_each_start(one_node, path):
     async with one_node(OLD(path)) as node:
         await node.barrier()
     async with one_node(Faulty(path)) as node:
         assert await node.query(Sql.rows("select * from users")) == [("ada",)]
         await node.propose(DUPLICATE)
     async with one_node(Mended(path)) as node:
+        assert await node.query(Sql.rows("select distinct domain from users")) == [("example.org",)]
         assert await node.migrate() == 3
 
 

@@ -87,7 +87,9 @@ class VersionSwitch:
         scripts = {each.scripts for each in followers if each.state_version == lowest and each.scripts}
         if versions.code.announced == lowest:
             scripts.add(versions.code.scripts)
-        failed_at = max(versions.failed_at, self._failed_at, *(each.switch_failed_at for each in followers))
+        failed_at = max([self._failed_at, *(each.switch_failed_at for each in followers)])
+        if followers:  # Otherwise no member can lack a correction, so each start is a new attempt.
+            failed_at = max(failed_at, versions.failed_at)
         retry_at = max([versions.retry_at, *(each.retry_at for each in followers)])
         return versions.newest if len(scripts) > 1 or failed_at > retry_at else lowest
 

@@ -1,7 +1,7 @@
 """What a member remembers of a switch whose trial has failed (``_server/switch_trial.py``).
 
 No leader tries again while a member remembers, unless the operator asks.  Otherwise a leader with a corrected
-``switch_version`` would switch while the others still have the faulty one.
+``switch_version`` would switch while the others still have the faulty one.  A lone node tries at each start.
 
 House rule: a member forgets when it starts with other migrations, so the deploy after a rollback is a new attempt.
 """

@@ -306,7 +306,6 @@ class Server:
         self.leadership = leadership = Leadership(term, self.log_clock.newest, self.config.limits.pending_bytes, pace)
         is_founding = not self.state.commit_index
         may_switch = self.versions.code.announced > FIRST_VERSION
-        is_ahead = self.host.prefers_switch_first and self.versions.is_ahead and not self.versions.failed_at
         leadership.needs_switch = self.needs_first_switch()
         self.logs_agree = {}
         self.counts.leader_changes += 1
@@ -314,6 +313,8 @@ class Server:
         if term not in (1, self.candidacy.ordered_term) and not self.is_alone:
             self.jobs.leader_replaced_at = self.environment.clock.now_for_leases()
         self._follow_configuration(leadership)
+        may_try = not (self.versions.failed_at and leadership.followers)
+        is_ahead = self.host.prefers_switch_first and self.versions.is_ahead and may_try
         lacks_format = not self.versions.has_second_format and self.all_know_second_format(leadership)
         leadership.awaits_versions = is_ahead or (may_switch if is_founding else lacks_format)
         self.election_timer.elected()
