@@ -209,3 +209,15 @@ async def test_a_leader_job_of_a_lone_node_finds_the_new_tables(one_node, path):
         await node.barrier()
     async with one_node(Mended(path)) as node, node.leadership():
         assert await node.query(Sql.rows("select * from users")) == [("ada", "example.org")]
+
+
+async def test_a_lone_node_rejects_a_command_that_needs_the_failed_migration(one_node, path):
+    command = Sql.run("insert into users (email, domain) values ('bob', 'example.com')")
+    async with one_node(OLD(path)) as node:
+        await node.barrier()
+    async with one_node(Faulty(path)) as node:
+        with pytest.raises(trio_raft.MethodFailed, match="no column named domain"):
+            await node.propose(command)
+    async with one_node(Mended(path)) as node:
+        await node.propose(command)
+        assert await node.query(Sql.rows("select email from users")) == [("ada",), ("bob",)]

@@ -145,7 +145,7 @@ class DatabaseHost(ClassHost):
         if self._old_failures.has(entry.version, method.name, sql) or self._accepts_replay(entry.index):
             return
         missing = database.missing_guard(entry, rejection)
-        if missing is None:
+        if missing is None or self._is_new_to_all(entry):
             return
         if self._first_versions[method.name] < missing.version:
             raise CannotApply(
@@ -153,6 +153,12 @@ class DatabaseHost(ClassHost):
                 f"version {entry.version}, and an earlier class may have accepted it",
                 f"{missing.advice(method.title)}. If no member has accepted it, accept_replay={entry.index} rejects it",
             )
+
+    def _is_new_to_all(self, entry: Committed[Any]) -> bool:
+        """Has a lone node appended it after its migration failed?  Its class may well have no guards."""
+        leadership = self._server.leadership
+        is_own = leadership is not None and leadership.term == entry.term and not leadership.followers
+        return is_own and bool(self._server.versions.failed_at)
 
     @contextmanager
     def during(self, entry: Committed[None]) -> Iterator[None]:
