@@ -60,7 +60,6 @@ class SwitchTrial:
         async with thread.turn:
             return await thread.run("switch_version", server.host.try_switch, entry)
 
-    @property
     def is_void(self) -> bool:
         return self._server.state.log.last_index >= self._index
 

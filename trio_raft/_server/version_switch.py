@@ -116,14 +116,14 @@ class VersionSwitch:
         with trial.holding_commands():
             await trial.wait_for_state()
             # The entries of an earlier leader may have decided it.
-            if version != self._agreed_version() or not self._needs_trial(version) or trial.is_void:
+            if version != self._agreed_version() or not self._needs_trial(version) or trial.is_void():
                 return
             failure = await trial.run(version)
             if server.leadership is not leadership or not self._may_append():
                 return
             if failure:
                 self._failed_at = server.append_no_op(leadership, failure)
-            elif not trial.is_void and self._agreed_since == agreed_since and version == self._agreed_version():
+            elif not trial.is_void() and self._agreed_since == agreed_since and version == self._agreed_version():
                 trial.append(switch_to(version, second_format=self._has_second_format))
                 self._is_appended = True
 
