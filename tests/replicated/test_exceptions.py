@@ -15,11 +15,18 @@ from trio_raft._types.messages import Feature
 from trio_raft.store import open_store
 from trio_raft.testing import ClusterSettings
 
+
+class AuctionOver(TimeoutError):
+    pass
+
+
 MISTAKES = {
     "TimeoutError": lambda: TimeoutError("the auction is over"),
     "OSError": lambda: OSError(errno.EOVERFLOW, "Value too large"),
     "PermissionError": lambda: PermissionError(errno.EACCES, "Permission denied"),
     "ConnectionError": lambda: ConnectionError(["no", "number"], "at all"),
+    "FileExistsError": lambda: FileExistsError(errno.EIO, "is a caller's id"),
+    "AuctionOver": lambda: AuctionOver(errno.ENOSPC, "is a caller's id"),
     "RecursionError": RecursionError,
     "SystemError": SystemError,
     "UserWarning": UserWarning,

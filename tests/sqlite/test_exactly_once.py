@@ -1,5 +1,6 @@
 """The index and the rows of a database never part, and a file that may be torn is not served."""
 
+import errno
 import importlib
 import shutil
 import sqlite3
@@ -100,7 +101,7 @@ def kill(tmp_path, tmp_path_factory, monkeypatch):
 # ------------------------------------------------------------------------------------ how a node ends
 
 
-@pytest.mark.parametrize("error", [ImportError, OSError, MemoryError, SystemExit])
+@pytest.mark.parametrize("error", [ImportError, OSError(errno.EIO, "I/O error"), MemoryError, SystemExit])
 async def test_a_command_at_which_a_member_stopped_is_applied_after_its_restart(one_node, path, error):
     class Sick(Ledger):
         def meanwhile(self):

@@ -18,6 +18,21 @@ from trio_raft._log_text import foreign_log_text
 
 HOST_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EROFS, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
+NAMED_OS_ERRORS = (
+    BlockingIOError,
+    ChildProcessError,
+    ConnectionError,
+    FileExistsError,
+    FileNotFoundError,
+    InterruptedError,
+    IsADirectoryError,
+    NotADirectoryError,
+    PermissionError,
+    ProcessLookupError,
+    TimeoutError,
+)
+"""The system raises none of these with one of ``HOST_ERRNOS``.  In ``TimeoutError(28, "")``, 28 is no errno."""
+
 MOST_LOGGED = 100
 """Different failures of one class."""
 
@@ -29,7 +44,7 @@ def is_of_this_host(error: Exception, *, has_second_format: bool) -> bool:
 
 def _shows_sick_host(error: BaseException) -> bool:
     if isinstance(error, OSError):
-        return error.errno in HOST_ERRNOS
+        return error.errno in HOST_ERRNOS and not isinstance(error, NAMED_OS_ERRORS)
     return isinstance(error, MemoryError | ImportError)
 
 
