@@ -230,7 +230,7 @@ def test_many_slow_commands_are_no_hang(config):
         assert not any(isinstance(event, MachineStalled) for _, event in node.recent_events())
 
 
-def test_every_call_ends_while_the_loop_is_held_and_says_what_it_has_written(config):
+def test_every_call_with_a_timeout_ends_while_the_loop_is_held_and_says_what_it_has_written(config):
     with serving(config, Graph()) as node:
         with node.session() as session, node.events(timeout=0.1) as events:
             changes = node.changes(timeout=0.1)
@@ -239,11 +239,8 @@ def test_every_call_ends_while_the_loop_is_held_and_says_what_it_has_written(con
             unsent = [
                 in_thread(lambda: node.propose(Graph.add(), timeout=0.1)),
                 in_thread(lambda: node.submit(Graph.add(), timeout=0.1)),
-                in_thread(lambda: node.submit_nowait(Graph.add())),
                 in_thread(lambda: session.propose(Graph.add(), timeout=0.1)),
                 in_thread(lambda: node.read(len, timeout=0.1)),
-                in_thread(node.statistics),
-                in_thread(node.session),
             ]
             waits = [
                 in_thread(lambda: node.status(timeout=0.1)),
@@ -258,6 +255,38 @@ def test_every_call_ends_while_the_loop_is_held_and_says_what_it_has_written(con
             assert "may still be applied" in str(sent.exception())
         RELEASED.set()
         assert node.propose(Graph.add(), timeout=PATIENCE) == 1
+
+
+def test_calls_without_a_timeout_wait_for_a_long_method(config):
+    with serving(config, Graph()) as node, node.leadership() as leadership:
+        node.submit(Graph.climb())
+        assert BEGUN.wait(PATIENCE)
+        functions = [node.statistics, node.session, leadership.check, lambda: node.submit_nowait(Graph.add()).wait()]
+        calls = [in_thread(function) for function in functions]
+        time.sleep(3 * TIMEOUTS.replication_stall_timeout)
+        assert not any(call.done() for call in calls)
+        RELEASED.set()
+        assert [call.exception(PATIENCE) for call in calls] == [None] * 4
+        assert calls[-1].result() == 1
+
+
+def test_calls_without_a_timeout_end_when_the_close_gives_up(config):
+    with serving(config, Graph()) as node:
+        node.submit(Graph.climb())
+        assert BEGUN.wait(PATIENCE)
+        calls = [in_thread(each) for each in (node.statistics, node.session, lambda: node.submit_nowait(Graph.add()))]
+    assert [type(call.exception(PATIENCE)) for call in calls] == [trio.ClosedResourceError] * 3
+
+
+@on_asyncio
+async def test_the_end_of_a_block_waits_for_a_long_method_under_asyncio(config):
+    async with aio.open_store(config, machine=Graph()) as store:
+        async with store.lock("lock"):
+            climbing = asyncio.create_task(store.propose(Graph.climb()))
+            assert await asyncio.to_thread(BEGUN.wait, PATIENCE)
+            asyncio.get_running_loop().call_later(3 * TIMEOUTS.replication_stall_timeout, RELEASED.set)
+        assert await store.holders("lock") == ()
+        await climbing
 
 
 def test_a_ticket_of_a_held_node_stays_in_doubt_and_the_directory_locked(config):

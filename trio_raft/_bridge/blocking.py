@@ -78,18 +78,13 @@ def call_now(bridge: Bridge, function: Callable[[], T]) -> T:
     async def run() -> T:
         return function()
 
-    return function() if threading.current_thread() is bridge else call_quick(bridge, run)
-
-
-def call_quick(bridge: Bridge, function: Callable[[*Ts], Awaitable[T]], /, *arguments: *Ts) -> T:
-    """``call`` for what has no timeout, because it takes a moment.  Raises TimeoutError if the node hangs."""
-    return call(bridge, function, *arguments, patience=bridge.pulse.patience.for_quick_call)
+    return function() if threading.current_thread() is bridge else call(bridge, run)
 
 
 def leave_block(bridge: Bridge, block: Block[Any], error: BaseException | None) -> None:
-    """``Block.leave``.  Raises TimeoutError if the node hangs, unless the body has an ``error``."""
+    """``Block.leave``.  A node that hangs does not hold back the body's ``error`` for long."""
     if error is None:
-        call_quick(bridge, block.leave)
+        call(bridge, block.leave)
     else:
         with suppress(TimeoutError):
             call(bridge, block.leave, error, patience=bridge.pulse.patience.for_close)

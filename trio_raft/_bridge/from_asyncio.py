@@ -22,14 +22,14 @@ import trio
 
 from trio_raft._bridge.blocking import call_now
 from trio_raft._bridge.thread import Block, BridgedCall, bridge_for
-from trio_raft._runtime.pulse import LOOK_SECONDS, Patience
+from trio_raft._runtime.pulse import LOOK_SECONDS
 from trio_raft._types.ending import Ending, Finish
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 
-class _StillHeld(TimeoutError):
+class _StillHeld(Exception):
     """The end of a block has given up on a node that hangs."""
 
 
@@ -55,12 +55,12 @@ class Portal:
         *arguments: *Ts,
         must_begin: bool = False,
         undo: Callable[[], Awaitable[object]] | None = None,
-        patience: Callable[[Patience], float] | None = None,
+        is_close: bool = False,
     ) -> T:
         """Await ``function(*arguments)`` on Trio.
 
-        ``must_begin``: see ``BridgedCall``.  ``undo`` follows a lost result.  If a node's loop is held for the seconds
-        that ``patience`` chooses, raises ``_StillHeld``, and the call stays queued.
+        ``must_begin``: see ``BridgedCall``.  ``undo`` follows a lost result.  ``is_close``: if a node's loop is held
+        for ``close_timeout``, raise ``_StillHeld``.  The call stays queued.
         """
         loop = self._loop
         if asyncio.get_running_loop() is not loop:
@@ -73,7 +73,7 @@ class Portal:
         self._outgoing.append(call)
         self._awaited.add(call)
         try:
-            await (self._wait_patiently(call, patience) if patience and self._bridge.pulse.has_limits else waiter)
+            await (self._wait_for_close(call) if is_close and self._bridge.pulse.has_limits else waiter)
         except asyncio.CancelledError as cancelled:
             cancels = [cancelled]
         else:
@@ -164,7 +164,7 @@ class Portal:
     ) -> AsyncIterator[T]:
         """``async with open_one()`` on Trio.  If that cancels its body, this task is cancelled.
 
-        If the node hangs, the end of a block raises TimeoutError, unless it has an error or ``only_closes`` something.
+        The end of a block gives up on a node that hangs only if it has an error or ``only_closes`` something.
         """
         body = _Body()
         block = Block(self._bridge, open_one, lambda: self.on_loop(body.interrupt))
@@ -190,12 +190,12 @@ class Portal:
             if only_closes:
                 await self._close_block(block, None, hung=None)
             else:
-                await self.call(block.leave, None, must_begin=True, patience=lambda each: each.for_quick_call)
+                await self.call(block.leave, None, must_begin=True)
 
     async def _close_block(self, block: Block[Any], error: BaseException | None, *, hung: BaseException | None) -> None:
         """``Block.leave``.  If the node hangs, raises ``hung``."""
         try:
-            await self.call(block.leave, error, must_begin=True, patience=lambda each: each.for_close)
+            await self.call(block.leave, error, must_begin=True, is_close=True)
             return
         except _StillHeld:
             pass
@@ -232,14 +232,14 @@ class Portal:
             except asyncio.CancelledError as another:
                 cancels.append(another)
 
-    async def _wait_patiently(self, call: BridgedCall, patience: Callable[[Patience], float]) -> None:
+    async def _wait_for_close(self, call: BridgedCall) -> None:
         pulse = self._bridge.pulse
         waiter = call.waiter
         await self._wait_a_while(waiter)
         while not waiter.done():
-            if pulse.is_held_for(patience(pulse.patience)):
+            if pulse.is_held_for(pulse.patience.for_close):
                 waiter.cancel()
-                raise _StillHeld(f"the block has not ended, because the node hangs ({pulse.why_held()})")
+                raise _StillHeld
             await self._wait_a_while(waiter)
         waiter.result()
 

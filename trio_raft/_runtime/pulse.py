@@ -57,8 +57,6 @@ class Patience:
     """For a call that has timed out or was cancelled."""
     for_close: float = math.inf
     """Also for the end of a session, and of a block that has failed."""
-    for_quick_call: float = math.inf
-    """For a call that has no timeout because it usually takes a moment."""
 
 
 class Pulse:

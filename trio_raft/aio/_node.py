@@ -120,10 +120,7 @@ class LeadershipScope:
         """Raise LeadershipLost if another server may lead by now.  Call it after anything that blocked your loop."""
         if self._inner.is_over:
             raise self._inner.lost()
-        try:
-            self._portal.call_now(self._inner.check)
-        except TimeoutError as error:  # A node that hangs sends no heartbeats.
-            raise self._inner.lost() from error
+        self._portal.call_now(self._inner.check)
 
     async def wait_end_of_leadership(self) -> None:
         """Wait until this server no longer leads the term of this scope."""

@@ -4,13 +4,12 @@ a call ends because of          and raises
 its ``timeout``                 TimeoutError; also NoLeader if it needed the cluster, and has written nothing
 the end of its thread's job     LeadershipLost, in place of the cancel that a task would get
 the end of the node             ``trio.ClosedResourceError``, from the node's failure; a write, OutcomeUnknown
-a held event loop               the same as for its ``timeout``; a call that takes a moment, TimeoutError in the end
+a held event loop               the same as for its ``timeout``, if it has one
 a wait for itself, or a fork    RuntimeError, before it begins
 
 House rule: every call of a node, a session, a ticket or a feed goes through here.
 """
 
-import math
 import os
 import threading
 from collections.abc import Awaitable, Callable, Iterator
@@ -86,10 +85,6 @@ class Caller:
         seconds = seconds_of(timeout)
         return self._call(partial(within, seconds, self._why_no_leader, function), seconds, may_write=True)
 
-    def quick(self, function: Callable[[], Awaitable[T]]) -> T:
-        """A call that takes a moment, and writes nothing."""
-        return self._call(function, None, patience=self.bridge.pulse.patience.for_quick_call)
-
     def wait(
         self, timeout: Duration | None, function: Callable[[], Awaitable[T]], is_ready: Callable[[], object] = bool
     ) -> T:
@@ -137,14 +132,7 @@ class Caller:
                 "function for read or wait_for must not make it. Make it in another thread, and do not wait for that"
             )
 
-    def _call(
-        self,
-        function: Callable[[], Awaitable[T]],
-        seconds: float | None,
-        *,
-        patience: float = math.inf,
-        may_write: bool = False,
-    ) -> T:
+    def _call(self, function: Callable[[], Awaitable[T]], seconds: float | None, *, may_write: bool = False) -> T:
         self.refuse_fork()
         self.refuse_own_thread()
         refuse_trio()
@@ -153,7 +141,7 @@ class Caller:
             if thread is threading.current_thread():
                 function = partial(run, function)
         with self._naming_failure():
-            return call(self.bridge, function, timeout=seconds, patience=patience, may_write=may_write)
+            return call(self.bridge, function, timeout=seconds, may_write=may_write)
 
     async def _wait(
         self, seconds: float | None, function: Callable[[], Awaitable[T]], is_ready: Callable[[], object]

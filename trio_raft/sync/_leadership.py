@@ -41,11 +41,8 @@ class LeadershipScope:
 
     def check(self) -> None:
         """Raise LeadershipLost if another server may lead by now.  Call it before each step of the job."""
-        try:
-            with self._lost_if_closed():
-                self._caller.now(self._inner.check)
-        except TimeoutError as error:  # A node that hangs sends no heartbeats.
-            raise self._inner.lost() from error
+        with self._lost_if_closed():
+            self._caller.now(self._inner.check)
 
     def sleep(self, seconds: Duration) -> None:
         """Use this in place of ``time.sleep``: it raises LeadershipLost as soon as the leadership is over."""

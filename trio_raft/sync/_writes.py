@@ -76,7 +76,7 @@ class Session(Generic[CommandT, ResultT]):
         self._is_closed = False
         self._block = Block(caller.bridge, open_one, interrupt=bool)
         weakref.finalize(self, _end_forgotten, caller, self._block).atexit = False
-        self._inner = caller.quick(self._block.enter)
+        self._inner = caller.ask(None, self._block.enter)
 
     def __enter__(self) -> Self:
         return self

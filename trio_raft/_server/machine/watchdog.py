@@ -71,7 +71,7 @@ class Watchdog:
         """The block runs the server, and closes it."""
         pulse = self._pulse
         timeouts = self._timeouts
-        pulse.patience = Patience(GRACE_SECONDS, timeouts.close_timeout, timeouts.replication_stall_timeout)
+        pulse.patience = Patience(GRACE_SECONDS, timeouts.close_timeout)
         pulse.why_held = self._why_held
         pulse.note_abandoned = self._log_close
         self._remove_note()
