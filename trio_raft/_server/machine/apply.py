@@ -214,7 +214,8 @@ class Applier(Generic[CommandT, ResultT]):
         applying.set(self._server.waiters.notify)
         self._context = trio.lowlevel.current_task().context
         if self._host.guards_state:
-            self._apply_on_loop = partial(call_at_depth, stack_depth() + DEEPEST_PATH, self._apply_batch)
+            depth = stack_depth() + DEEPEST_PATH
+            self._apply_on_loop = lambda records, term: call_at_depth(depth, self._apply_batch, records, term)
         wake = self._server.apply_now
         if self._server.machine_thread is None:
             self._server.apply_now = self.apply_now
