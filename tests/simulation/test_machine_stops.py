@@ -295,6 +295,27 @@ def test_a_hang_is_reported_with_the_exceptions_before_it():
     assert numbers_in(failure_of(Hangs, ["unknown", "sleep"], command_timeout=1)) == [1, 2]
 
 
+class Waits(trio_raft.Replicated):
+    is_busy: bool = False
+
+    @trio_raft.command
+    def work(self, fails: bool) -> None:
+        while self.is_busy:
+            time.sleep(0.01)
+        self.is_busy = True
+        if fails:
+            raise MemoryError
+        self.is_busy = False
+
+
+@pytest.mark.usefixtures("nothing_left")
+def test_no_hang_is_reported_that_only_follows_from_an_exception():
+    """The check of snapshots applies commands ahead of the others."""
+    failure = failure_of(Waits, [Waits.work(False), Waits.work(True), Waits.work(False)], command_timeout=5)
+    assert numbers_in(failure) == [2]
+    assert "MemoryError" in str(failure)
+
+
 @pytest.mark.usefixtures("nothing_left")
 def test_an_expiry_that_does_not_return():
     failure = failure_of(Leases, [Leases.take("endless", 60)], command_timeout=SHORT)

@@ -462,9 +462,10 @@ class _Check:
         # After the last command, the first ones follow again.
         following = [*self._steps[index:], *(step for step in self._steps[:index] if step.data is not None)]
         applied = 0
+        has_stopped = False  # A command that failed may have left half of its changes.
         for count, capture in captured:
-            for step in following[applied:count]:
-                replica.apply(index + 1 + applied, step)
+            while applied < min(count, len(following)) and not has_stopped:
+                has_stopped = replica.apply(index + 1 + applied, following[applied]).stop is not None
                 applied += 1
             try:
                 late = replica.read_snapshot(capture, pieces.version)
