@@ -62,7 +62,7 @@ class DirectoryInUse(RaftError):
 
     def __init__(self, path: Path, holder: str) -> None:
         super().__init__(
-            f"data directory {path} is in use: {holder}. Stop that node, or give this node a directory of its own. "
+            f"data directory {path} is in use: {holder}. Stop that node; a second one needs a directory of its own. "
             f"Removing the lock file does not help."
         )
         self.path = path

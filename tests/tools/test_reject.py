@@ -157,7 +157,9 @@ async def test_the_printed_command_rejects_the_entry_in_every_later_start(config
     with pytest.raises(RecoveryRefused, match="has applied"):
         recovery.reject_entry(config.data_directory, index=error.index - 1, term=error.term)
     assert run_printed(error) == 0
-    assert "is now marked as rejected" in capsys.readouterr().out
+    printed = capsys.readouterr().out
+    assert "is now marked as rejected" in printed
+    assert "Then start them, unless one has applied the entry" in printed
     for _ in range(2):
         async with opened(config, kind) as node:
             assert await numbers_of(node) == [1, 2, 3]

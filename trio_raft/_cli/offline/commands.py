@@ -194,7 +194,7 @@ def reject(options: argparse.Namespace) -> int:
         say(f"{directory}: entry {index} of term {term} is no longer marked.")
     else:
         say(f"{directory}: entry {index} of term {term} {'is now' if changed else 'was already'} marked as rejected.")
-        say("Start this member. Do the same on each other member that stops or hangs at this entry.")
+        say("Do the same on each other member that you can reach. Then start them, unless one has applied the entry.")
     return 0
 
 
