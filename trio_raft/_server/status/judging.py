@@ -229,7 +229,7 @@ def _holding_back(answers: Answers) -> Iterator[Problem]:
     if highest <= in_force:
         return
     ahead = {member: each for member, each in sorted(answers.reports.items()) if each.state_version == highest}
-    model = answers.leader if answers.leader in ahead else next(iter(ahead))
+    model = answers.leader if answers.leader and answers.leader in ahead else next(iter(ahead))
     for member in answers.members:
         report = answers.reports.get(member)
         if report is None:
