@@ -62,9 +62,9 @@ class VersionSwitch:
         self._note_agreed(self._agreed_version(), has_second_format=server.all_know_second_format(leadership))
         if leadership.is_trying_switch:
             return
+        self._append_record()  # First, or it would void the trial.
         if self._is_due():
             self._switch()
-        self._append_record()
         is_late = self._clock.now() >= self._began + server.config.timeouts.heartbeat_timeout
         is_decided = self._is_appended or self._agreed == FIRST_VERSION or leadership.is_trying_switch
         if leadership.awaits_versions and (is_decided or is_late):
