@@ -196,16 +196,21 @@ def for_database(plan):
     return attrs.evolve(plan, settings=attrs.evolve(plan.settings, snapshots=snapshots), fault_pause=0.2)
 
 
-async def simulate(seed):
+async def simulate(seed, faults=None):
     random = divide(seed, "bank")
     members = Members()
     customers = Customers(random, members)
     counts = members.counts
     pages = random.choice((10, 25, 60))
     old, new = with_checkpoints(Bank, pages), with_checkpoints(NewBank, pages)
-    options = {"always": ALWAYS, "trace": members, "watch": members.watch, "tune": for_database}
+
+    def tune(plan):
+        return attrs.evolve(for_database(plan), faults=faults or plan.faults)
+
+    options = {"always": ALWAYS, "trace": members, "watch": members.watch, "tune": tune}
     async with after_faults(seed, random, old, new, customers.call, back=seed % 5 == 1, **options) as cluster:
         nodes = [cluster.nodes[member] for member in required_members(cluster)]
+        await nodes[0].migrate()  # A fault in the leader's trial fails the deploy, until the operator asks again.
         for node in nodes:
             await node.read(customers.check)
         first, *others = [await node.read(rows_in) for node in nodes]
@@ -218,6 +223,11 @@ def run_seed(seed):
     """Raises SimulationFailed and AssertionError.  Returns how often each thing happened."""
     counts = run(simulate, seed, seed=seed)
     return counts if seed % 3 else counts + takeovers.run_seed(seed)
+
+
+def only_with(*faults):
+    """A run for a mutant that needs a rare situation."""
+    return lambda seed: run(simulate, seed, faults, seed=seed)
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@ import re
 import pytest
 
 from tests.simulation import takeovers
-from tests.sqlite.faults import run_seed
+from tests.sqlite.faults import only_with, run_seed
 from tests.sqlite.mutants import STORAGE_MUTANTS
 from tests.support.extent import seeds
 from trio_raft._sqlite import writer
@@ -13,22 +13,22 @@ pytestmark = pytest.mark.slow
 
 CATCHING_SEEDS = {
     "index-outside-savepoint": (run_seed, 24),
-    "lost-transaction-unnoticed": (run_seed, 58),
+    "lost-transaction-unnoticed": (only_with("host error"), 0),
     "index-before-lock": (takeovers.run_seed, 6),
     "snapshots-before-lock": (takeovers.run_seed, 9),
     "abandoned-call-unlocked": (takeovers.run_seed, 3),
     "late-call-runs": (takeovers.run_seed, 0),
     "abandoned-machine-stays-open": (run_seed, 12),
     "node-closed-after-release": (takeovers.run_seed, 3),
-    "lost-wal-trusted": (run_seed, 6),
+    "lost-wal-trusted": (run_seed, 24),
     "old-file-trusted": (run_seed, 20),
     "checkpoint-before-note": (run_seed, 2),
     "checkpoints-by-sqlite": (run_seed, 2),
     "always-rebuilt": (run_seed, 35),
     "failed-commit-noted": (run_seed, 26),
-    "replaced-file-unnoticed": (run_seed, 33),
+    "replaced-file-unnoticed": (only_with("replaced file"), 0),
     "replaced-file-read": (run_seed, 34),
-    "overwritten-file-unnoticed": (run_seed, 41),
+    "overwritten-file-unnoticed": (only_with("replaced file"), 0),
 }
 """For each mutant: the run, and a seed that catches it."""
 
