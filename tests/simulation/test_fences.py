@@ -106,7 +106,7 @@ async def test_a_fence_may_be_expected(raft_cluster):
 
 
 async def test_a_fence_that_is_not_saved_fails_the_run(raft_cluster):
-    async def save_nothing(_):
+    async def save_nothing(_, **_options):
         await trio.lowlevel.checkpoint()
 
     with pytest.raises(InvariantViolation, match="A fence survives a restart"), replaced(Fence, "_save", save_nothing):
