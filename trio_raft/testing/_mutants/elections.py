@@ -248,7 +248,7 @@ def smaller_quorum(self: Configuration, values: Mapping[ServerId, Any]) -> Any:
 
 
 @replaces("no-check-quorum", "E9", leader, "_watch_contact")
-async def never_step_down(server: Server, leadership: Leadership) -> None:
+async def never_step_down(server: Server, leadership: Leadership, _version_switch: object) -> None:
     """a leader without a majority does not step down"""
     while server.leadership is leadership:
         await server.environment.clock.sleep(server.config.timeouts.heartbeat_timeout)
