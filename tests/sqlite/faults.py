@@ -210,7 +210,6 @@ async def simulate(seed, faults=None):
     options = {"always": ALWAYS, "trace": members, "watch": members.watch, "tune": tune}
     async with after_faults(seed, random, old, new, customers.call, back=seed % 5 == 1, **options) as cluster:
         nodes = [cluster.nodes[member] for member in required_members(cluster)]
-        await nodes[0].migrate()  # A fault in the leader's trial fails the deploy, until the operator asks again.
         for node in nodes:
             await node.read(customers.check)
         first, *others = [await node.read(rows_in) for node in nodes]

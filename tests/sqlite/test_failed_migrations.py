@@ -221,3 +221,18 @@ async def test_a_lone_node_rejects_a_command_that_needs_the_failed_migration(one
     async with one_node(Mended(path)) as node:
         await node.propose(command)
         assert await node.query(Sql.rows("select email from users")) == [("ada",), ("bob",)]
+
+
+async def test_a_passing_fault_of_the_leader_fails_no_deploy(one_node, path):
+    faults = [MemoryError()]
+
+    class Unlucky(Mended):
+        def convert(self):
+            if faults:
+                raise faults.pop()
+            super().convert()
+
+    async with one_node(OLD(path)) as node:
+        await node.barrier()
+    async with one_node(Unlucky(path)) as node:
+        assert await node.query(Sql.rows("select domain from users")) == [("example.org",)]

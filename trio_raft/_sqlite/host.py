@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import attrs
 
 from trio_raft._calls.versions import FIRST_VERSION, Code
+from trio_raft._classes.failures import is_of_this_host
 from trio_raft._classes.host import ClassHost
 from trio_raft._errors import CannotApply, StorageError
 from trio_raft._log_text import with_log_text
@@ -189,12 +190,22 @@ class DatabaseHost(ClassHost):
 
         token = applying.set(lambda _topic: None)
         try:
-            self._machine._raft_open().rehearse(entry, self._call_switch_version)
-        except Exception as error:  # Also a fault of this host: the next leader may well have it, too.
+            self._rehearse(entry)
+        except Exception as error:  # Also a lasting fault of this host: the next leader may well have it, too.
             return failed_switch.record_of_failure(self._migration_hash(entry.version), problem_of(error))
         finally:
             applying.reset(token)
         return b""
+
+    def _rehearse(self, entry: Committed[None]) -> None:
+        """A passing fault of this host is no reason to fail the deploy."""
+        rehearse = partial(self._machine._raft_open().rehearse, entry, self._call_switch_version)
+        try:
+            rehearse()
+        except Exception as error:
+            if not isinstance(error, StorageError) and not is_of_this_host(error, has_second_format=True):
+                raise
+            rehearse()
 
     def switch_version(self, entry: Committed[None]) -> None:
         """Run the migrations up to the entry's version, and the program's ``switch_version``."""
